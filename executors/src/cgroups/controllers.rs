@@ -41,6 +41,14 @@ pub(super) fn cpu(path: &Path, v2: bool, limits: &GroupLimits) -> Result<(), Err
     set(path, "cpu", "cpu.cfs_quota_us", quota)
 }
 
+/// Gives the v2 group at `path` the same share of the disks as of the processors. The kernel has two ways to divide a
+/// disk, each with a file of its own. Where it has neither, tasks run without a share.
+pub(super) fn io(path: &Path, limits: &GroupLimits) {
+    for (file, most) in [("io.weight", 10_000), ("io.bfq.weight", 1_000)] {
+        let _ = set(path, "io", file, (limits.cpu_milli / 10).clamp(1, most));
+    }
+}
+
 /// Sets the largest number of processes and threads of the group at `path`.
 pub(super) fn pids(path: &Path, limits: &GroupLimits) -> Result<(), Error> {
     set(path, "pids", "pids.max", limits.pids_max)

@@ -30,7 +30,11 @@ impl V2 {
         let mut above: Vec<&Path> = tasks.ancestors().take_while(|path| path.starts_with(mount)).collect();
         above.reverse();
         for path in above {
-            hand_down(path)?;
+            hand_down(path, &NEEDED)?;
+            if mounts.unified_controllers.iter().any(|offered| offered == "io") {
+                // A service manager may keep this one for itself.
+                let _ = hand_down(path, &["io"]);
+            }
         }
         Ok(V2 { root })
     }
@@ -39,6 +43,7 @@ impl V2 {
         controllers::cpu(path, true, limits)?;
         controllers::memory(path, true, limits)?;
         controllers::pids(path, limits)?;
+        controllers::io(path, limits);
         // When the kernel kills one process of a task for want of memory, it kills the whole task, so that no
         // task goes on without a part. Linux before 4.19 does not have the file.
         let together = "memory.oom.group";
@@ -85,14 +90,14 @@ impl Cgroups for V2 {
     }
 }
 
-/// Enables the needed controllers for the groups below `path`, unless they are enabled already.
-fn hand_down(path: &Path) -> Result<(), Error> {
+/// Enables controllers for the groups below `path`, unless they are enabled already.
+fn hand_down(path: &Path, wanted: &[&str]) -> Result<(), Error> {
     let file = path.join("cgroup.subtree_control");
     let has = fs::read_to_string(&file).unwrap_or_default();
-    if NEEDED.into_iter().all(|needed| has.split_whitespace().any(|controller| controller == needed)) {
+    if wanted.iter().all(|wanted| has.split_whitespace().any(|controller| controller == *wanted)) {
         return Ok(());
     }
-    let wish = NEEDED.map(|controller| format!("+{controller}")).join(" ");
+    let wish = format!("+{}", wanted.join(" +"));
     fs::write(&file, wish).map_err(|error| {
         let hint = if error.kind() == std::io::ErrorKind::ResourceBusy {
             "; processes in it have to move to a group below it (in a systemd unit: Delegate=yes and DelegateSubgroup=)"

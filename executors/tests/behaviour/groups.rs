@@ -76,6 +76,8 @@ fn limits_are_what_the_kernel_holds() {
         assert_eq!(read("memory", "memory.oom.group"), "1");
         assert_eq!(read("cpu", "cpu.weight"), "150");
         assert_eq!(read("cpu", "cpu.max"), "150000 100000");
+        assert_eq!(read("io", "io.weight"), "default 150");
+        assert!(group.groups.live_usage().io.is_some());
     } else {
         assert_eq!(read("memory", "memory.limit_in_bytes"), (32 << 20).to_string());
         assert_eq!(read("cpu", "cpu.shares"), "1536");
