@@ -55,9 +55,9 @@ mod line;
 mod log_stream;
 mod meters;
 mod performing;
+mod run_dirs;
 mod seat;
 mod secrets;
-mod upkeep;
 mod visits;
 
 /// The most events of executors, and the most other requests, that wait in a queue. When it is full, senders
@@ -86,14 +86,10 @@ pub struct Config {
     pub capacity: Capacity,
     /// The operator's own facts about the node.
     pub attributes: BTreeMap<String, String>,
-    /// A directory that other nodes see too. It holds the directories of runs, and the agent never removes
-    /// them.
+    /// A directory that other nodes see too. It holds the directories of runs.
     pub shared_dir: Option<SharedDir>,
     /// How long the logs of an attempt stay after the server has forgotten the attempt.
     pub retention: Retention,
-    /// How long the directory of a run stays after the last write to it, once the agent knows no attempt of
-    /// the run. Directories of runs on a shared directory always stay.
-    pub run_dirs_keep: Duration,
     /// True: the agent stops all attempts when it ends, and waits for them, as `berth dev` needs. False: they
     /// run on, and the next agent finds them.
     pub stop_tasks_at_end: bool,
@@ -114,7 +110,6 @@ impl Config {
             attributes: BTreeMap::new(),
             shared_dir: None,
             retention: Retention::default(),
-            run_dirs_keep: Duration::from_secs(7 * 24 * 3600),
             stop_tasks_at_end: false,
         }
     }
@@ -302,7 +297,7 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
         supervisor,
         performer,
         contact,
-        inventory,
+        run_dirs: run_dirs::RunDirs::new(run_dirs.clone()),
         config,
         sources,
         reception: Reception::new(handle.clone(), hosts, run_dirs),

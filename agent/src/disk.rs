@@ -9,6 +9,7 @@ pub use simulated::SimulatedDisk;
 pub mod trash;
 
 mod files;
+pub(crate) mod measure;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
 

@@ -109,10 +109,10 @@ async fn converse(
     };
     seat.secrets.iter().for_each(|secrets| secrets.connected(line.clone()));
     let (handle, session) = (seat.handle.clone(), seat.session);
-    let tasks = seat.tasks.clone();
+    let (tasks, over) = (seat.tasks.clone(), open.clone());
     let serving = async move {
         if let Ok(known) = welcome.await {
-            log_stream::serve(line, known, &seat).await;
+            tokio::join!(log_stream::serve(line.clone(), known, &seat), seat.run_dirs.look_after(line, over));
         }
     };
     tasks.spawn("agent.logs", OnFailure::Log, async move {

@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep_until};
 use super::connection::Connection;
 use super::contact::ContactFile;
 use super::meters::Meters;
+use super::run_dirs::RunDirs;
 use super::seat::SessionParts;
 use super::visits::Reception;
 use super::{AgentHandle, Cancel, Config, Request, until};
 use crate::clock::Now;
 use crate::effect::Effect;
-use crate::inventory::Inventory;
 use crate::logs::Sources;
 use crate::session::SessionId;
 use crate::supervisor::{Input, Output, Supervisor};
@@ -37,7 +37,7 @@ pub(super) struct Deps {
     /// Takes one batch of effects while the performer works on the one before.
     pub(super) performer: SyncSender<Vec<Effect>>,
     pub(super) contact: ContactFile,
-    pub(super) inventory: Inventory,
+    pub(super) run_dirs: RunDirs,
     pub(super) config: Config,
     pub(super) sources: Sources,
     pub(super) reception: Reception,
@@ -198,6 +198,7 @@ impl Driver {
                     handle: self.deps.handle.clone(),
                     sources: self.deps.sources.clone(),
                     reception: self.deps.reception.clone(),
+                    run_dirs: self.deps.run_dirs.clone(),
                     tasks: self.deps.tasks.clone(),
                 };
                 self.connection = Some(Connection::open(seat));

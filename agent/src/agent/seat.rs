@@ -4,6 +4,7 @@ use berth_daemon::tasks::Tasks;
 use berth_proto::bearer::Bearer;
 use berth_tls::Dialer;
 
+use super::run_dirs::RunDirs;
 use super::visits::Reception;
 use super::{AgentHandle, SecretLine};
 use crate::logs::Sources;
@@ -18,6 +19,7 @@ pub(super) struct SessionParts {
     pub(super) dialer: Dialer,
     pub(super) secrets: Option<SecretLine>,
     pub(super) handle: AgentHandle,
+    pub(super) run_dirs: RunDirs,
     pub(super) sources: Sources,
     pub(super) reception: Reception,
     pub(super) tasks: Tasks,

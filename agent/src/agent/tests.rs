@@ -71,6 +71,10 @@ impl Agents for Leader {
         unimplemented!("this leader has no visitors")
     }
 
+    async fn unused_run_dirs(&self, _: Call<proto::RunDirs>) -> Result<Response<proto::RunDirs>, Status> {
+        Ok(Response::new(proto::RunDirs::default()))
+    }
+
     async fn secrets(&self, _: Call<proto::SecretsRequest>) -> Result<Response<proto::SecretsReply>, Status> {
         unimplemented!("this leader has no secrets")
     }

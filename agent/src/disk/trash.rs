@@ -16,8 +16,6 @@ pub struct Emptied {
     pub steps: u64,
     /// Directories that could not be deleted, and stay.
     pub stuck: u64,
-    /// Why the first of them stays.
-    pub error: Option<(PathBuf, io::Error)>,
 }
 
 /// Moves a directory into the trash. The trash is made if it does not exist, and must be on the same file
@@ -61,7 +59,10 @@ pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> Emptied {
         }
         emptied.steps += progress;
         if progress == 0 {
-            return Emptied { stuck, error, ..emptied };
+            if let Some((path, error)) = error {
+                tracing::warn!(stuck, path = %path.display(), %error, "directories in the trash cannot be deleted");
+            }
+            return Emptied { stuck, ..emptied };
         }
     }
 }

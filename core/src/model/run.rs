@@ -362,6 +362,13 @@ impl Run {
         }
     }
 
+    /// The run whose directory has this name; `None` for a name that [`Run::dir_name`] never gives.
+    pub fn id_of_dir(name: &str) -> Option<RunId> {
+        let (text, number) = name.split_once('.').unwrap_or((name, "0"));
+        let id: RunId = text.parse().ok()?;
+        (number.parse::<u32>().is_ok() && id.to_string() == text).then_some(id)
+    }
+
     /// The place of the run's tasks in the queue of the tenant, from 0 for the first. `priority` is that of
     /// the job. Runs of a backfill come last.
     pub fn behind(&self, priority: u8) -> u8 {

@@ -63,6 +63,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Logs", Action::Serve),
     ("berth.agent.v1.Agents/Visit", Action::Serve),
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
+    ("berth.agent.v1.Agents/UnusedRunDirs", Action::Serve),
 ];
 
 /// Methods that are open to everyone: the health of the server, and the descriptions of its methods.

@@ -2,6 +2,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use berth_core::id::AttemptHandle;
+use berth_core::model::Run;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::Agents;
 use berth_proto::agent::{self, from_agent, log_frame, visit_answer};
@@ -191,6 +192,16 @@ impl Agents for AgentsService {
         let values = values.map_err(Status::failed_precondition)?;
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
         Ok(Response::new(agent::SecretsReply { secrets }))
+    }
+
+    async fn unused_run_dirs(
+        &self,
+        request: Request<agent::RunDirs>,
+    ) -> Result<Response<agent::RunDirs>, Status> {
+        let (admitted, mut dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let view = admitted.read(false).await?;
+        dirs.names.retain(|name| Run::id_of_dir(name).is_some_and(|id| view.state.run_with_id(id).is_none()));
+        Ok(Response::new(dirs))
     }
 
     async fn visit(

@@ -41,6 +41,7 @@ mod nodes;
 mod notices;
 mod refusals;
 mod retries;
+mod run_dirs;
 mod schedules;
 mod sdk_examples;
 mod silence;

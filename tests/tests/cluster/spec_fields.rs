@@ -52,10 +52,11 @@ fn a_task_that_fills_the_disk_past_its_limit_is_ended_for_that_reason() {
         cluster.add_agent("a", "4")?;
         cluster.node_ready("a").await?;
         let path = cluster.path().join("greedy.yaml");
+        // One half is in a file that is deleted and still open.
         fs::write(
             &path,
             "apiVersion: berth/v1\nkind: Job\nname: greedy\ntasks:\n  - name: work\n    \
-             exec: { command: [sh, -c, \"head -c 3000000 /dev/zero > file; exec sleep 300\"] }\n    \
+             exec: { command: [sh, -c, \"exec 3> gone; rm gone; head -c 1500000 /dev/zero | tee file >&3; exec sleep 300\"] }\n    \
              resources: { cpu: 100m, memory: 16Mi, disk_max: 2Mi }\n",
         )?;
         ensure!(cluster.berth(&["job", "run", &path.display().to_string()])?.status.success());

@@ -1,52 +1,38 @@
-//! When the agent looks after what attempts and runs have left.
+//! When the agent looks after what attempts have left.
 
 use std::sync::Arc;
 
 use berth_daemon::tasks::OnFailure;
 
 use super::Driver;
-use crate::agent::upkeep;
-use crate::disk::TRASH;
+use crate::disk::{TRASH, measure, trash};
 use crate::supervisor::Input;
 
-/// In one of this many upkeep turns, the agent also measures what is left of attempts and runs.
+/// In one of this many upkeep turns, the agent also measures what is left of attempts.
 const MEASURE_EVERY: u64 = 20;
 
 impl Driver {
-    /// Empties the trash in the background. At times it also measures what is left of attempts, and moves the
-    /// directories of old runs to the trash.
+    /// Measures attempts and empties the trash, in the background.
     pub(super) fn look_after_leftovers(&mut self) {
         let Ok(turn) = Arc::clone(&self.upkeep_free).try_acquire_owned() else { return };
-        let measure = self.upkeep_turn.is_multiple_of(MEASURE_EVERY);
+        let deps = &self.deps;
+        let forgotten = self.upkeep_turn.is_multiple_of(MEASURE_EVERY).then(|| deps.supervisor.forgotten());
         self.upkeep_turn += 1;
-        let mut work = upkeep::Work {
-            trash: self.deps.config.data_dir.join(TRASH),
-            run_dirs: self.deps.inventory.run_dirs.clone(),
-            // Other nodes use a shared directory too, and this agent does not know for how long.
-            own_runs: self.deps.inventory.shared.is_none(),
-            limited: self.deps.supervisor.limited(),
-            measure: None,
-        };
-        if measure {
-            let used = self.deps.supervisor.attempts().iter().filter_map(|(_, attempt)| {
-                attempt.launch.as_ref()?.run_dir.as_ref().map(std::path::PathBuf::from)
-            });
-            let (used, keep) = (used.collect(), self.deps.config.run_dirs_keep);
-            work.measure = Some(upkeep::Measure { forgotten: self.deps.supervisor.forgotten(), used, keep });
-        }
-        let (handle, stop, stuck) =
-            (self.deps.handle.clone(), self.deps.tasks.token(), self.deps.meters.stuck());
-        self.deps.tasks.spawn("agent.upkeep", OnFailure::Log, async move {
-            let done = tokio::task::spawn_blocking(move || work.run(|| stop.is_cancelled())).await;
-            let Ok(done) = done else { return };
-            stuck.set(i64::try_from(done.stuck).unwrap_or(i64::MAX));
-            if !done.on_disk.is_empty() {
-                handle.input(Input::OnDisk(done.on_disk)).await;
+        let (limited, trash) = (deps.supervisor.limited(), deps.config.data_dir.join(TRASH));
+        let (handle, stop, stuck) = (deps.handle.clone(), deps.tasks.token(), deps.meters.stuck());
+        let work = move || {
+            let stop = || stop.is_cancelled();
+            let tell = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
+            tell(Input::OnDisk(measure::of_live(&limited, &stop)));
+            if let Some(forgotten) = forgotten {
+                let sizes = forgotten.iter().map(|(attempt, dir)| (*attempt, measure::bytes_in(dir, &stop)));
+                tell(Input::Sizes(sizes.collect()));
             }
-            if let Some(sizes) = done.sizes {
-                handle.input(Input::Sizes(sizes)).await;
-            }
+            stuck.set(i64::try_from(trash::empty(&trash, stop).stuck).unwrap_or(i64::MAX));
             drop(turn);
+        };
+        deps.tasks.spawn("agent.upkeep", OnFailure::Log, async move {
+            let _ = tokio::task::spawn_blocking(work).await;
         });
     }
 }
