@@ -241,7 +241,7 @@ fn order(attempt: u64, dir: &Path) -> Order {
         env: vec![("PATH".into(), "/usr/bin:/bin".into())],
         handling: Handling { timeout: None, stop_grace: Millis(100), network: None },
         leash: (attempt == LEASHED).then_some(STOP_AFTER_MIN),
-        ..a_launch(Program::Exec { command })
+        ..a_launch(Program::Exec { command, image: None })
     };
     let (attempt, name) = (AttemptHandle(attempt), format!("a{attempt}"));
     Order { attempt, name, intent: Intent::Start(Box::new(launch)) }
@@ -277,6 +277,7 @@ impl Agent {
             cgroup_root: group.to_owned(),
             root_dir: data_dir.join("root"),
             volumes: data_dir.join("volumes"),
+            unpacked: "/nowhere".into(),
             guarded: Vec::new(),
             uploads: "/nowhere".into(),
             policy: Policy { writable_paths: vec![marks(data_dir)], ..Policy::default() },

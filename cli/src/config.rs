@@ -9,6 +9,7 @@ use berth_core::name::Named;
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
+pub(crate) use berth_executors::policy::Policy;
 use berth_scheduler::server::KEYS;
 use serde::{Deserialize, Serialize};
 
@@ -26,30 +27,6 @@ pub(crate) struct Tree {
     pub(crate) agent: Agent,
     pub(crate) policy: Policy,
     pub(crate) log: telemetry::Config,
-}
-
-/// What the agent allows its tasks beyond the default. Only the node's operator decides that.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Policy {
-    /// Files and directories of the machine that every task can read, beside the usual ones.
-    pub(crate) host_paths: Vec<PathBuf>,
-    /// Directories of the machine that every task can also change, as far as their permissions let the user of its run.
-    pub(crate) writable_paths: Vec<PathBuf>,
-    /// Tasks with `network: host` may run here.
-    pub(crate) host_network: bool,
-    /// Where an agent that is root can make no sandbox, tasks may run without one, and are root as well.
-    pub(crate) no_sandbox: bool,
-    /// The numbers of the users that tasks may be, with `rights: { user: N }`; 0 is root.
-    pub(crate) users: Vec<u32>,
-    /// The capabilities that tasks may have, such as `NET_BIND_SERVICE`.
-    pub(crate) capabilities: Vec<String>,
-    /// The devices that tasks may use, such as `/dev/fuse`.
-    pub(crate) devices: Vec<String>,
-    /// Tasks may make every system call.
-    pub(crate) all_system_calls: bool,
-    /// Containers may be privileged.
-    pub(crate) privileged: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -235,7 +235,7 @@ canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: ke
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgramSpec {
     /// A program that the node has.
-    Exec { command: Vec<Template> },
+    Exec { command: Vec<Template>, image: Option<String> },
     /// A container. An empty command means the command of the image.
     Docker { image: Template, command: Vec<Template> },
     /// Simulated work, on nodes that offer it.
@@ -249,7 +249,7 @@ pub enum ProgramSpec {
 }
 
 canonical!(enum ProgramSpec {
-    1: Exec { 1: command },
+    1: Exec { 1: command, 2: image },
     2: Docker { 1: image, 2: command },
     3: Fake(program),
     4: Transfer(transfer),
@@ -353,7 +353,7 @@ impl TaskSpec {
     /// Returns the templates of the program, of the environment and of the files.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let own: Vec<&Template> = match &self.program {
-            ProgramSpec::Exec { command } => command.iter().collect(),
+            ProgramSpec::Exec { command, .. } => command.iter().collect(),
             ProgramSpec::Docker { image, command } => std::iter::once(image).chain(command).collect(),
             ProgramSpec::Fake(_) => Vec::new(),
             ProgramSpec::Transfer(Transfer { from, to, options }) => {
@@ -393,7 +393,7 @@ impl TaskSpec {
     pub fn secret_mistake(&self) -> Option<&'static str> {
         let has_secret = |template: &Template| template.variables().any(|v| matches!(v, Variable::Secret(_)));
         let program = match &self.program {
-            ProgramSpec::Exec { command } => command.iter().any(has_secret),
+            ProgramSpec::Exec { command, .. } => command.iter().any(has_secret),
             ProgramSpec::Docker { image, command } => has_secret(image) || command.iter().any(has_secret),
             // Its requests are in files that only its own program reads.
             ProgramSpec::Fake(_) | ProgramSpec::Remote(_) => false,

@@ -40,6 +40,7 @@ use straggler::Stuck;
 use visits::ExecVisits;
 use watcher::Watcher;
 
+mod images;
 mod isolation;
 mod launcher;
 mod lost;
@@ -85,6 +86,8 @@ pub struct Config {
     pub volumes: PathBuf,
     /// Where the folders are that came along with specs.
     pub uploads: PathBuf,
+    /// Where images are unpacked.
+    pub unpacked: PathBuf,
     pub secrets: Secrets,
     /// Addresses of Berth's servers and agents, which tasks do not reach.
     pub guarded: Vec<String>,
@@ -268,6 +271,7 @@ impl Executor for ExecExecutor {
         for launch in &known {
             self.known.insert(launch.attempt, launch.name.clone());
         }
+        images::remove_unused(&self.machine, &known);
         let found = recovery::recover(&self.machine, &self.watcher, known);
         let live = found.iter().filter(|found| matches!(found, Found::Running { .. })).map(Found::attempt);
         let live: Vec<AttemptHandle> = live.collect();

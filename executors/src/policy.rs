@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use berth_core::job_spec::{Permission, Rights};
+use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Policy {
     /// Files and directories of the machine that every task can read.
     pub host_paths: Vec<PathBuf>,
     /// Directories of the machine that every task can also change, as far as their permissions let its user.
     pub writable_paths: Vec<PathBuf>,
+    /// The directory with the images that `exec` tasks can name.
+    pub image_dir: Option<PathBuf>,
     /// Tasks may use the network of the machine, with everything that listens there.
     pub host_network: bool,
     /// Where an agent that is root can make no sandbox, tasks may run without one, and are root as well.

@@ -9,13 +9,14 @@ mod exec_ground;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::PathBuf;
 use std::process::Command;
 
 use berth_core::job_spec::Rights;
 use berth_core::orders::Volume;
 use berth_core::reason::EndReason;
 use berth_executors::exec::IsolationChoice::Best;
-use berth_executors::executor::{Executor, Health, Launch};
+use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::Policy;
 use berth_shim::log::Stream;
 
@@ -392,4 +393,56 @@ fn a_task_has_the_rights_that_its_node_allows_and_no_others() {
     let errors = String::from_utf8(ground.log_of(&allowed, Stream::Stderr)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{seen}{errors}");
     assert_eq!(seen, "0\nCapEff:\t0000000000002001\nSeccomp:\t0\n12345\n/dev/kmsg\n", "{errors}");
+}
+
+/// Makes the root file system `plain` with a shell, and the layout `layers`, whose upper layer is hostile.
+const IMAGES: &str = r#"set -e
+mkdir -p plain/etc plain/old upper/old upper/out upper/etc layers/blobs/sha256 outside
+cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') plain
+mkdir plain/tools; ln -s /bin/sh plain/tools/shell
+touch plain/gone plain/old/a outside/file upper/.wh.gone upper/.wh... upper/old/.wh..wh..opq upper/old/b upper/out/.wh.file upper/out/new
+for name in out var berth; do ln -s "$PWD/outside" plain/$name; done
+echo 'app:x:7:7::/:/bin/sh' > plain/etc/passwd; ln -s /etc/shadow upper/etc/passwd
+tar -C plain -czf layers/blobs/sha256/01 .; tar -C upper -cf layers/blobs/sha256/02 .
+cd layers; touch oci-layout
+echo '{"config": {"Env": ["PATH=/tools", "WORD=of the image"]}}' > blobs/sha256/03
+echo '{"config": {"digest": "sha256:03"}, "layers": [{"digest": "sha256:01"}, {"digest": "sha256:02"}]}' > blobs/sha256/04
+echo '{"manifests": [{"digest": "sha256:04"}, {"digest": "sha256:05", "platform": {"architecture": "unknown"}}]}' > index.json
+"#;
+
+#[test]
+fn a_task_sees_its_image_in_place_of_the_machine_and_no_image_reaches_out() {
+    let Some((mut ground, agent)) = ground() else { return };
+    drop(agent);
+    let images = tempfile::tempdir().unwrap();
+    assert!(Command::new("sh").args(["-c", IMAGES]).current_dir(&images).status().unwrap().success());
+    ground.policy.image_dir = Some(images.path().to_owned());
+    let mut agent = ground.start();
+    let launch = |image: &str, shell: &str| {
+        let text = "echo $WORD /gon? /old/* /usr/bin/en?; read user < /etc/passwd; echo $user; \
+                    echo > file && echo > /tmp/file && test -f /etc/resolv.conf && ! echo > /old/file";
+        let mut launch = script(&ground, A, "");
+        let command = [shell, "-c", text].map(str::to_owned).into();
+        launch.what.program = Program::Exec { command, image: Some(image.to_owned()) };
+        launch.what.env.clear();
+        launch
+    };
+    for (launch, seen) in [
+        (launch("plain", "sh"), "/gone /old/a /usr/bin/en?\napp:x:7:7::/:/bin/sh\n"),
+        (launch("layers", "shell"), "of the image /gon? /old/b /usr/bin/en?\n\n"),
+    ] {
+        assert_eq!(agent.end_of(&launch).reason, EndReason::Succeeded);
+        assert_eq!(String::from_utf8(ground.log_of(&launch, Stream::Stdout)).unwrap(), seen);
+    }
+    let names =
+        |dir: PathBuf| Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()));
+    assert_eq!(names(images.path().join("outside")), ["file"]);
+    for refused in ["absent", "..", "/"].map(|name| launch(name, "sh")) {
+        agent.executor.start(refused.clone());
+        assert!(agent.wait_ended(&refused).reason.text().contains("it is not in"));
+    }
+    assert_eq!(names(ground.path().join("unpacked")), ["03"]);
+    drop(agent);
+    ground.start().executor.recover(Vec::new());
+    assert!(names(ground.path().join("unpacked")).is_empty());
 }

@@ -171,7 +171,8 @@ pub(crate) fn rights(fields: &RightsFields) -> Option<Rights> {
 
 fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     if let Some(exec) = fields.exec.value() {
-        return Some(ProgramSpec::Exec { command: command(exec.command.value()?) });
+        let image = exec.image.value().map(|name| name.0.clone());
+        return Some(ProgramSpec::Exec { command: command(exec.command.value()?), image });
     }
     if let Some(docker) = fields.docker.value() {
         let image = docker.image.value()?.0.clone();

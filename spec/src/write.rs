@@ -212,8 +212,9 @@ fn container(container: &Container) -> Vec<String> {
 
 fn program(task: &TaskSpec) -> (&'static str, String) {
     match &task.program {
-        ProgramSpec::Exec { command } => {
-            ("exec", format!("{{ command: {} }}", list(command.iter().map(template))))
+        ProgramSpec::Exec { command, image } => {
+            let image = image.as_ref().map(|name| format!("image: {}, ", quoted(name))).unwrap_or_default();
+            ("exec", format!("{{ {image}command: {} }}", list(command.iter().map(template))))
         }
         ProgramSpec::Docker { image, command } => {
             let mut fields = vec![format!("image: {}", template(image))];

@@ -276,7 +276,7 @@ fn a_file(dice: &mut Dice, is_exec: bool) -> TaskFile {
 fn a_program(dice: &mut Dice) -> ProgramSpec {
     let command = |dice: &mut Dice, least: u64| (0..least + dice.below(3)).map(|_| dice.template()).collect();
     match dice.below(6) {
-        0 => ProgramSpec::Exec { command: command(dice, 1) },
+        0 => ProgramSpec::Exec { command: command(dice, 1), image: dice.maybe(|_| "python".to_owned()) },
         5 => {
             let all = [
                 ("submit", "https://spark/batches"),

@@ -316,7 +316,7 @@ fn an_order_that_comes_again_changes_nothing() {
 fn what_this_node_cannot_run_fails_to_start_and_says_why() {
     let mut bench = Bench::connected();
     let mut exec = a_launch();
-    exec.program = crate::message::Program::Exec { command: vec!["true".into()] };
+    exec.program = crate::message::Program::Exec { command: vec!["true".into()], image: None };
     let mut elsewhere = a_launch();
     elsewhere.run_dir = Some("/data/runs/../../etc".into());
     let mut here = a_launch();

@@ -11,7 +11,6 @@ use berth_executors::docker::{self, DockerExecutor, ImageConfig, LeashConfig, Vo
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{self, EventSink, Executor};
 use berth_executors::fake::{FakeExecutor, World};
-use berth_executors::policy::Policy;
 use berth_executors::secrets::Secrets;
 use berth_shim::process::Process;
 use berth_shim::record::LogSizes;
@@ -29,6 +28,8 @@ const ROOT: &str = "root";
 const PLACES: &str = "places";
 /// Which images the agent has pulled, in its data directory.
 const IMAGES: &str = "images";
+/// The unpacked images of `exec` tasks, in the agent's data directory.
+const UNPACKED: &str = "unpacked";
 /// Which attempt has which device, in the agent's data directory.
 const DEVICES: &str = "devices";
 
@@ -74,20 +75,6 @@ impl Maker {
     }
 }
 
-pub(super) fn allowed(policy: &config::Policy) -> Policy {
-    Policy {
-        host_paths: policy.host_paths.clone(),
-        writable_paths: policy.writable_paths.clone(),
-        host_network: policy.host_network,
-        no_sandbox: policy.no_sandbox,
-        users: policy.users.clone(),
-        capabilities: policy.capabilities.clone(),
-        devices: policy.devices.clone(),
-        all_system_calls: policy.all_system_calls,
-        privileged: policy.privileged,
-    }
-}
-
 fn devices(config: &config::Agent) -> Devices {
     // The configuration was checked.
     let all = config.other_resources().map(|(_, devices)| devices).unwrap_or_default();
@@ -111,7 +98,7 @@ fn docker_config(
             // The configuration was checked.
             bytes_max: config.image_bytes().unwrap_or(u64::MAX),
         },
-        policy: allowed(policy),
+        policy: policy.clone(),
         devices: devices(config),
         volumes: VolumeConfig {
             shim_program: std::env::current_exe()?,
@@ -141,10 +128,11 @@ fn exec_config(
         cgroup_root: config.cgroup.clone().unwrap_or_else(|| format!("berth-{name}")),
         isolation: IsolationChoice::Best,
         root_dir,
-        policy: allowed(policy),
+        policy: policy.clone(),
         devices: devices(config),
         volumes: std::path::absolute(config.data_dir.join(journal::VOLUMES))?,
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
+        unpacked: std::path::absolute(config.data_dir.join(UNPACKED))?,
         guarded: guarded(config),
         end_with,
         // Only this program needs the raised limit. Its tasks get the limit with which it was started.

@@ -100,8 +100,10 @@ impl Dev {
         let socket = local::address(&config.socket);
         let server = daemons::start_server(&config, tasks).await?;
         // Where tasks can have no sandboxes and networks of their own, they run all the same.
+        let shown = self.shown_dir()?;
         let policy = config::Policy {
-            host_paths: [self.shown_dir()?].into_iter().filter(|dir| dir.parent().is_some()).collect(),
+            image_dir: Some(shown.join("images")),
+            host_paths: [shown].into_iter().filter(|dir| dir.parent().is_some()).collect(),
             host_network: true,
             no_sandbox: true,
             ..config::Policy::default()

@@ -108,8 +108,8 @@ canonical!(Volume { 1: dir, 2: path, 3: read_only });
 /// What an attempt runs, with every variable replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Program {
-    /// A program that the node has.
-    Exec { command: Vec<String> },
+    /// A program that the node has, on the machine or in one of its images.
+    Exec { command: Vec<String>, image: Option<String> },
     /// A container. An empty command means the command of the image.
     Docker { image: String, command: Vec<String> },
     /// Simulated work.
@@ -119,7 +119,7 @@ pub enum Program {
 }
 
 canonical!(enum Program {
-    1: Exec { 1: command },
+    1: Exec { 1: command, 2: image },
     2: Docker { 1: image, 2: command },
     3: Fake { 1: runs_for, 2: exit_code, 3: output },
     4: Transfer,

@@ -135,7 +135,9 @@ impl<'a> Scene<'a> {
 
     fn program(&mut self) -> Result<Program, Error> {
         match &self.spec.program {
-            ProgramSpec::Exec { command } => Ok(Program::Exec { command: self.render_all(command)? }),
+            ProgramSpec::Exec { command, image } => {
+                Ok(Program::Exec { command: self.render_all(command)?, image: image.clone() })
+            }
             ProgramSpec::Docker { image, command } => {
                 Ok(Program::Docker { image: self.render(image)?, command: self.render_all(command)? })
             }

@@ -21,7 +21,7 @@ fn node() -> Registration {
 
 fn exec(name: &str, after: &[u16], command: &[&str]) -> TaskSpec {
     let command = command.iter().map(|text| Template::parse(text).unwrap()).collect();
-    TaskSpec { program: ProgramSpec::Exec { command }, ..a_task(name, after) }
+    TaskSpec { program: ProgramSpec::Exec { command, image: None }, ..a_task(name, after) }
 }
 
 struct Scenario {
@@ -71,7 +71,7 @@ impl Scenario {
 
     fn command(&mut self, place: u16, index: u32) -> Vec<String> {
         match launch_of(self.order(place, index).unwrap()).program {
-            Program::Exec { command } => command,
+            Program::Exec { command, .. } => command,
             other => panic!("{other:?}"),
         }
     }
@@ -173,7 +173,7 @@ fn outputs_of_an_array_are_taken_in_the_order_of_its_indexes() {
     for (index, part) in (0..).zip(["a", "b", "c"]) {
         let attempt = scenario.start(2, index);
         let order = resolve(&scenario.cluster.state, attempt, day_in_utc).unwrap();
-        assert_eq!(launch_of(order).program, Program::Exec { command: vec![part.into()] });
+        assert_eq!(launch_of(order).program, Program::Exec { command: vec![part.into()], image: None });
         scenario.cluster.end(attempt, EndReason::Succeeded);
     }
 }
@@ -259,7 +259,7 @@ fn a_parameter_has_the_value_of_the_run_or_its_default() {
     let mut scenario = Scenario::of_job(JobSpec { params, ..a_job("j", vec![task]) });
     let launch = launch_of(scenario.order(0, 0).unwrap());
     let command = ["load", "orders", "t-1970-01-01T00:16:40Z"].map(str::to_owned).to_vec();
-    assert_eq!(launch.program, Program::Exec { command });
+    assert_eq!(launch.program, Program::Exec { command, image: None });
     assert!(launch.env.contains(&("BERTH_PARAM_TABLE".into(), "orders".into())));
 }
 

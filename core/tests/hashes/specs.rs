@@ -38,7 +38,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("job-spec limits", &limited);
     let length_of = Count::LengthOf { task: 1, key: "parts".into() };
     hashes.add_all("count", &[Count::Single, Count::Fixed(7), length_of, Count::Each(vec!["de".into()])]);
-    hashes.add("program exec", &ProgramSpec::Exec { command: vec![template("sleep"), template("1")] });
+    hashes.add(
+        "program exec",
+        &ProgramSpec::Exec { command: vec![template("sleep"), template("1")], image: None },
+    );
     hashes.add("program docker", &docker());
     hashes.add("program fake", &ProgramSpec::Fake(a_fake()));
     hashes.add("fake", &a_fake());

@@ -1,7 +1,7 @@
 //! Fetches files for a task over HTTP. This runs as the task's user and in its place, so a download reaches no more than the
 //! task itself could, and counts within its limits.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -43,8 +43,11 @@ pub(crate) fn all(files: &[FileOrder]) -> Result<(), Failure> {
         if let FileSource::Download { url, sha256, unpack } = &file.source {
             let path = Path::new(&file.path);
             let draft = fetch(&agent, path, url, sha256)?;
-            let finished =
-                if *unpack { unpack_to(path, &draft) } else { finish(path, &draft, file.executable) };
+            let finished = if *unpack {
+                unpack_to(path, &draft).and_then(|()| fs::remove_file(&draft))
+            } else {
+                finish(path, &draft, file.executable)
+            };
             finished.map_err(|error| failed(&format!("cannot use what is at {url}"), &error, false))?;
         }
     }
@@ -108,8 +111,8 @@ fn finish(path: &Path, draft: &Path, executable: bool) -> io::Result<()> {
 }
 
 /// Unpacks an archive to a directory. Its entries cannot leave the directory, and their owners do not count.
-fn unpack_to(path: &Path, draft: &Path) -> io::Result<()> {
-    let mut file = OpenOptions::new().read(true).open(draft)?;
+pub(crate) fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
+    let mut file = File::open(archive)?;
     let mut first = [0; 4];
     let _ = file.read(&mut first)?;
     file.rewind()?;
@@ -124,8 +127,7 @@ fn unpack_to(path: &Path, draft: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     let mut archive = tar::Archive::new(plain.take(UNPACKED_MAX));
     archive.set_preserve_permissions(false);
-    archive.unpack(path)?;
-    fs::remove_file(draft)
+    archive.unpack(path)
 }
 
 /// Describes an error with its first cause, because archives name only the entry.

@@ -33,6 +33,7 @@ pub mod files;
 mod filter;
 pub mod group;
 mod guard;
+pub mod image;
 mod init;
 mod launch;
 mod leash;

@@ -6,15 +6,14 @@
 mod plan;
 
 use std::ffi::{CStr, CString};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, OFlag, open};
+use nix::fcntl::AT_FDCWD;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::stat::Mode;
-use nix::unistd::{chdir, close, mkdir, pivot_root, symlinkat};
+use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::unistd::{chdir, mkdir, pivot_root, symlinkat};
 
 use crate::progress_socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::record::{SandboxOrder, ShimOrder};
@@ -33,14 +32,14 @@ pub const TMP_DIR: &str = "task/tmp";
 const MACHINE: [&str; 9] = ["/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 /// Where a task sees the folder that came along with its spec.
 const UPLOAD_DIR: &str = "/berth/files";
-/// The settings of the machine's name service. They are often a link to a file outside of [`MACHINE`].
-const NAME_SERVERS: &str = "/etc/resolv.conf";
 
 /// The plan of a root directory.
 #[derive(Debug)]
 pub(crate) struct Root {
     /// Where it is built.
     at: CString,
+    /// The options of the overlay that shows an image behind all pieces.
+    image: Option<CString>,
     /// What the task cannot change, except for what is in `changeable`.
     fixed: Vec<Piece>,
     /// Places in `fixed` that the task can write to. They come first there, so that others can be below them.
@@ -88,20 +87,14 @@ impl Root {
     pub(crate) fn plan(wanted: &SandboxOrder, dir: &Path, order: &ShimOrder) -> io::Result<Root> {
         let mut plan = Plan::new(&wanted.root)?;
         plan.own_file_systems(&dir.join(TMP_DIR))?;
-        for path in MACHINE.iter().map(Path::new).chain(wanted.shows.iter().map(PathBuf::as_path)) {
-            plan.show_fixed(path)?;
+        match &wanted.image {
+            Some(image) => plan.show_image(image)?,
+            None => MACHINE.iter().try_for_each(|path| plan.show_fixed(Path::new(path)))?,
         }
-        if let Ok(file) = fs::canonicalize(NAME_SERVERS)
-            && !plan.is_shown(&file)
-        {
-            plan.file(&file)?;
-            plan.show(&file, &file, Part::Fixed)?;
-        }
+        wanted.shows.iter().try_for_each(|path| plan.show_fixed(path))?;
+        plan.show_names(wanted.name_servers.as_deref())?;
         if let Some(user) = wanted.user {
-            plan.name_user(user, dir)?;
-        }
-        if let (Some(other), Ok(file)) = (&wanted.name_servers, fs::canonicalize(NAME_SERVERS)) {
-            plan.show(other, &file, Part::Fixed)?;
+            plan.name_user(user, dir, wanted.image.as_deref())?;
         }
         if let Some(folder) = &wanted.upload {
             plan.dir(Path::new(UPLOAD_DIR))?;
@@ -168,6 +161,14 @@ impl Root {
         mount(none, c"/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
         let own = Some(c"tmpfs");
         mount(own, self.at.as_c_str(), own, MsFlags::MS_NOSUID, Some(c"mode=755,size=1m"))?;
+        if let Some(options) = &self.image {
+            // The places of all pieces lie over the image, so no link of the image leads a mount astray.
+            let is_place =
+                |piece: &&Piece| matches!(piece, Piece::Dir(_) | Piece::File(_) | Piece::Link { .. });
+            self.fixed.iter().filter(is_place).try_for_each(Piece::make)?;
+            let kind = Some(c"overlay");
+            mount(kind, self.at.as_c_str(), kind, MsFlags::MS_RDONLY, Some(options.as_c_str()))?;
+        }
         make_all(&self.fixed)?;
         let fixed = MountAttributes::READ_ONLY | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_mount(&self.at, fixed, MountAttributes::NONE, true)?;
@@ -187,7 +188,7 @@ impl Root {
 }
 
 fn make_all(pieces: &[Piece]) -> Result<(), Errno> {
-    pieces.iter().try_for_each(Piece::make)
+    pieces.iter().map(Piece::make).filter(|made| *made != Err(Errno::EEXIST)).collect()
 }
 
 impl Piece {
@@ -195,10 +196,7 @@ impl Piece {
         let none: Option<&CStr> = None;
         match self {
             Piece::Dir(path) => mkdir(path.as_c_str(), Mode::from_bits_truncate(0o755)),
-            Piece::File(path) => {
-                let flags = OFlag::O_CREAT | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
-                close(open(path.as_c_str(), flags, Mode::from_bits_truncate(0o644))?)
-            }
+            Piece::File(path) => mknod(path.as_c_str(), SFlag::S_IFREG, Mode::from_bits_truncate(0o644), 0),
             Piece::Link { at, to } => symlinkat(to.as_c_str(), AT_FDCWD, at.as_c_str()),
             Piece::Show { from, at } => {
                 let flags = MsFlags::MS_BIND | MsFlags::MS_REC;

@@ -12,13 +12,14 @@ use berth_core::job_spec::{CAPABILITIES, Network};
 use berth_core::orders::TRANSFER_DIR;
 use berth_core::reason::EndReason;
 use berth_shim::group::Groups;
+use berth_shim::image::Image;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{Fault, ORDER_FILE, Record, SandboxOrder, ShimOrder, VolumeOrder};
 use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR};
 
-use super::Machine;
 use super::queue::Queue;
 use super::request::{Request, Spawned, WatcherHandle, Work};
+use super::{Machine, images};
 use crate::cgroups::{self, GroupLimits};
 use crate::ending;
 use crate::executor::{self, Kind, Launch};
@@ -99,19 +100,21 @@ impl Launcher {
     pub(super) fn run(self, queue: &Queue) {
         while let Some(Work { launch, stopped }) = queue.next() {
             let attempt = launch.attempt;
+            // This comes first, because somebody may stop the task while its image is unpacked.
+            let image = images::of(&self.machine, &launch).map_err(Error::Refused);
             let command = if stopped.load(Ordering::Acquire) {
                 let reason = EndReason::Cancelled("a stop before it began".into());
                 Request::NotStarted { attempt, reason, fault: Fault::Task, leaves_group: false }
             } else {
-                self.try_launch(&launch)
+                self.outcome(&launch, image.and_then(|image| self.launch(&launch, image)))
             };
             self.watcher.send(command);
         }
     }
 
-    fn try_launch(&self, launch: &Launch) -> Request {
+    fn outcome(&self, launch: &Launch, launched: Result<Spawned, Error>) -> Request {
         let attempt = launch.attempt;
-        match self.launch(launch) {
+        match launched {
             Ok(spawned) => Request::Spawned { attempt, spawned },
             Err(error) => {
                 if !matches!(error, Error::StartedBefore) {
@@ -132,8 +135,8 @@ impl Launcher {
         }
     }
 
-    fn launch(&self, launch: &Launch) -> Result<Spawned, Error> {
-        let mut order = self.order(launch)?;
+    fn launch(&self, launch: &Launch, image: Option<Image>) -> Result<Spawned, Error> {
+        let mut order = self.order(launch, image)?;
         // If the file exists, this attempt was started before. The lock is held from here until the shim is
         // gone, because it belongs to the open file, which the shim inherits.
         let mut file = create_order(launch)?;
@@ -155,10 +158,10 @@ impl Launcher {
         self.spawn(launch, file).map_err(Error::Spawn)
     }
 
-    fn order(&self, launch: &Launch) -> Result<ShimOrder, Error> {
+    fn order(&self, launch: &Launch, image: Option<Image>) -> Result<ShimOrder, Error> {
         let transfer = &self.machine.config.transfer_program;
         let command = match (&launch.what.program, transfer) {
-            (executor::Program::Exec { command }, _) => command.clone(),
+            (executor::Program::Exec { command, .. }, _) => command.clone(),
             (executor::Program::Transfer, Some(program)) => {
                 vec![program.display().to_string(), TRANSFER_DIR.to_owned()]
             }
@@ -208,6 +211,7 @@ impl Launcher {
             network,
             volumes: volumes.collect(),
             root: config.root_dir.clone(),
+            image: image.as_ref().map(|image| image.root.clone()),
             shows: config.policy.host_paths.iter().chain(own_program).cloned().collect(),
             shares: config.policy.writable_paths.clone(),
             shares_owner: launch.files_user(),
@@ -218,24 +222,7 @@ impl Launcher {
             devices: launch.what.rights.devices.iter().map(PathBuf::from).collect(),
             all_system_calls: launch.what.rights.all_system_calls,
         });
-        let socket =
-            if sandbox.is_some() { SOCKET_IN_SANDBOX.to_owned() } else { format!("{dir}/{PROGRESS_SOCKET}") };
-        let tmp = if sandbox.is_some() { "/tmp".to_owned() } else { format!("{dir}/{TMP_DIR}") };
-        let mut environment = launch.what.env.clone();
-        // Every program expects these variables. Nothing comes from the agent's own environment, because a
-        // task must not depend on how its agent was started. Values of the job take precedence.
-        for (key, value) in [
-            ("BERTH_OUTPUT", format!("{dir}/{OUTPUT_FILE}")),
-            ("PATH", DEFAULT_PATH.to_owned()),
-            ("HOME", format!("{dir}/{WORK_DIR}")),
-            ("TMPDIR", tmp),
-            ("BERTH_SOCK", socket.clone()),
-            ("NOTIFY_SOCKET", socket),
-        ] {
-            if environment.iter().all(|(set, _)| set != key) {
-                environment.push((key.to_owned(), value));
-            }
-        }
+        let environment = environment(launch, dir, sandbox.is_some(), image);
         Ok(ShimOrder {
             attempt: launch.attempt.0,
             name: launch.name.clone(),
@@ -304,6 +291,32 @@ impl Launcher {
         let (pid, shim) = handle_on(child, Pidfd::of_child)?;
         Ok(Spawned { pid: Some(pid), shim, said })
     }
+}
+
+/// The variables of the job, then those of the image, then those that every program expects. Nothing comes from the
+/// agent's own environment, because a task must not depend on how its agent was started.
+fn environment(launch: &Launch, dir: &str, has_sandbox: bool, image: Option<Image>) -> Vec<(String, String)> {
+    let (socket, tmp) = match has_sandbox {
+        true => (SOCKET_IN_SANDBOX.to_owned(), "/tmp".to_owned()),
+        false => (format!("{dir}/{PROGRESS_SOCKET}"), format!("{dir}/{TMP_DIR}")),
+    };
+    let usual = [
+        ("BERTH_OUTPUT", format!("{dir}/{OUTPUT_FILE}")),
+        ("PATH", DEFAULT_PATH.to_owned()),
+        ("HOME", format!("{dir}/{WORK_DIR}")),
+        ("TMPDIR", tmp),
+        ("BERTH_SOCK", socket.clone()),
+        ("NOTIFY_SOCKET", socket),
+    ];
+    // The task could not write to a home in the image.
+    let of_image = image.into_iter().flat_map(|image| image.environment).filter(|(key, _)| key != "HOME");
+    let mut environment = launch.what.env.clone();
+    for (key, value) in of_image.chain(usual.map(|(key, value)| (key.to_owned(), value))) {
+        if environment.iter().all(|(set, _)| *set != key) {
+            environment.push((key, value));
+        }
+    }
+    environment
 }
 
 /// Returns the pid of a child that was just started, and a handle on it. The pid stays taken until the

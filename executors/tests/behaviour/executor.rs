@@ -44,6 +44,7 @@ impl Run {
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             root_dir: dir.path().join("root"),
             volumes: dir.path().join("volumes"),
+            unpacked: "/nowhere".into(),
             guarded: Vec::new(),
             uploads: "/nowhere".into(),
             // The small machine of the tests has no programs for networks.
@@ -77,7 +78,7 @@ impl Run {
                     cpu_max: None,
                     disk_max: None,
                 },
-                ..a_launch(Program::Exec { command: deeds::command(deed) })
+                ..a_launch(Program::Exec { command: deeds::command(deed), image: None })
             },
         };
         self.executor.start(launch.clone());

@@ -71,6 +71,7 @@ impl ExecGround {
             isolation: self.isolation,
             root_dir: self.dir.path().join("root"),
             volumes: self.dir.path().join("volumes"),
+            unpacked: self.dir.path().join("unpacked"),
             guarded: Vec::new(),
             uploads: "/nowhere".into(),
             policy: self.policy.clone(),
@@ -95,7 +96,8 @@ impl ExecGround {
 
     pub(crate) fn command(&self, command: &[&str]) -> Launch {
         let (attempt, dir) = self.ground.new_attempt();
-        let program = Program::Exec { command: command.iter().map(ToString::to_string).collect() };
+        let program =
+            Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None };
         Launch {
             attempt,
             name: format!("run.step.0.{attempt}"),
@@ -172,9 +174,11 @@ impl Harness for ExecGround {
             Work::IgnoreTerm => "trap '' TERM; echo ready; while :; do sleep 300; done".to_owned(),
             Work::Output(text) => format!("printf '%s' '{text}' > \"$BERTH_OUTPUT\""),
             Work::Print(text) => format!("echo '{text}'"),
-            Work::Missing => return Some(Program::Exec { command: vec!["no-such-program".to_owned()] }),
+            Work::Missing => {
+                return Some(Program::Exec { command: vec!["no-such-program".to_owned()], image: None });
+            }
         };
-        Some(Program::Exec { command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script] })
+        Some(Program::Exec { command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script], image: None })
     }
 
     fn new_attempt(&self) -> (AttemptHandle, PathBuf) {

@@ -23,6 +23,7 @@ fn task(name: &str, after: Vec<u32>) -> v1::TaskSpec {
         after,
         count: Some(v1::task_spec::Count::Single(v1::Single {})),
         program: Some(v1::task_spec::Program::Exec(v1::ExecProgram {
+            image: None,
             command: vec!["/bin/true".to_owned()],
         })),
         retry: Some(v1::Retry { max_attempts: 1, factor_milli: 1000, ..v1::Retry::default() }),
@@ -81,7 +82,7 @@ fn spec_of(bytes: usize) -> v1::JobSpec {
         let mut command = vec!["x".repeat(60_000); bytes / 60_000];
         command.push("x".repeat(last));
         let mut spec = spec();
-        spec.tasks[0].program = Some(v1::task_spec::Program::Exec(v1::ExecProgram { command }));
+        spec.tasks[0].program = Some(v1::task_spec::Program::Exec(v1::ExecProgram { image: None, command }));
         spec
     };
     let small = checked(|spec| *spec = with(1_000)).expect("it is short enough");

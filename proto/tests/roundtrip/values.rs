@@ -50,7 +50,10 @@ fn reparsed(template: Template) -> Template {
 
 fn program() -> impl Strategy<Value = ProgramSpec> {
     prop_oneof![
-        vec(template(), 1..4).prop_map(|command| ProgramSpec::Exec { command }),
+        vec(template(), 1..4).prop_map(|command| ProgramSpec::Exec {
+            image: (command.len() == 2).then(|| "python".into()),
+            command
+        }),
         ("[a-z]{1,9}", vec(template(), 0..4)).prop_map(|(image, command)| ProgramSpec::Docker {
             image: Template::parse(&image).expect("no variables"),
             command,
@@ -454,7 +457,7 @@ pub(crate) fn refusal() -> impl Strategy<Value = Refusal> {
 pub(crate) fn order() -> impl Strategy<Value = Order> {
     let texts = || vec(".{0,8}", 1..4);
     let program = prop_oneof![
-        texts().prop_map(|command| Program::Exec { command }),
+        texts().prop_map(|command| Program::Exec { command, image: None }),
         (".{0,8}", texts()).prop_map(|(image, command)| Program::Docker { image, command }),
         (span(), any::<i32>(), ".{0,8}").prop_map(|(runs_for, exit_code, output)| Program::Fake {
             runs_for,

@@ -127,7 +127,7 @@ fn a_node_takes_no_more_than_its_capacity_and_only_what_it_can_run() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let big = TaskSpec { resources: [("cpu".into(), 3000)].into(), ..a_task("a", &[]) };
-    let exec = ProgramSpec::Exec { command: vec![Template::literal("/bin/true")] };
+    let exec = ProgramSpec::Exec { command: vec![Template::literal("/bin/true")], image: None };
     let run = cluster.run(a_job(
         "j",
         vec![

@@ -210,7 +210,7 @@ fn a_tenant_is_placed_up_to_its_limit_and_no_further() {
 fn an_executor_that_no_node_offers_waits_and_holds_up_nothing() {
     let mut led = Led::new();
     led.node(a_node("n1"));
-    let program = ProgramSpec::Exec { command: vec![Template::literal("true")] };
+    let program = ProgramSpec::Exec { command: vec![Template::literal("true")], image: None };
     led.run(a_job("j", vec![TaskSpec { program, ..a_task("a", &[]) }, a_task("b", &[])]));
     assert_eq!(led.pass(100), ["n1"]);
     let mut node = a_node("n2");

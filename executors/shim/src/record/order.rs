@@ -66,6 +66,8 @@ pub struct ShimOrder {
 pub struct SandboxOrder {
     /// An empty directory. Each task has its root directory there, unseen by others.
     pub root: PathBuf,
+    /// The root file system that the task sees in place of the programs and settings of the machine.
+    pub image: Option<PathBuf>,
     /// Files and directories of the machine that the task sees beside the usual ones. It cannot change them.
     pub shows: Vec<PathBuf>,
     /// Directories of the machine that the task sees, and can change as far as their permissions let its user.
@@ -161,6 +163,7 @@ pub struct VolumeOrder {
 impl SandboxOrder {
     fn put(&self, fields: &mut Fields) {
         fields.put("root", self.root.display());
+        fields.put_some("image", self.image.as_ref().map(|path| path.display()));
         for path in &self.shows {
             fields.put("shows", path.display());
         }
@@ -203,6 +206,7 @@ impl SandboxOrder {
         });
         Ok(Some(SandboxOrder {
             root,
+            image: fields.get("image")?,
             shows: paths("shows"),
             shares: paths("shares"),
             shares_owner: fields.get("shares_owner")?,

@@ -24,6 +24,7 @@ fn an_order() -> ShimOrder {
             groups: vec![44, 110],
             capabilities: vec![10, 13],
             devices: vec!["/dev/fuse".into()],
+            image: Some("/images/a b".into()),
             all_system_calls: true,
             volumes: vec![VolumeOrder { from: "/v/a.b.1".into(), at: "/data".into(), read_only: true }],
         }),

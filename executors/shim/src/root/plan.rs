@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
 
 use super::{Piece, Root};
+use crate::image;
 use crate::record::{SandboxOrder, VolumeOrder};
 use crate::view::{Users, View};
 
@@ -30,6 +32,9 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 ];
 /// The users of the machine.
 const USERS: &str = "/etc/passwd";
+const NAME_SERVERS: &str = "/etc/resolv.conf";
+const HOSTS: &str = "/etc/hosts";
+
 /// The part of the plan to which a piece belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
@@ -49,6 +54,7 @@ impl Plan {
     pub(super) fn new(at: &Path) -> io::Result<Plan> {
         let root = Root {
             at: c_string(at)?,
+            image: None,
             fixed: Vec::new(),
             changeable: Vec::new(),
             writable: Vec::new(),
@@ -111,8 +117,11 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes an empty file, on which another can be shown.
+    /// Makes an empty file, on which another can be shown, unless a directory that is shown has the file.
     pub(super) fn file(&mut self, path: &Path) -> io::Result<()> {
+        if self.is_shown(path) {
+            return Ok(());
+        }
         if let Some(above) = path.parent() {
             self.dir(above)?;
         }
@@ -131,9 +140,33 @@ impl Plan {
         Ok(())
     }
 
+    pub(super) fn show_image(&mut self, image: &Path) -> io::Result<()> {
+        let escaped = |path: &Path| path.to_string_lossy().replace(':', "\\:").replace(',', "\\,");
+        self.root.image = Some(CString::new(format!("lowerdir={}:{}", escaped(&self.at), escaped(image)))?);
+        self.show_fixed(Path::new(HOSTS))
+    }
+
+    /// Shows the settings of the machine's name service, or the `other` ones in their place.
+    pub(super) fn show_names(&mut self, other: Option<&Path>) -> io::Result<()> {
+        // On the machine they are often a link to a file that the task does not see.
+        let usual = Path::new(NAME_SERVERS);
+        let Ok(file) = fs::canonicalize(usual) else { return Ok(()) };
+        let at = if self.is_shown(usual) { &file } else { usual };
+        if other.is_none() && self.is_shown(at) {
+            return Ok(());
+        }
+        self.file(at)?;
+        self.show(other.unwrap_or(&file), at, Part::Fixed)
+    }
+
     /// Gives the task's user a name in its own copy of the list of users. Programs such as ssh refuse to run without.
-    pub(super) fn name_user(&mut self, user: u32, dir: &Path) -> io::Result<()> {
-        let mut users = fs::read(USERS).unwrap_or_default();
+    pub(super) fn name_user(&mut self, user: u32, dir: &Path, image: Option<&Path>) -> io::Result<()> {
+        let read = |file: fs::File| fs::read(format!("/proc/self/fd/{}", file.as_raw_fd())).ok();
+        let users = match image {
+            Some(image) => image::find(image, Path::new(USERS)).and_then(read),
+            None => fs::read(USERS).ok(),
+        };
+        let mut users = users.unwrap_or_default();
         let number = user.to_string();
         let is_known = |line: &[u8]| line.split(|byte| *byte == b':').nth(2) == Some(number.as_bytes());
         if users.is_empty() || users.split(|byte| *byte == b'\n').any(is_known) {
@@ -145,6 +178,7 @@ impl Plan {
         users.extend_from_slice(format!("berth:x:{user}:{user}::/tmp:/bin/sh\n").as_bytes());
         let own = dir.join("users");
         fs::write(&own, users)?;
+        self.file(Path::new(USERS))?;
         self.show(&own, Path::new(USERS), Part::Fixed)
     }
 

@@ -22,6 +22,7 @@ fn a_machine() -> Machine {
         isolation: IsolationChoice::Plain,
         root_dir: "/nowhere/root".into(),
         volumes: "/nowhere/volumes".into(),
+        unpacked: "/nowhere".into(),
         guarded: Vec::new(),
         uploads: "/nowhere".into(),
         policy: Policy::default(),

@@ -21,7 +21,8 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             }
             let command = each(exec.command, "command", |text| template(&text, ""))
                 .map_err(|error| error.inside("exec"))?;
-            Ok(ProgramSpec::Exec { command })
+            exec.image.iter().try_for_each(|image| name(image, Named::Ours, "exec.image"))?;
+            Ok(ProgramSpec::Exec { command, image: exec.image })
         }
         v1::task_spec::Program::Docker(docker) => {
             if docker.image.is_empty() {
@@ -159,8 +160,8 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
     let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports } = &task.container;
     let texts = |command: &[Template]| command.iter().map(Template::to_string).collect();
     match &task.program {
-        ProgramSpec::Exec { command } => {
-            v1::task_spec::Program::Exec(v1::ExecProgram { command: texts(command) })
+        ProgramSpec::Exec { command, image } => {
+            v1::task_spec::Program::Exec(v1::ExecProgram { command: texts(command), image: image.clone() })
         }
         ProgramSpec::Docker { image, command } => v1::task_spec::Program::Docker(v1::DockerProgram {
             image: image.to_string(),
