@@ -106,7 +106,13 @@ impl Cluster {
     /// The memory of the servers and then of the agent, in bytes. Processes share the pages of their program;
     /// each page counts in equal parts for all of them.
     pub(crate) fn memory(&self) -> Result<Vec<u64>> {
-        self.processes.iter().map(Process::memory).collect()
+        self.processes.iter().map(|process| memory(process.child.id(), "Pss:")).collect()
+    }
+
+    /// The memory that each shim has for itself alone, in bytes. Shims are the grandchildren of the agent.
+    pub(crate) fn memory_of_shims(&self) -> Result<Vec<u64>> {
+        let agent = self.processes.last().context("no agent")?.child.id();
+        children(agent).flat_map(children).map(|shim| memory(shim, "Private_Dirty:")).collect()
     }
 
     /// An agent keeps its control groups for its next start. Here there is no next start.
@@ -178,14 +184,6 @@ impl Process {
         Ok(Duration::from_millis(10 * ticks.sum::<Result<u64, _>>()?))
     }
 
-    fn memory(&self) -> Result<u64> {
-        let text = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.child.id()))?;
-        let line =
-            text.lines().find_map(|line| line.strip_prefix("Pss:")).context("the kernel says no Pss")?;
-        let kib: u64 = line.split_whitespace().next().context("Pss without a number")?.parse()?;
-        Ok(kib * 1024)
-    }
-
     /// Asks the process to stop, and waits until it has ended.
     fn stop(&mut self) -> Result<()> {
         let asked = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status()?;
@@ -207,6 +205,21 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// One of the kernel's sums over the memory of a process, in bytes.
+fn memory(pid: u32, sum: &str) -> Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
+    let kib = text.lines().find_map(|line| line.strip_prefix(sum)?.split_whitespace().next());
+    Ok(kib.with_context(|| format!("the kernel says no {sum}"))?.parse::<u64>()? * 1024)
+}
+
+fn children(parent: u32) -> impl Iterator<Item = u32> {
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(move |pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+        status.is_ok_and(|status| status.contains(&format!("\nPPid:\t{parent}\n")))
+    })
 }
 
 /// The product's binary, which is built next to this one.

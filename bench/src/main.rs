@@ -6,6 +6,7 @@
 //!   time       100,000 schedules due at one instant, and the memory of 1,000,000 that wait
 //!   log        proposals through three member processes, beside what the disk can do
 //!   launch     1,000 jobs of `/bin/true` through a cluster of processes, beside a plain loop that starts them
+//!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
 //!   fires      1,000 jobs that start each second, through a cluster of processes
 //!   copies     1 GiB in one file, and small files, beside `cp`
 //!   footprint  the size of the binary, and the memory of an idle server and agent
@@ -34,6 +35,8 @@ mod log;
 mod cluster;
 mod launch;
 
+mod array;
+
 mod fires;
 
 mod copies;
@@ -54,11 +57,12 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 7] = [
+const BENCHMARKS: [(&str, Benchmark); 8] = [
     ("state", state::run),
     ("time", time::run),
     ("log", log::run),
     ("launch", launch::run),
+    ("array", array::run),
     ("fires", fires::run),
     ("copies", copies::run),
     ("footprint", footprint::run),

@@ -8,7 +8,8 @@ use crate::machine::Machine;
 use crate::stores::{self, Programs};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 8] = ["all", "copies", "fires", "footprint", "launch", "log", "state", "time"];
+const BENCHMARKS: [&str; 9] =
+    ["all", "array", "copies", "fires", "footprint", "launch", "log", "state", "time"];
 /// With `all`: measures README's first build too, which takes minutes.
 const BUILD: &str = "--build";
 

@@ -39,7 +39,7 @@ usage: cargo xtask <verb>
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
                              the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
                              or lying-disks; a story tells what happens
-  bench copies|fires|footprint|launch|log|state|time [--short]
+  bench array|copies|fires|footprint|launch|log|state|time [--short]
                              a benchmark, built as packages are (profile dist)
   bench all [--build] [--keep]
                              all of them in a short form, beside the ratios in docs/benchmarks.md; --build also

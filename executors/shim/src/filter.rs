@@ -97,7 +97,6 @@ const FIRST_ARGUMENT: u32 = 16;
 
 const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
 const EQUALS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
-#[cfg(target_arch = "x86_64")]
 const AT_LEAST: u32 = libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K;
 const HAS_ANY: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
 const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
@@ -114,9 +113,6 @@ pub(crate) fn program() -> Vec<sock_filter> {
     ];
     #[cfg(target_arch = "x86_64")]
     program.extend([step(AT_LEAST, 0, 1, X32), step(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS)]);
-    for call in DENIED {
-        program.extend([step(EQUALS, 0, 1, number(*call)), step(RETURN, 0, 0, deny)]);
-    }
     program.extend([
         // A filter cannot read the flags of `clone3`. Without it, programs use `clone`.
         step(EQUALS, 0, 1, number(libc::SYS_clone3)),
@@ -126,13 +122,32 @@ pub(crate) fn program() -> Vec<sock_filter> {
         step(HAS_ANY, 0, 1, NAMESPACES.unsigned_abs()),
         step(RETURN, 0, 0, deny),
         step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-        step(EQUALS, 0, 3, number(libc::SYS_personality)),
+        step(EQUALS, 0, 4, number(libc::SYS_personality)),
         step(LOAD, 0, 0, FIRST_ARGUMENT),
         step(EQUALS, 1, 0, ASK),
         step(RETURN, 0, 0, deny),
         step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ]);
+    let mut denied: Vec<u32> = DENIED.iter().copied().map(number).collect();
+    denied.sort_unstable();
+    program.extend(search(&denied, deny));
     program
+}
+
+/// A binary search that answers `deny` for these sorted numbers and allows all others. At the start of each task the
+/// kernel runs the filter for every call that there is, so a plain list would make the start slower.
+fn search(denied: &[u32], deny: u32) -> Vec<sock_filter> {
+    let over = |steps: usize| u8::try_from(steps).expect("the list is short enough for one jump");
+    if denied.len() <= 4 {
+        let tests =
+            denied.iter().enumerate().map(|(at, call)| step(EQUALS, over(denied.len() - at), 0, *call));
+        return tests
+            .chain([libc::SECCOMP_RET_ALLOW, deny].map(|answer| step(RETURN, 0, 0, answer)))
+            .collect();
+    }
+    let (low, high) = denied.split_at(denied.len() / 2);
+    let low = search(low, deny);
+    [vec![step(AT_LEAST, over(low.len()), 0, high[0])], low, search(high, deny)].concat()
 }
 
 fn step(code: u32, jt: u8, jf: u8, k: u32) -> sock_filter {
@@ -141,4 +156,40 @@ fn step(code: u32, jt: u8, jf: u8, k: u32) -> sock_filter {
 
 fn number(call: i64) -> u32 {
     u32::try_from(call).expect("numbers of calls are small")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs the filter as the kernel does.
+    fn answer(arch: u32, call: i64, argument: u32) -> u32 {
+        let (program, mut at, mut value) = (program(), 0, 0);
+        loop {
+            let sock_filter { code, jt, jf, k } = program[at];
+            let jump = |holds| usize::from(if holds { jt } else { jf });
+            at += 1;
+            match (u32::from(code), k) {
+                (LOAD, NUMBER) => value = number(call),
+                (LOAD, ARCH) => value = arch,
+                (LOAD, FIRST_ARGUMENT) => value = argument,
+                (EQUALS, _) => at += jump(value == k),
+                (AT_LEAST, _) => at += jump(value >= k),
+                (HAS_ANY, _) => at += jump(value & k != 0),
+                (RETURN, _) => return k,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn exactly_the_listed_calls_are_denied() {
+        for (argument, also) in [(0, libc::SYS_personality), (ASK, libc::SYS_clone)] {
+            for call in 0..1024 {
+                let is_denied = DENIED.contains(&call) || [also, libc::SYS_clone3].contains(&call);
+                assert_eq!(answer(OWN_ARCH, call, argument) != libc::SECCOMP_RET_ALLOW, is_denied, "{call}");
+                assert_eq!(answer(3, call, argument), libc::SECCOMP_RET_KILL_PROCESS);
+            }
+        }
+    }
 }

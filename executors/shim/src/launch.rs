@@ -260,12 +260,12 @@ impl Prepared {
         if !self.fetch() {
             return Ok(127);
         }
-        let task = sys::clone_process(Namespaces::None, None, || {
+        let task = sys::start_program(&|| {
             let (step, errno) = self.exec();
             self.report(step, errno);
             127
         })
-        .map_err(|_| fork(Errno::last()))?;
+        .map_err(fork)?;
         Ok(init::run(Pid::from_raw(task), status.as_fd(), self.null.as_fd()))
     }
 

@@ -76,6 +76,23 @@ pub(crate) fn clone_process(
     }
 }
 
+/// Starts a process that runs `child` in the memory of this one, which saves a copy of that memory. Returns its pid
+/// when it has become another program or has ended. `child` must allocate nothing, and all signals must be blocked.
+pub(crate) fn start_program<F: Fn() -> i32>(child: &F) -> Result<i32, Errno> {
+    extern "C" fn begin<F: Fn() -> i32>(child: *mut libc::c_void) -> i32 {
+        // SAFETY: this is the reference from below, and its owner waits.
+        (unsafe { &*child.cast::<F>() })()
+    }
+    // 256 KiB, aligned as a stack must be. Pages that are not used cost nothing.
+    let mut stack = Box::<[u128]>::new_uninit_slice(16 << 10);
+    let (top, flags) = (stack.as_mut_ptr_range().end, libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD);
+    // SAFETY: the only thread of this process stands still until the child has left its memory, so stack and closure
+    // outlive their use, and nothing runs beside the child. A panic cannot unwind out of `begin`.
+    Errno::result(unsafe {
+        libc::clone(begin::<F>, top.cast(), flags, ptr::from_ref(child).cast_mut().cast())
+    })
+}
+
 /// What can be said of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MountAttributes(u64);
