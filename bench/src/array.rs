@@ -43,7 +43,9 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.tell("a plain loop of spawn and wait", &format!("{} /s", short(plain.value)));
     report.aim(Row::rate("tasks", rate, &plain), AIM);
     let shown = PROGRAMS.map(|dir| format!("--ro-bind-try {dir} {dir}")).join(" ");
-    let bubblewrap = format!("bwrap --unshare-all {shown} --proc /proc --dev /dev --tmpfs /tmp /bin/true");
+    // Berth uses its networks again, so this peer need not make any.
+    let bubblewrap =
+        format!("bwrap --unshare-all --share-net {shown} --proc /proc --dev /dev --tmpfs /tmp /bin/true");
     let at = directory.path();
     for (name, measured) in [
         ("bubblewrap", peer(at, &bubblewrap)),

@@ -72,7 +72,8 @@ impl View {
             return Err(Gap);
         }
         let first = self.events.binary_search_by(|past| past.id.cmp(&last)).map_or_else(|at| at, |at| at + 1);
-        Ok(self.events.iter().skip(first))
+        // `skip` would walk through all older events, for each view and each watcher.
+        Ok((first..self.events.len()).map(|at| &self.events[at]))
     }
 
     /// The id of the last event.
