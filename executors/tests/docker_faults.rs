@@ -147,7 +147,7 @@ fn a_container_on_a_leash_ends_though_its_engine_hangs() {
     symlink(ground.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     let config = Config { host: Some(socket.display().to_string()), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut agent = docker_ground::Agent { executor: DockerExecutor::new(config, sink), events };
+    let mut agent = docker_ground::Agent { executor: docker_ground::heard(config, sink), events };
     let leashed = on_a_leash(&ground);
     agent.executor.start(leashed.clone());
     agent.wait_started(&leashed);
@@ -257,7 +257,7 @@ fn a_container_of_no_known_attempt_is_removed_and_one_of_a_known_attempt_is_not(
     drop(agent);
     let config = Config { sweep_every: Duration::from_millis(300), ..ground.config() };
     let (sink, _events) = sync_channel(16);
-    let mut later = DockerExecutor::new(config, sink);
+    let mut later = docker_ground::heard(config, sink);
     let [known, forgotten] = &launches;
     later.recover(vec![known.clone()]);
     wait_for("the removal", || ground.containers() == [ground.container(known)]);
@@ -268,7 +268,7 @@ fn a_container_of_no_known_attempt_is_removed_and_one_of_a_known_attempt_is_not(
 fn leave(ground: &DockerGround, agent: &str, home: Option<Home>) -> String {
     let config = Config { agent: agent.to_owned(), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut executor = DockerExecutor::new(config, sink);
+    let mut executor = docker_ground::heard(config, sink);
     home.into_iter().for_each(|home| executor.welcomed(home));
     let launch = ground.command(&["sleep", "300"]);
     executor.start(launch.clone());
@@ -297,7 +297,7 @@ fn what_an_earlier_data_directory_of_the_node_left_behind_is_removed_and_nothing
     ];
     let config = Config { sweep_every: Duration::from_millis(100), ..ground.config() };
     let (sink, _events) = sync_channel(16);
-    let mut executor = DockerExecutor::new(config, sink);
+    let mut executor = docker_ground::heard(config, sink);
     executor.recover(Vec::new());
     executor.welcomed(home(1, 2, 8));
     let exists = |name: &str| {
@@ -582,7 +582,7 @@ fn an_image_that_the_node_does_not_have_is_pulled_once_for_all_that_wait() {
     note.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
     let (sink, _events) = sync_channel(16);
     let mut later =
-        DockerExecutor::new(Config { sweep_every: Duration::from_millis(200), ..ground.config() }, sink);
+        docker_ground::heard(Config { sweep_every: Duration::from_millis(200), ..ground.config() }, sink);
     later.recover(Vec::new());
     let there = || ground.engine(async |docker| docker.inspect_image(&name).await).is_ok();
     wait_for("the end of the image", || !there());
@@ -608,7 +608,7 @@ fn without_an_engine_it_is_unavailable_until_there_is_one() {
     let socket = ground.path().join("docker.sock");
     let config = Config { host: Some(format!("unix://{}", socket.display())), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut executor = DockerExecutor::new(config, sink);
+    let mut executor = docker_ground::heard(config, sink);
     match executor.health() {
         Health::Unavailable { reason } => {
             assert!(
@@ -643,7 +643,7 @@ fn a_running_task_outlasts_a_time_without_engine_at_the_agents_start() {
     let socket = ground.path().join("docker.sock");
     let config = Config { host: Some(socket.display().to_string()), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut later = DockerExecutor::new(config, sink);
+    let mut later = docker_ground::heard(config, sink);
     let found = later.recover(vec![launch.clone()]);
     assert!(matches!(&found[..], [Found::Running { .. }]), "{found:?}");
     symlink(ground.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
@@ -685,7 +685,7 @@ fn what_a_container_leaves_in_a_directory_of_the_node_belongs_to_the_next_one_of
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let policy = Policy { writable_paths: vec![dir.path().to_owned()], ..Policy::default() };
     let (sink, events) = sync_channel(16);
-    let executor = DockerExecutor::new(Config { policy, ..ground.config() }, sink);
+    let executor = docker_ground::heard(Config { policy, ..ground.config() }, sink);
     let mut agent = docker_ground::Agent { executor, events };
     let file = dir.path().join("users");
     for (user, expected) in [(1_900_000_001, "1900000001\n"), (1_900_000_002, "1900000001\n1900000002\n")] {
@@ -754,7 +754,7 @@ fn a_host_that_is_no_local_socket_is_refused() {
         },
         uploads: "/nowhere".into(),
     };
-    match DockerExecutor::new(config, sink).health() {
+    match docker_ground::heard(config, sink).health() {
         Health::Unavailable { reason } => assert!(reason.contains("tcp://10.0.0.1:2375"), "{reason}"),
         other @ Health::Ready { .. } => panic!("{other:?}"),
     }

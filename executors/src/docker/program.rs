@@ -78,7 +78,8 @@ async fn look(engine: &Engine, container: &str, mut path: String) -> Result<Find
     for _ in 0..LINKS_MAX {
         match engine.stat(container, &path).await? {
             None => return Ok(Finding::Nothing),
-            Some(stat) if !stat.link.is_empty() => path = stat.link,
+            // Podman names a plain file as its own target.
+            Some(stat) if !stat.link.is_empty() && stat.link != path => path = stat.link,
             Some(stat) if stat.mode & EXECUTABLE != 0 && stat.mode & DIRECTORY == 0 => {
                 return Ok(Finding::Program);
             }

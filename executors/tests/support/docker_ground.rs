@@ -16,7 +16,7 @@ use berth_core::id::AttemptHandle;
 use berth_core::orders;
 use berth_executors::contract::{Ground, Harness, Work};
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, LeashConfig, SWEEP_EVERY, VolumeConfig};
-use berth_executors::executor::{End, Event, EventSink, Executor, Launch, Limits, Program};
+use berth_executors::executor::{End, Event, EventSink, Executor, Health, Launch, Limits, Program};
 use berth_executors::policy::Policy;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::boot_id;
@@ -91,7 +91,7 @@ impl DockerGround {
     }
 
     pub(crate) fn docker(&self, sink: EventSink) -> DockerExecutor {
-        DockerExecutor::new(self.config(), sink)
+        heard(self.config(), sink)
     }
 
     pub(crate) fn start(&self) -> Agent {
@@ -251,4 +251,14 @@ pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "{what} did not come in time");
         std::thread::sleep(Duration::from_millis(10));
     }
+}
+
+/// Makes an executor, and waits until it knows how its engine is.
+pub(crate) fn heard(config: Config, sink: EventSink) -> DockerExecutor {
+    let executor = DockerExecutor::new(config, sink);
+    wait_for(
+        "the first answer of the engine",
+        || !matches!(executor.health(), Health::Unavailable { reason } if reason.contains("not heard yet")),
+    );
+    executor
 }
