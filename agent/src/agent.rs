@@ -16,7 +16,6 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
@@ -37,7 +36,6 @@ use crate::disk::Files;
 use crate::effect::Answer;
 use crate::inventory::{Capacity, Inventory, SharedDir};
 use crate::journal;
-use crate::logs::{LogSource, Segments, Sources};
 use crate::performer::{Paths, Performer};
 use crate::retention::Retention;
 use crate::supervisor::{self, Figures, Input, Located, Opened};
@@ -205,8 +203,6 @@ pub struct Parts {
     pub retired: RetiredExecutors,
     /// The events of the executors; see [`executor_events`].
     pub events: Receiver<Event>,
-    /// Where logs are, for the kinds whose logs the shim does not write.
-    pub log_sources: BTreeMap<ExecutorKind, Arc<dyn LogSource>>,
     /// For `/metrics`.
     pub registry: Registry,
 }
@@ -278,11 +274,6 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
     let (requests, inbox) = mpsc::channel(QUEUE);
     let handle = AgentHandle { requests };
     events::forward(parts.events, handle.clone(), tasks).map_err(Error::Thread)?;
-    // The logs of an executor's attempts stay when the node no longer offers the executor.
-    let mut sources: Sources = [ExecutorKind::Exec, ExecutorKind::Docker, ExecutorKind::Fake]
-        .map(|kind| (kind, Arc::new(Segments) as Arc<dyn LogSource>))
-        .into();
-    sources.extend(parts.log_sources);
     let (performer, batches) = sync_channel(1);
     let performing = Performing {
         performer: Performer::new(journal, parts.executors, paths),
@@ -299,7 +290,6 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
         contact,
         run_dirs: run_dirs::RunDirs::new(run_dirs.clone()),
         config,
-        sources,
         reception: Reception::new(handle.clone(), hosts, run_dirs),
         meters: meters::Meters::new(&parts.registry),
         handle: handle.clone(),

@@ -2,27 +2,22 @@
 //!
 //! ```text
 //! open, credit, cancel ──> LogServer ──pump──> data, gap, end, error
-//!                             └─ LogSource, one for each kind of executor
 //! ```
 //! A reader gets no more bytes than it has given credit for, so a slow reader costs no memory. Bytes that no
 //! longer exist show as a gap.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use berth_core::id::AttemptHandle;
-use berth_core::job_spec::ExecutorKind;
 use berth_core::time::Millis;
 
 pub use berth_shim::log::Stream;
-pub use source::{From, LogReader, LogSource, Segments};
 
 use crate::clock::Boot;
 use crate::supervisor::Located;
 use reading::{Reading, Turn};
 
 mod reading;
-mod source;
 #[cfg(test)]
 mod tests;
 
@@ -45,6 +40,21 @@ pub struct Open {
     pub credit: u64,
     /// Whether to say when the data was written.
     pub times: bool,
+}
+
+/// Where reading begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum From {
+    #[default]
+    Start,
+    /// This many bytes after the beginning of the stream.
+    Offset(u64),
+    /// This many bytes before the end.
+    TailBytes(u64),
+    /// This many lines before the end.
+    TailLines(u64),
+    /// At what was written since this time, in milliseconds since the Unix epoch.
+    Since(u64),
 }
 
 /// A part of an answer.
@@ -80,21 +90,17 @@ pub struct Pumped {
     pub again: bool,
 }
 
-/// The source of logs for each kind of executor.
-pub type Sources = BTreeMap<ExecutorKind, Arc<dyn LogSource>>;
-
 /// All logs that are being read over one connection.
 #[derive(Debug)]
 pub struct LogServer {
-    sources: Sources,
     open: BTreeMap<u64, Reading>,
     open_max: usize,
 }
 
 impl LogServer {
     /// Makes a server that reads at most `open_max` logs at the same time.
-    pub fn new(sources: Sources, open_max: usize) -> LogServer {
-        LogServer { sources, open: BTreeMap::new(), open_max }
+    pub fn new(open_max: usize) -> LogServer {
+        LogServer { open: BTreeMap::new(), open_max }
     }
 
     /// Begins to read for the request `id`; `located` says where the attempt's directory is. Returns a frame
@@ -104,12 +110,11 @@ impl LogServer {
             let message = format!("the node reads {} logs already", self.open_max);
             return Some(Frame::Error { code: ErrorCode::Full, message });
         }
-        let source = located.and_then(|located| Some((located, self.sources.get(&located.kind)?)));
-        let Some((located, source)) = source else {
+        let Some(located) = located else {
             let message = "the node has no logs of this attempt".to_owned();
             return Some(Frame::Error { code: ErrorCode::UnknownAttempt, message });
         };
-        match Reading::new(&**source, located, open, now) {
+        match Reading::new(located, open, now) {
             Ok(reading) => {
                 self.open.insert(id, reading);
                 None

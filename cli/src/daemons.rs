@@ -209,7 +209,7 @@ pub(crate) async fn start_agent(
     let executors = maker.make_all(config);
     let missing = executors::missing(&executors);
     let retired = Box::new(move |kind| Some(maker.make(kind)));
-    let parts = Parts { executors, retired, events, log_sources: [].into(), registry };
+    let parts = Parts { executors, retired, events, registry };
     // The start blocks: it reads files and looks for earlier attempts.
     tokio::task::block_in_place(|| agent::start(settings, parts, tasks))
         .map_err(|error| cannot(AGENT, &error))?;

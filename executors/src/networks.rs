@@ -13,26 +13,25 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
 
-use berth_shim::DEFAULT_PATH;
-use berth_shim::process::Pidfd;
 use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::Signal;
+
+use program::run;
+pub(crate) use rules::guard_containers;
+use rules::{guard_all, set_rules};
+
+mod program;
+mod rules;
 
 /// Where the kernel's networks have names.
 const DIR: &str = "/run/netns";
 /// Only one agent of a machine makes networks at a time.
 const LOCK: &str = "/run/berth-networks.lock";
-/// The names of all interfaces of the machine that lead to tasks begin with this.
-const INTERFACE: &str = "berth";
-/// As above, without the network of containers.
+/// The names of the interfaces that lead to `exec` tasks begin with this.
 const OF_PROGRAMS: &str = "berth-t";
 /// The interface of the network of containers.
 pub(crate) const OF_CONTAINERS: &str = "berth-docker";
@@ -40,18 +39,6 @@ pub(crate) const OF_CONTAINERS: &str = "berth-docker";
 const GATEWAY: &str = "169.254.1.1";
 /// The addresses of tasks. They are reserved for tests of devices, so no other machine has them.
 const RANGE: (Ipv4Addr, u32) = (Ipv4Addr::new(198, 18, 0, 0), 1 << 17);
-const RANGE_TEXT: &str = "198.18.0.0/15";
-/// The chain with the rules for what comes from tasks.
-const CHAIN: &str = "BERTH-TASKS";
-/// Addresses that a machine has only for itself and its cloud.
-const MACHINE_ONLY: &str = "169.254.0.0/16";
-/// The usual ports of Berth's servers and agents. Tasks reach them on no machine.
-const USUAL_PORTS: &str = "7070:7073";
-/// How often the name of a server is looked up, and the pause between.
-const NAME_TRIES: u32 = 1_000;
-const NAME_PAUSE: Duration = Duration::from_secs(10);
-/// How long `ip` or `iptables` may take.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How many networks are made at once, at least and at most.
 const AT_ONCE: (usize, usize) = (4, 32);
 
@@ -193,11 +180,7 @@ impl Networks {
 pub fn remove(owner: &str) {
     let prefix = prefix(owner);
     delete(&names().filter(|name| name.starts_with(&prefix)).collect::<Vec<String>>());
-    let rules = run("iptables", &["-w", "-S", CHAIN], "").unwrap_or_default();
-    for rule in rules.lines().filter(|rule| rule.contains(&prefix)) {
-        let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
-        let _ = iptables(&[&["-D"], &words[..]].concat());
-    }
+    rules::remove(&prefix);
 }
 
 /// The file with the name servers that tasks reach, if it is not the machine's own. That one may name a server on the
@@ -300,126 +283,14 @@ fn address(number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(RANGE.0.to_bits() + number)
 }
 
-/// Adds the rules that all agents of a machine share, unless they are there.
-fn set_rules() -> Result<(), String> {
-    let (from_tasks, from_programs) = (format!("{INTERFACE}+"), format!("{OF_PROGRAMS}+"));
-    // This fails if the chain is there. An agent may have been cut off before it had all rules.
-    let _ = iptables(&["-N", CHAIN]);
-    for rule in [
-        &["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"][..],
-        // In some clouds, the name server has such an address.
-        &["-d", MACHINE_ONLY, "-p", "udp", "--dport", "53", "-j", "RETURN"],
-        &["-d", MACHINE_ONLY, "-p", "tcp", "--dport", "53", "-j", "RETURN"],
-        &["-d", MACHINE_ONLY, "-j", "REJECT"],
-        &["-o", &from_tasks, "-j", "REJECT"],
-        &["-p", "tcp", "--dport", USUAL_PORTS, "-j", "REJECT"],
-    ] {
-        let rule = [&[CHAIN], rule].concat();
-        if iptables(&[&["-C"], &rule[..]].concat()).is_err() {
-            iptables(&[&["-A"], &rule[..]].concat())?;
-        }
-    }
-    // Other machines may send packets to a task only if it has begun the conversation.
-    let to_programs = ["FORWARD", "-o", &from_programs, "-m", "conntrack"];
-    let answers = ["--ctstate", "ESTABLISHED,RELATED"];
-    ensure(&[&to_programs[..], &answers, &["-j", "ACCEPT"]].concat())?;
-    ensure(&[&to_programs[..], &["!"], &answers, &["-j", "REJECT"]].concat())?;
-    // Each is put before those that are there, so the last one comes first.
-    ensure(&["FORWARD", "-i", &from_programs, "-j", "ACCEPT"])?;
-    ensure(&["FORWARD", "-i", &from_tasks, "-j", CHAIN])?;
-    ensure(&["INPUT", "-i", &from_tasks, "-j", CHAIN])?;
-    ensure(&["POSTROUTING", "-t", "nat", "-s", RANGE_TEXT, "!", "-o", &from_tasks, "-j", "MASQUERADE"])
-}
-
-/// Sets the rules for containers. The engine puts its own rules before those of others, except for the chain that it
-/// leaves to administrators.
-pub(crate) fn guard_containers() -> Result<(), String> {
-    let _alone = lock()?;
-    set_rules()?;
-    // An engine that does not make this chain sets no rules at all.
-    match iptables(&["-n", "-L", "DOCKER-USER"]) {
-        Ok(()) => ensure(&["DOCKER-USER", "-i", OF_CONTAINERS, "-j", CHAIN]),
-        Err(_) => Ok(()),
-    }
-}
-
-/// Keeps tasks from servers and agents of Berth. A name that cannot be found is tried again.
-fn guard_all(mut addresses: Vec<String>, comment: &str) {
-    for _ in 0..NAME_TRIES {
-        addresses.retain(|address| !guard(address, comment));
-        if addresses.is_empty() {
-            return;
-        }
-        thread::sleep(NAME_PAUSE);
-    }
-    tracing::warn!(?addresses, "tasks may reach these addresses, because their names cannot be found");
-}
-
-/// Keeps tasks from an address. The comment says for whom. False if its name cannot be found.
-fn guard(address: &str, comment: &str) -> bool {
-    let Ok(found) = address.to_socket_addrs() else { return false };
-    for address in found.filter(|address| address.is_ipv4() && address.port() > 0) {
-        let (ip, port) = (address.ip().to_string(), address.port().to_string());
-        // What listens on the loopback may listen on all addresses of the machine.
-        let to = match address.ip().is_loopback() || address.ip().is_unspecified() {
-            true => ["-m", "addrtype", "--dst-type", "LOCAL"].to_vec(),
-            false => ["-d", &ip].to_vec(),
-        };
-        let rule = [
-            &[CHAIN, "-p", "tcp", "--dport", &port][..],
-            &to,
-            &["-m", "comment", "--comment", comment, "-j", "REJECT"],
-        ]
-        .concat();
-        if let Err(error) = ensure(&rule) {
-            tracing::warn!(%address, error, "tasks may reach this address");
-        }
-    }
-    true
-}
-
-/// Puts a rule, which begins with its chain, before all others of the chain, unless it is there.
-fn ensure(rule: &[&str]) -> Result<(), String> {
-    if iptables(&[&["-C"], rule].concat()).is_ok() { Ok(()) } else { iptables(&[&["-I"], rule].concat()) }
-}
-
-fn iptables(arguments: &[&str]) -> Result<(), String> {
-    run("iptables", &[&["-w"], arguments].concat(), "").map(drop)
-}
-
 fn ip(arguments: &[&str], lines: &str) -> Result<(), String> {
     run("ip", &[arguments, &["-batch", "-"]].concat(), lines).map(drop)
-}
-
-/// Runs a program with this input, and returns its output. The error is a text for people.
-fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
-    let mut command = Command::new(program);
-    command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let missing = |error| format!("`{program}` cannot be run ({error}); install iproute2 and iptables");
-    let mut child = command.stdin(Stdio::piped()).spawn().map_err(missing)?;
-    let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
-    let (ended, end) = mpsc::sync_channel(1);
-    let input = input.to_owned();
-    thread::spawn(move || {
-        // A program that does not read its input says why.
-        let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-        let _ = ended.send(child.wait_with_output());
-    });
-    let Ok(done) = end.recv_timeout(PATIENCE) else {
-        let _ = handle.map(|program| program.signal(Signal::SIGKILL as i32));
-        return Err(format!("`{program}` does not end"));
-    };
-    let done = done.map_err(missing)?;
-    if done.status.success() {
-        return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
-    }
-    Err(format!("`{program}` fails: {}", String::from_utf8_lossy(&done.stderr).trim()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use nix::unistd::Uid;
 

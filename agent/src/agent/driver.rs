@@ -20,7 +20,6 @@ use super::visits::Reception;
 use super::{AgentHandle, Cancel, Config, Request, until};
 use crate::clock::Now;
 use crate::effect::Effect;
-use crate::logs::Sources;
 use crate::session::SessionId;
 use crate::supervisor::{Input, Output, Supervisor};
 use crate::wire;
@@ -39,7 +38,6 @@ pub(super) struct Deps {
     pub(super) contact: ContactFile,
     pub(super) run_dirs: RunDirs,
     pub(super) config: Config,
-    pub(super) sources: Sources,
     pub(super) reception: Reception,
     pub(super) meters: Meters,
     pub(super) handle: AgentHandle,
@@ -196,7 +194,6 @@ impl Driver {
                     dialer: self.deps.config.dialer.clone(),
                     secrets: self.deps.config.secrets.clone(),
                     handle: self.deps.handle.clone(),
-                    sources: self.deps.sources.clone(),
                     reception: self.deps.reception.clone(),
                     run_dirs: self.deps.run_dirs.clone(),
                     tasks: self.deps.tasks.clone(),

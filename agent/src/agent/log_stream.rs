@@ -45,7 +45,7 @@ pub(super) async fn serve(line: Line, known: HighestFence, seat: &SessionParts) 
             return;
         }
     };
-    let mut server = LogServer::new(seat.sources.clone(), OPEN_MAX);
+    let mut server = LogServer::new(OPEN_MAX);
     let mut check_at = tokio::time::Instant::now() + CHECK_EVERY;
     let mut idle = Duration::ZERO;
     loop {

@@ -7,7 +7,6 @@ use berth_tls::Dialer;
 use super::run_dirs::RunDirs;
 use super::visits::Reception;
 use super::{AgentHandle, SecretLine};
-use crate::logs::Sources;
 use crate::session::SessionId;
 
 #[derive(Debug)]
@@ -20,7 +19,6 @@ pub(super) struct SessionParts {
     pub(super) secrets: Option<SecretLine>,
     pub(super) handle: AgentHandle,
     pub(super) run_dirs: RunDirs,
-    pub(super) sources: Sources,
     pub(super) reception: Reception,
     pub(super) tasks: Tasks,
 }

@@ -187,13 +187,8 @@ fn agent_with(
     events: Receiver<Event>,
     tasks: &Tasks,
 ) -> AgentHandle {
-    let parts = Parts {
-        executors: vec![executor],
-        retired: Box::new(|_| None),
-        events,
-        log_sources: BTreeMap::new(),
-        registry: Registry::new(),
-    };
+    let parts =
+        Parts { executors: vec![executor], retired: Box::new(|_| None), events, registry: Registry::new() };
     start(config, parts, tasks).unwrap()
 }
 
@@ -264,8 +259,8 @@ async fn an_executor_that_is_not_offered_any_more_sees_its_attempts_through_and_
         assert_eq!(kind, ExecutorKind::Fake);
         Some(Box::new(FakeExecutor::real_time(later.clone(), sink.clone())) as Box<dyn Executor>)
     });
-    let (executors, log_sources, registry) = (Vec::new(), BTreeMap::new(), Registry::new());
-    start(config, Parts { executors, retired, events, log_sources, registry }, &tasks).unwrap();
+    let (executors, registry) = (Vec::new(), Registry::new());
+    start(config, Parts { executors, retired, events, registry }, &tasks).unwrap();
     let (mut session, hello) = greeted(&mut arrivals).await;
     assert!(hello.facts.unwrap().executors.is_empty());
     session.index = 100;
@@ -444,13 +439,8 @@ async fn an_executor_may_wait_for_the_agent_and_no_heartbeat_waits_for_an_execut
 #[test]
 fn an_agent_without_servers_does_not_start() {
     let (_, events) = executor_events();
-    let parts = Parts {
-        executors: Vec::new(),
-        retired: Box::new(|_| None),
-        events,
-        log_sources: BTreeMap::new(),
-        registry: Registry::new(),
-    };
+    let parts =
+        Parts { executors: Vec::new(), retired: Box::new(|_| None), events, registry: Registry::new() };
     let config = Config::new("n1", Vec::new(), "/nowhere");
     assert!(matches!(start(config, parts, &Tasks::new()), Err(Error::NoServers)));
 }

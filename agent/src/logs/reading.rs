@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::io;
 
 use berth_core::id::AttemptHandle;
-use berth_shim::log::{Chunk, Stream};
+use berth_shim::log::{self, Chunk, Reader, Stream};
 
-use super::{DATA_MAX, ErrorCode, Frame, IDLE_MAX, LogReader, LogSource, Open};
+use super::{DATA_MAX, ErrorCode, Frame, From, IDLE_MAX, Open};
 use crate::clock::Boot;
 use crate::supervisor::Located;
 
@@ -23,7 +23,7 @@ pub(super) enum Turn {
 pub(super) struct Reading {
     attempt: AttemptHandle,
     /// The streams that are not at their end. They are read in turn.
-    streams: VecDeque<(Stream, Box<dyn LogReader>)>,
+    streams: VecDeque<(Stream, Reader)>,
     follow: bool,
     over: bool,
     credit: u64,
@@ -32,20 +32,22 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn new(
-        source: &dyn LogSource,
-        located: &Located,
-        open: &Open,
-        now: Boot,
-    ) -> io::Result<Reading> {
-        let streams = open
-            .streams
-            .iter()
-            .map(|&stream| Ok((stream, source.open(&located.dir, stream, open.from, open.times)?)))
-            .collect::<io::Result<_>>()?;
+    pub(super) fn new(located: &Located, open: &Open, now: Boot) -> io::Result<Reading> {
+        let dir = &located.dir;
+        let reader = |&stream: &Stream| {
+            let offset = match open.from {
+                From::Start => 0,
+                From::Offset(offset) => offset,
+                From::TailBytes(bytes) => log::tail_bytes(dir, stream, bytes)?,
+                From::TailLines(lines) => log::tail_lines(dir, stream, lines)?,
+                From::Since(ms) => log::since(dir, stream, ms)?,
+            };
+            let reader = Reader::new(dir, stream, offset);
+            Ok((stream, if open.times { reader.with_times() } else { reader }))
+        };
         Ok(Reading {
             attempt: open.attempt,
-            streams,
+            streams: open.streams.iter().map(reader).collect::<io::Result<_>>()?,
             follow: open.follow,
             over: located.over,
             credit: open.credit,
@@ -80,7 +82,7 @@ impl Reading {
         }
         for _ in 0..self.streams.len() {
             let Some((stream, mut reader)) = self.streams.pop_front() else { break };
-            match self.read(stream, &mut *reader, now) {
+            match self.read(stream, &mut reader, now) {
                 Ok(Some(frame)) => {
                     self.streams.push_back((stream, reader));
                     return Turn::Frame(frame);
@@ -99,7 +101,7 @@ impl Reading {
     }
 
     /// Reads the next part of a stream; `None` at its present end.
-    fn read(&mut self, stream: Stream, reader: &mut dyn LogReader, now: Boot) -> io::Result<Option<Frame>> {
+    fn read(&mut self, stream: Stream, reader: &mut Reader, now: Boot) -> io::Result<Option<Frame>> {
         let offset = reader.offset();
         let room = usize::try_from(self.credit).unwrap_or(usize::MAX).min(DATA_MAX);
         let mut bytes = vec![0; room];

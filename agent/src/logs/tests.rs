@@ -2,6 +2,8 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::Path;
 
+use berth_core::job_spec::ExecutorKind;
+
 use super::*;
 
 const ID: u64 = 9;
@@ -22,8 +24,7 @@ fn append(dir: &Path, bytes: &[u8]) {
 }
 
 fn server() -> LogServer {
-    let segments: Arc<dyn LogSource> = Arc::new(Segments);
-    LogServer::new([(ExecutorKind::Exec, segments)].into(), 2)
+    LogServer::new(2)
 }
 
 fn located(dir: &Path, over: bool) -> Located {

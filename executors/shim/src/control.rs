@@ -37,8 +37,6 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub enum Request {
     /// Asks for the task's status.
     Status,
-    /// Sends this signal to the task's program.
-    Signal(i32),
     /// Sends SIGTERM now, and kills the whole task after this many milliseconds.
     Stop { grace_ms: u64 },
 }
@@ -58,7 +56,6 @@ impl Request {
     fn encode(self) -> Vec<u8> {
         match self {
             Request::Status => frame(1, b""),
-            Request::Signal(signal) => frame(2, signal.to_string().as_bytes()),
             Request::Stop { grace_ms } => frame(3, grace_ms.to_string().as_bytes()),
         }
     }
@@ -69,7 +66,6 @@ impl Request {
         let wrong = || format!("the body of kind {kind} is wrong");
         match kind {
             1 => Ok(Request::Status),
-            2 => body.parse().map(Request::Signal).map_err(|_| wrong()),
             3 => body.parse().map(|grace_ms| Request::Stop { grace_ms }).map_err(|_| wrong()),
             _ => Err(format!("kind {kind} is not known")),
         }

@@ -351,7 +351,7 @@ fn unwanted(failure: &OwnedFd, order: &ShimOrder, control: &mut Server) -> Optio
                 stopped = true;
                 Reply::Done
             }
-            Request::Status | Request::Signal(_) => Reply::Refused("its files are not there yet".to_owned()),
+            Request::Status => Reply::Refused("its files are not there yet".to_owned()),
         });
         if stopped {
             return Some("it was stopped while its files were fetched");

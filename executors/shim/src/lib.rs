@@ -38,6 +38,7 @@ mod init;
 mod launch;
 mod leash;
 pub mod leashes;
+mod life;
 pub mod nursery;
 pub mod log;
 mod probe;

@@ -17,14 +17,16 @@ use std::path::Path;
 pub use contact::Contact;
 pub use container_leash::ContainerLeash;
 pub use exit::{ExitRecord, Fault, LogEnds, Outcome};
-pub use order::{FileOrder, FileSource, LeashOrder, LogSizes, SandboxOrder, ShimOrder, VolumeOrder};
+pub use order::{FileOrder, FileSource, LeashOrder, LogSizes, ShimOrder};
 pub use run::RunRecord;
+pub use sandbox::{SandboxOrder, VolumeOrder};
 
 mod contact;
 mod container_leash;
 mod exit;
 mod order;
 mod run;
+mod sandbox;
 #[cfg(test)]
 mod tests;
 

@@ -4,6 +4,7 @@
 //! The shim makes a plan, and the task's init carries it out in its new mount namespace.
 
 mod plan;
+mod system;
 
 use std::ffi::{CStr, CString};
 use std::io;

@@ -64,13 +64,6 @@ impl Stopping {
                 let state = if self.stopping { "stopping" } else { "running" };
                 Reply::Status(format!("state {state}\npid {}\n", self.child))
             }
-            Request::Signal(number) => match Signal::try_from(number) {
-                Ok(signal) => match kill(self.child, signal) {
-                    Ok(()) => Reply::Done,
-                    Err(error) => Reply::Refused(format!("cannot send signal {number}: {error}")),
-                },
-                Err(_) => Reply::Refused(format!("there is no signal {number}")),
-            },
             Request::Stop { grace_ms } => {
                 self.stop(Duration::from_millis(grace_ms));
                 Reply::Done

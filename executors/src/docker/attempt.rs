@@ -1,5 +1,6 @@
 //! The life of one attempt: from the image to the exit record.
 
+mod not_started;
 mod starting;
 
 use std::future::pending;

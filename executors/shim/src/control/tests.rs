@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn requests_and_replies_read_back() {
-    for request in [Request::Status, Request::Signal(15), Request::Stop { grace_ms: 2000 }] {
+    for request in [Request::Status, Request::Stop { grace_ms: 2000 }] {
         assert_eq!(Request::decode(&request.encode()[4..]), Ok(request));
     }
     for reply in [Reply::Done, Reply::Status("state running\n".into()), Reply::Refused("no".into())] {

@@ -16,8 +16,8 @@ use nix::unistd::{Gid, Pid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchown};
 use super::relay::{Relay, window};
 use super::{Frame, Size, VisitOrder};
 use crate::control::{Client, Reply, Request};
-use crate::entry;
 use crate::launch::{self, Strings, WORK_DIR};
+use crate::life;
 use crate::log::Stream;
 use crate::process::Pidfd;
 use crate::record::{ORDER_FILE, Record, ShimOrder};
@@ -77,7 +77,7 @@ impl Guest {
         let group = order.groups.unified.as_deref().map(launch::open_dir).transpose();
         let group = group.map_err(prepare("open the task's control group"))?;
         let joins = launch::open_joins(&order).map_err(prepare("open the task's control group"))?;
-        entry::fill_in_secrets(&mut order)?;
+        life::fill_in_secrets(&mut order)?;
         let namespaces = namespaces_of(&order);
         if !namespaces.is_empty() {
             setns(&task, namespaces).map_err(|error| match error {

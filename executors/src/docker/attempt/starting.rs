@@ -8,7 +8,6 @@ use berth_core::reason::EndReason;
 use berth_core::time::Timestamp;
 use berth_core::upload::UPLOAD_DIR;
 use berth_shim::record::Fault;
-use berth_shim::run_dir;
 use bollard::models::{ImageInspect, Mount, MountType};
 use nix::unistd::{Gid, Uid};
 use tokio::select;
@@ -21,73 +20,11 @@ use super::super::phase::{Over, Phase, see};
 use super::super::trace::Trace;
 use super::super::user::User;
 use super::super::writable::{self, Writable};
-use super::super::{engine, images, left_behind, ports, program, volumes};
+use super::super::{engine, left_behind, ports, program, volumes};
+use super::not_started::Error;
 use super::{AGAIN, Attempt, Unheard};
 use crate::executor::{Event, Kind, Program};
-use crate::secrets::Missing;
-use crate::{devices, ending, uploads};
-
-/// Why an attempt was not started, in words for the user.
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error("it was started once already")]
-    StartedBefore,
-    #[error("the docker executor cannot run this kind of program")]
-    NotDocker,
-    #[error("cannot note the start: {0}")]
-    Trace(io::Error),
-    #[error("{0}")]
-    Image(#[from] images::Error),
-    #[error("`network: host` is not allowed on this node: its policy would need `host_network = true`")]
-    HostNetwork,
-    #[error("{0}")]
-    Rights(String),
-    #[error("{0}")]
-    Devices(#[from] devices::Error),
-    #[error("{0}")]
-    Secrets(#[from] Missing),
-    #[error("{0}")]
-    Place(#[from] writable::Error),
-    #[error("{0}")]
-    Volume(#[from] volumes::Error),
-    #[error("cannot unpack the uploaded files: {0}")]
-    Upload(io::Error),
-    #[error("{0}")]
-    Unfit(String),
-    #[error("{0}")]
-    Engine(#[from] engine::Error),
-    #[error("the engine could not start it: {cause}")]
-    NotStarted { cause: String, fault: Fault },
-    #[error("a stop before it began")]
-    Stopped,
-}
-
-impl Error {
-    fn fault(&self) -> Fault {
-        match self {
-            Error::Image(images::Error::Engine(engine::Error::Refused { status: 400..500, .. })) => {
-                Fault::Task
-            }
-            Error::Image(images::Error::Engine(_)) => Fault::Node,
-            Error::Image(images::Error::NotPulled { .. }) | Error::HostNetwork | Error::Rights(_) => {
-                Fault::Lacking
-            }
-            Error::Volume(volumes::Error::Show { .. }) => Fault::Lacking,
-            Error::Secrets(missing) => missing.fault(),
-            Error::Place(writable::Error::RunDir(run_dir::Error::Gone(_))) => Fault::Task,
-            Error::Place(writable::Error::Make { source, .. }) => Fault::of_files(source),
-            Error::Trace(_) | Error::Place(_) | Error::Upload(_) => Fault::Node,
-            // A refusal is the task's fault; any other error is the engine's.
-            Error::Engine(engine::Error::Refused { status: 400..500, .. }) => Fault::Task,
-            Error::Engine(_) => Fault::Node,
-            Error::NotStarted { fault, .. } => *fault,
-            Error::Volume(volumes::Error::User(_)) => Fault::Task,
-            Error::Devices(devices::Error::Part(_)) => Fault::Task,
-            Error::Devices(_) => Fault::Node,
-            Error::StartedBefore | Error::NotDocker | Error::Unfit(_) | Error::Stopped => Fault::Task,
-        }
-    }
-}
+use crate::{ending, uploads};
 
 impl Attempt {
     /// Starts the attempt, and follows it to its end.

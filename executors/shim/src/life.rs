@@ -1,0 +1,259 @@
+//! The life of a shim, from its order to its record of the end.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::prctl;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::signal::SigSet;
+use nix::sys::signalfd::SignalFd;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{dup2_stdout, setsid};
+
+use crate::control::Server;
+use crate::draft::Draft;
+use crate::launch::{self, Task, WORK_DIR};
+use crate::process::Process;
+use crate::progress_socket::ProgressSocket;
+use crate::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record, RunRecord, ShimOrder};
+use crate::root::{OWN_DIR, TMP_DIR};
+use crate::secrets::names_some;
+use crate::supervise::{self, Seen, Supervisor};
+use crate::{clock, files, run_dir};
+
+/// The file in the attempt's directory in which a shim reports problems.
+const NOTES_FILE: &str = "shim.log";
+/// How long a shim waits before it tries again to write a record that the disk did not take.
+const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// An order larger than this is refused.
+const ORDER_MAX: usize = 16 << 20;
+
+/// Runs the shim of the attempt in this directory to its end. Returns false if the shim itself failed.
+pub(crate) fn be_shim(dir: &Path) -> bool {
+    // The agent's own may keep the task's user out of what is made here.
+    umask(Mode::from_bits_truncate(0o022));
+    let lived = live(dir);
+    if let Err(error) = &lived {
+        complain(&format!("failed {error}"));
+    }
+    lived.is_ok()
+}
+
+fn live(dir: &Path) -> io::Result<()> {
+    std::env::set_current_dir(dir)?;
+    std::panic::set_hook(Box::new(|panic| complain(&panic.to_string())));
+    let mut order = read_order()?;
+    // The shim leaves the agent's session, so that the end of the session's terminal does not end the task.
+    // The call fails only for the leader of a session, which need not leave.
+    let _ = setsid();
+    // Orphans of the task become children of the shim, so that it can kill and reap them.
+    let _ = prctl::set_child_subreaper(true);
+    SigSet::all().thread_block()?;
+    leave_agent_group(&order);
+    let user = order.sandbox.as_ref().and_then(|sandbox| sandbox.user);
+    for dir in [OWN_DIR, WORK_DIR, TMP_DIR] {
+        make_dir(dir)?;
+        run_dir::give(Path::new(dir), user)?;
+    }
+    // This must come before anything that would look like a start.
+    let place = make_place(&order).and_then(|()| fill_in_secrets(&mut order));
+    let mut means = Means::new(&order)?;
+    match place.and_then(|()| launch::launch(&order, &mut means.control)) {
+        Ok(task) => supervise(&order, task, means),
+        Err(error) => {
+            means
+                .exit
+                .publish(&ExitRecord::not_started(error.to_string(), error.fault()), Path::new(EXIT_FILE))?;
+            tell_agent(&format!("failed {error}"));
+            Ok(())
+        }
+    }
+}
+
+/// Makes what the task finds when it begins: the directory of its run, and its files.
+fn make_place(order: &ShimOrder) -> Result<(), launch::Error> {
+    let users = order.sandbox.as_ref().and_then(|sandbox| sandbox.owner.zip(sandbox.user));
+    if let Some(dir) = &order.run_dir {
+        run_dir::make(dir, order.needs_run_dir, users.map(|(owner, _)| owner))?;
+        if users.is_some_and(|(owner, user)| owner != user) {
+            run_dir::open_to_all(dir)?;
+        }
+    }
+    let user = users.map(|(_, user)| (user, user));
+    files::place(Path::new(WORK_DIR), &order.files, user, order.secrets.as_ref())
+        .map_err(launch::Error::Files)
+}
+
+/// Puts the secrets into the environment of the task, which only this process knows.
+pub(crate) fn fill_in_secrets(order: &mut ShimOrder) -> Result<(), launch::Error> {
+    let Some(secrets) = &order.secrets else { return Ok(()) };
+    let values = secrets.values().map_err(launch::Error::Secrets)?;
+    for (_, value) in order.environment.iter_mut().filter(|(_, value)| names_some(value)) {
+        *value = values.fill(value);
+    }
+    Ok(())
+}
+
+/// Everything that a supervisor needs besides its task. It is made before the task starts: from then on no
+/// failure may end this process, because the task would end with it.
+struct Means {
+    this: Process,
+    control: Server,
+    progress: ProgressSocket,
+    news: SignalFd,
+    exit: Draft,
+    /// Made last: from its file a new agent concludes that the task may have begun.
+    run: Draft,
+}
+
+impl Means {
+    fn new(order: &ShimOrder) -> io::Result<Means> {
+        let secrets = order.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
+        Ok(Means {
+            this: Process::this()?,
+            control: Server::bind()?,
+            progress: ProgressSocket::open(Path::new("."), secrets)?,
+            news: supervise::news_of_children()?,
+            exit: Draft::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
+            run: Draft::new(RUN_FILE)?,
+        })
+    }
+}
+
+fn supervise(order: &ShimOrder, task: Task, means: Means) -> io::Result<()> {
+    let Means { this, control, progress, news, run, exit } = means;
+    let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
+    // The record need not be durable. While this process lives, its lock proves the start; after a crash of the machine,
+    // the boot id in the agent's journal does.
+    tell_agent(&format!("started {started_ms}"));
+    // Nothing has waited for the child yet, so its process exists, dead or alive.
+    let noted = Process::of(task.child.as_raw()).and_then(|task| {
+        run.write(&RunRecord {
+            shim: this,
+            task,
+            boot_id: order.boot_id.clone(),
+            groups: order.groups.clone(),
+            started_ms,
+            started_boot_ms,
+        })
+    });
+    if let Err(error) = noted {
+        // A restarted agent sees from the lock that the task runs, and learns of its end.
+        note(&format!("cannot write {RUN_FILE}: {error}"));
+    }
+    let mut supervisor = Supervisor::new(order, task, (control, progress), news);
+    let record = exit_record(order, supervisor.run(), started_ms, started_boot_ms);
+    record_end(exit, &record)?;
+    if record.leftover {
+        note("something of the task cannot be killed");
+        supervisor.outlast();
+    }
+    Ok(())
+}
+
+/// Records the end, and tries again until the disk has space. While this process holds its lock, no agent
+/// takes the task for lost. Gives up when the directory itself is gone, because then nothing reads the
+/// record.
+fn record_end(exit: Draft, record: &ExitRecord) -> io::Result<()> {
+    let path = Path::new(EXIT_FILE);
+    let mut result = exit.publish(record, path);
+    if let Err(error) = &result {
+        note(&format!("cannot write {EXIT_FILE}, and tries on: {error}"));
+    }
+    while result.is_err() {
+        result = record.write_atomically(path);
+        match &result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+            Err(_) => thread::sleep(RECORD_AGAIN_AFTER),
+            Ok(()) => {}
+        }
+    }
+    result
+}
+
+fn exit_record(order: &ShimOrder, seen: Seen, started_ms: u64, started_boot_ms: u64) -> ExitRecord {
+    let usage = order.groups.usage();
+    let (memory_peak, cpu_ms) =
+        if order.groups.is_empty() { usage_of_children() } else { (usage.memory_peak, usage.cpu_us / 1000) };
+    ExitRecord {
+        outcome: seen.outcome,
+        oom: usage.oom_kills > 0,
+        started_ms: Some(started_ms),
+        finished_ms: clock::wall_ms(),
+        ran_ms: clock::boot_ms().saturating_sub(started_boot_ms),
+        memory_peak,
+        cpu_ms,
+        log_lost: seen.log_lost,
+        leftover: seen.leftover,
+        stopped: seen.stopped,
+        log_ends: seen.log_ends,
+    }
+}
+
+/// Peak memory in bytes and processor time in milliseconds, of all children that were waited for.
+fn usage_of_children() -> (u64, u64) {
+    let Ok(usage) = getrusage(UsageWho::RUSAGE_CHILDREN) else { return (0, 0) };
+    let ms = |time: nix::sys::time::TimeVal| {
+        u64::try_from(time.tv_sec()).unwrap_or(0) * 1000 + u64::try_from(time.tv_usec()).unwrap_or(0) / 1000
+    };
+    (u64::try_from(usage.max_rss()).unwrap_or(0) * 1024, ms(usage.user_time()) + ms(usage.system_time()))
+}
+
+/// Reads the order from standard input. The file stays open, because its lock shows that the shim lives.
+fn read_order() -> io::Result<ShimOrder> {
+    let file = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    if length > ORDER_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the order is too large"));
+    }
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, 0)?;
+    ShimOrder::decode(&bytes).map_err(io::Error::other)
+}
+
+/// Moves this process out of the agent's control groups, so that a service manager that ends the
+/// agent's group does not end the tasks. Where that is refused the task runs all the same.
+fn leave_agent_group(order: &ShimOrder) {
+    for group in &order.shim_groups {
+        // v1 groups have the file `tasks`. It moves only the writer, and does not halt all forks on the
+        // machine.
+        let tasks = group.join("tasks");
+        let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
+        let _ = fs::write(file, "0");
+    }
+}
+
+fn make_dir(name: &str) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o755).create(name) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Writes the one line for the agent, and closes the pipe. If the agent is gone, the next one reads the
+/// records.
+fn tell_agent(line: &str) {
+    let line = format!("{}\n", line.replace('\n', " "));
+    let _ = nix::unistd::write(io::stdout().as_fd(), line.as_bytes());
+    if let Ok(null) = OpenOptions::new().write(true).open("/dev/null") {
+        let _ = dup2_stdout(null.as_fd());
+    }
+}
+
+/// Reports why this shim ends without a record, to the agent and in the attempt's directory.
+fn complain(text: &str) {
+    note(text);
+    tell_agent(text);
+}
+
+/// Adds a line to the notes in the attempt's directory.
+fn note(text: &str) {
+    if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(NOTES_FILE) {
+        let _ = writeln!(file, "{text}");
+    }
+}
