@@ -5,12 +5,15 @@ use std::os::unix::fs::FileExt as _;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+
 /// The command for a deed: this binary itself.
 pub(crate) fn command(deed: &str) -> Vec<String> {
     vec![std::env::current_exe().unwrap().to_str().unwrap().to_owned(), format!("deed:{deed}")]
 }
 
-/// Does a deed: `exit N`, `sleep`, `hog MIB`, `daemons N`, `count FILE`, `burn MS`, `stubborn`.
+/// Does a deed: `exit N`, `sleep`, `hog MIB`, `daemons N`, `count FILE`, `burn MS`, `spin THREADS`.
 pub(crate) fn act(deed: &str) -> ExitCode {
     let (what, rest) = deed.split_once(' ').unwrap_or((deed, ""));
     let number = rest.parse::<u64>().unwrap_or(0);
@@ -27,6 +30,7 @@ pub(crate) fn act(deed: &str) -> ExitCode {
                 start("daemon");
             }
         }
+        "spin" => spin(number),
         "count" => count(rest),
         "burn" => {
             let until = Instant::now() + Duration::from_millis(number);
@@ -41,6 +45,14 @@ fn start(deed: &str) -> bool {
     let command = command(deed);
     let quiet = || Stdio::null();
     Command::new(&command[0]).arg(&command[1]).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn().is_ok()
+}
+
+/// Keeps the first core busy with this many threads, for two minutes at most.
+fn spin(threads: u64) {
+    let (allowed, mut first) = (sched_getaffinity(Pid::this()).unwrap(), CpuSet::new());
+    first.set((0..CpuSet::count()).find(|core| allowed.is_set(*core).unwrap()).unwrap()).unwrap();
+    sched_setaffinity(Pid::this(), &first).unwrap();
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| act("burn 120000")))));
 }
 
 /// Uses this many MiB of memory, page by page, and keeps them.

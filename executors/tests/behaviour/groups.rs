@@ -16,6 +16,7 @@ pub(crate) const CASES: &[Case] = &[
     ("members_are_seen_and_killed", members_are_seen_and_killed),
     ("a_tree_of_daemons_is_killed", a_tree_of_daemons_is_killed),
     ("a_frozen_group_stands_still", a_frozen_group_stands_still),
+    ("a_neighbour_keeps_its_share_beside_a_hog", a_neighbour_keeps_its_share),
     ("use_is_counted", use_is_counted),
     ("going_past_the_memory_limit_is_counted_as_oom", oom_is_counted),
     ("the_number_of_processes_is_bounded", pids_are_bounded),
@@ -146,6 +147,23 @@ fn use_is_counted() {
     assert_eq!((usage.pids, usage.oom_kills), (1, 0));
     group.remove();
     child.wait().unwrap();
+}
+
+/// Both groups run on one core and are compared with each other, so the speed of the machine does not count.
+fn a_neighbour_keeps_its_share() {
+    let groups = ["neighbour", "hog"].map(|name| Group::new(name, &LIMITS));
+    let children = [groups[0].act("spin 1"), groups[1].act("spin 16")];
+    let usage = || groups.each_ref().map(|group| group.groups.usage());
+    wait_for("all threads", || usage().map(|usage| usage.pids) == [2, 17]);
+    let before = usage();
+    let used = || [0, 1].map(|at| usage()[at].cpu_us - before[at].cpu_us);
+    wait_for("four seconds of work", || used().iter().sum::<u64>() >= 4_000_000);
+    let [neighbour, hog] = used();
+    for (group, mut child) in groups.iter().zip(children) {
+        group.remove();
+        child.wait().unwrap();
+    }
+    assert!(neighbour * 100 >= (neighbour + hog) / 2 * 90, "{neighbour} us beside {hog} us");
 }
 
 fn oom_is_counted() {
