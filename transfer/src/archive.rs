@@ -3,30 +3,27 @@
 //! The archive is on the disk of the node meanwhile, so that the files in it can be copied as any others: after a crash it is unpacked again, and
 //! only what is missing is copied.
 
-use std::fs::{self, File, FileTimes, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Seek};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use flate2::Compression;
 use flate2::read::MultiGzDecoder;
-use flate2::write::GzEncoder;
 use jiff::civil;
 use jiff::tz::TimeZone;
 use tar::EntryType;
 use tempfile::TempDir;
-use zip::write::SimpleFileOptions;
-use zip::{ZipArchive, ZipWriter};
+use zip::ZipArchive;
 
-use crate::copy::{Summary, Transfer};
+use crate::copy::{self, Summary};
 use crate::fault::{Fault, Kind, Refusals};
 use crate::options::Options;
 use crate::order::Order;
-use crate::place;
 use crate::progress::Counts;
 use crate::stop;
-use crate::store::Source;
-use crate::store::files::Files;
+use write::compress;
+
+mod write;
 
 /// The most files in an archive.
 const FILES_MAX: u64 = 1_000_000;
@@ -53,9 +50,7 @@ fn plain_copy(order: &Order, from: String, to: String, counts: &Counts) -> Resul
     let Options { at_once, memory, replace, patience, .. } = order.options;
     let rate = order.options.own_rate();
     let options = Options { at_once, memory, replace, rate, patience, ..Options::default() };
-    let order = Order { from, to, options, dir: order.dir.clone() };
-    let ends = place::open(&order)?;
-    Transfer::new(&ends, &order.options, counts)?.run()
+    copy::files(&Order { from, to, options, dir: order.dir.clone() }, counts)
 }
 
 /// Copies what is in an archive to a folder.
@@ -73,9 +68,7 @@ pub fn unpack(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
     };
     extract(&path, &files)?;
     let to = if order.to.ends_with('/') { order.to.clone() } else { format!("{}/", order.to) };
-    let order = Order { from: format!("{}/", files.display()), to, ..order.clone() };
-    let ends = place::open(&order)?;
-    Transfer::new(&ends, &order.options, counts)?.run()
+    copy::files(&Order { from: format!("{}/", files.display()), to, ..order.clone() }, counts)
 }
 
 /// Makes an archive of a folder. Its form follows from its name.
@@ -84,9 +77,7 @@ pub fn unpack(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
 /// The name ends as that of no archive, or a file cannot be read.
 pub fn pack(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
     let (dir, files) = temporary()?;
-    let folder = Order { to: format!("{}/", files.display()), ..order.clone() };
-    let ends = place::open(&folder)?;
-    let mut summary = Transfer::new(&ends, &folder.options, counts)?.run()?;
+    let mut summary = copy::files(&Order { to: format!("{}/", files.display()), ..order.clone() }, counts)?;
     let name = order.to.rsplit('/').next().unwrap_or_default();
     let path = dir.path().join(format!("packed-{name}"));
     let file = File::create(&path).map_err(|error| not_kept(&error))?;
@@ -122,11 +113,10 @@ impl Scale {
         let path = to.join(name);
         let mut write = || {
             fs::create_dir_all(path.parent().unwrap_or(to))?;
-            let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
-            let mut file = Digested { file, hasher: blake3::Hasher::new() };
+            let mut file = File::create(&path)?;
             let count = io::copy(&mut from.take(self.left.saturating_add(1)), &mut file)?;
-            let Digested { file, hasher } = file;
-            file.set_times(FileTimes::new().set_modified(modified + fraction(&hasher.finalize())))?;
+            let digest = blake3::Hasher::new().update_reader(File::open(&path)?)?.finalize();
+            file.set_modified(modified + fraction(&digest))?;
             Ok(count)
         };
         let count = write().map_err(|error| damaged(&error))?;
@@ -138,24 +128,6 @@ impl Scale {
         }
         self.left -= count;
         Ok(())
-    }
-}
-
-/// A file, and the digest of what was written to it.
-struct Digested {
-    file: File,
-    hasher: blake3::Hasher,
-}
-
-impl Write for Digested {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.file.write(bytes)?;
-        self.hasher.update(&bytes[..count]);
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
     }
 }
 
@@ -273,81 +245,21 @@ fn unzip(from: impl Read + Seek, to: &Path, scale: &mut Scale) -> Result<(), Fau
     Ok(())
 }
 
-/// Writes the files of a folder in the order of their paths, so that the same files make the same archive.
-fn compress(name: &str, folder: &Path, to: impl Write + Seek) -> Result<(), Fault> {
-    let ends = |end: &str| name.ends_with(end);
-    if ends(".zip") {
-        zip(folder, to)
-    } else if ends(".tar.gz") || ends(".tgz") {
-        tar(folder, GzEncoder::new(to, Compression::default()))?
-            .finish()
-            .map(drop)
-            .map_err(|error| not_kept(&error))
-    } else if ends(".tar.zst") {
-        let to = zstd::Encoder::new(to, 0).map_err(|error| not_kept(&error))?;
-        tar(folder, to)?.finish().map(drop).map_err(|error| not_kept(&error))
-    } else if ends(".tar") {
-        tar(folder, to).map(drop)
-    } else {
-        Err(Fault::order(format!(
-            "`{name}` is no name of an archive: it ends with .zip, .tar, .tar.gz or .tar.zst"
-        )))
-    }
-}
-
-fn tar<W: Write>(folder: &Path, to: W) -> Result<W, Fault> {
-    let mut archive = tar::Builder::new(to);
-    archive.mode(tar::HeaderMode::Deterministic);
-    for entry in Files::folder(folder).list() {
-        let entry = entry?;
-        let path = folder.join(&entry.path);
-        let mut add = || {
-            let mut header = tar::Header::new_gnu();
-            header.set_size(entry.size);
-            header.set_mode(0o644);
-            header.set_mtime(entry.modified_ns / 1_000_000_000);
-            archive.append_data(&mut header, &entry.path, File::open(&path)?)
-        };
-        add().map_err(|error| not_kept(&error))?;
-    }
-    archive.into_inner().map_err(|error| not_kept(&error))
-}
-
-fn zip(folder: &Path, to: impl Write + Seek) -> Result<(), Fault> {
-    let failed = |error: zip::result::ZipError| not_kept(&io::Error::other(error));
-    let mut archive = ZipWriter::new(to);
-    for entry in Files::folder(folder).list() {
-        let entry = entry?;
-        let seconds = i64::try_from(entry.modified_ns / 1_000_000_000).unwrap_or(0);
-        let at = jiff::Timestamp::from_second(seconds).unwrap_or_default().to_zoned(TimeZone::UTC);
-        let part = |value: i8| value.unsigned_abs();
-        let year = at.year().unsigned_abs();
-        let modified = zip::DateTime::from_date_and_time(
-            year,
-            part(at.month()),
-            part(at.day()),
-            part(at.hour()),
-            part(at.minute()),
-            part(at.second()),
-        );
-        let options = SimpleFileOptions::default().last_modified_time(modified.unwrap_or_default());
-        archive
-            .start_file(&entry.path, options.large_file(entry.size > u64::from(u32::MAX)))
-            .map_err(failed)?;
-        let mut file = File::open(folder.join(&entry.path)).map_err(|error| not_kept(&error))?;
-        io::copy(&mut file, &mut archive).map_err(|error| not_kept(&error))?;
-    }
-    archive.finish().map_err(failed)?.flush().map_err(|error| not_kept(&error))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
     use std::sync::atomic::Ordering::Relaxed;
     use std::time::Instant;
 
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use zip::ZipWriter;
+    use zip::write::SimpleFileOptions;
+
     use super::*;
     use crate::options::Share;
-    use crate::store::Entry;
+    use crate::store::files::Files;
+    use crate::store::{Entry, Source};
 
     fn packed(name: &str, folder: &Path) -> PathBuf {
         let path = folder.with_file_name(name);
@@ -460,5 +372,15 @@ mod tests {
         assert!(fault.text.contains("times as large"), "{fault}");
         fs::write(home.path().join("none"), "this is no archive").unwrap();
         assert_eq!(extract(&home.path().join("none"), &out).unwrap_err().kind, Kind::Refused);
+    }
+
+    #[test]
+    fn an_archive_whose_end_does_not_fit_on_the_disk_is_a_fault() {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join("a"), "text").unwrap();
+        for name in ["a.tar", "a.tgz", "a.tar.zst"] {
+            let full = BufWriter::new(io::Cursor::new([0; 8]));
+            assert_eq!(compress(name, home.path(), full).unwrap_err().kind, Kind::Disk, "{name}");
+        }
     }
 }

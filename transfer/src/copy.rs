@@ -10,21 +10,20 @@
 
 use std::iter::Peekable;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread;
 
 use crate::fault::{Fault, Kind};
-use crate::options::{Options, Share, Verify};
-use crate::place::Ends;
+use crate::options::{Options, Verify};
+use crate::order::Order;
+use crate::place::{self, Ends};
 use crate::progress::Counts;
 use crate::select::Select;
 use crate::stop;
-use crate::store::{Entries, Entry, Written, in_order};
-use large::{Cut, Large};
+use crate::store::{Entries, Entry, in_order};
 pub(crate) use pace::Pace;
 pub use plan::Plan;
 pub use proof::Proof;
-use queue::{Done, Job, Queue, WorkQueue};
+use queue::{Job, WorkQueue};
 use share::Others;
 
 mod large;
@@ -33,6 +32,7 @@ mod plan;
 mod proof;
 mod queue;
 mod share;
+mod worker;
 #[cfg(test)]
 mod tests;
 
@@ -40,10 +40,6 @@ mod tests;
 const LOOKS_MAX: u32 = 5;
 /// The length of the parts of large files. Files up to this length are copied as a whole.
 const PART: u64 = 8 << 20;
-/// Files with more parts than this are divided between the tasks of an array.
-const DIVIDED: u64 = 8;
-/// The most parts of a file that every store takes.
-const PARTS_MAX: u64 = 10_000;
 /// What a process needs beside its buffers.
 const OWN_MEMORY: u64 = 64 << 20;
 
@@ -63,6 +59,11 @@ pub struct Summary {
     /// Whether the destination was read once more, and what stands for all of its contents.
     pub is_proved: bool,
     pub seal: Option<String>,
+}
+
+/// Copies the files of an order.
+pub(crate) fn files(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
+    Transfer::new(&place::open(order)?, &order.options, counts)?.run()
 }
 
 /// Takes a file that is missing, and what is there in its place. False if it wants no more.
@@ -101,9 +102,6 @@ impl<'a> Transfer<'a> {
     }
 
     /// Copies until nothing is left to do.
-    ///
-    /// # Errors
-    /// Why it ended before.
     pub fn run(&self) -> Result<Summary, Fault> {
         let mut summary = Summary::default();
         let (mut looks, mut is_first) = (0, true);
@@ -144,13 +142,11 @@ impl<'a> Transfer<'a> {
 
     /// Compares both ends, and copies what is missing.
     fn look(&self, is_first: bool) -> Result<Look, Fault> {
-        let queue = Mutex::new(Queue::default());
-        let changed = Condvar::new();
-        let work = WorkQueue { queue: &queue, changed: &changed, memory_max: self.memory_max() };
+        let work = WorkQueue { memory_max: self.memory_max(), ..WorkQueue::default() };
         let mut found = Look::default();
         thread::scope(|scope| {
             for _ in 0..self.workers() {
-                scope.spawn(|| self.work(work));
+                scope.spawn(|| self.work(&work));
             }
             let mut give = |source, there| work.add(Job::Whole { source, there });
             let compared = self.compare(is_first, &mut found, &mut give);
@@ -162,9 +158,9 @@ impl<'a> Transfer<'a> {
             if is_first {
                 self.counts.is_listed.store(true, Relaxed);
             }
-            changed.notify_all();
+            work.changed.notify_all();
         });
-        let queue = queue.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let queue = std::mem::take(&mut *work.queue());
         if let Some(fault) = queue.fault {
             return Err(fault);
         }
@@ -221,7 +217,7 @@ impl<'a> Transfer<'a> {
             }
         }
         for rest in there {
-            self.is_surplus(rest?, found);
+            self.note_surplus(rest?, found);
         }
         Ok(())
     }
@@ -233,42 +229,18 @@ impl<'a> Transfer<'a> {
         path: &str,
         found: &mut Look,
     ) -> Result<Option<Entry>, Fault> {
-        loop {
-            match there.peek() {
-                Some(Ok(next)) if next.path.as_str() > path => return Ok(None),
-                None => return Ok(None),
-                Some(_) => {}
-            }
-            let next = there.next().expect("there was one")?;
+        while let Some(next) = there.next_if(|next| !next.as_ref().is_ok_and(|next| *next.path > *path)) {
+            let next = next?;
             if next.path == path {
                 found.there += u64::from(self.options.share.is_none_or(|share| share.has_file(path)));
                 return Ok(Some(next));
             }
-            self.is_surplus(next, found);
+            self.note_surplus(next, found);
         }
+        Ok(None)
     }
 
-    /// Whether a file counts as one of this task, and its share if several tasks send parts of the file.
-    fn share_of(&self, entry: &Entry) -> (bool, Option<Share>) {
-        let Some(share) = self.options.share else { return (true, None) };
-        let is_divided = self.ends.sink.is_divisible() && entry.size > self.part * DIVIDED;
-        let is_left = self.others.are_given_up.load(Relaxed);
-        match (share.has_file(&entry.path), is_divided) {
-            // Nobody else sends its parts any more.
-            (has_file, true) if is_left => (has_file, Some(Share { index: 0, count: 1 })),
-            (has_file, is_divided) => (has_file, is_divided.then_some(share)),
-        }
-    }
-
-    /// How many bytes of a file this task copies.
-    fn own_bytes(&self, entry: &Entry) -> u64 {
-        match self.options.share.filter(|_| self.share_of(entry).1.is_some()) {
-            Some(share) => Cut::of(entry.size, self.part).bytes_of(Some(share)),
-            None => entry.size,
-        }
-    }
-
-    fn is_surplus(&self, entry: Entry, found: &mut Look) {
+    fn note_surplus(&self, entry: Entry, found: &mut Look) {
         if self.options.share.is_some_and(|share| !share.has_file(&entry.path)) {
             return;
         }
@@ -293,89 +265,6 @@ impl<'a> Transfer<'a> {
         (surplus * 100 > there * percent).then(|| {
             format!("the source does not have {surplus} of the {there} files at the destination, which is more than {percent} %")
         })
-    }
-
-    fn work(&self, work: WorkQueue<'_, 'a>) {
-        let mut buffer = Vec::new();
-        while let Some(job) = work.next() {
-            let size = job.size();
-            let done = self.perform(job, &mut buffer, work);
-            if size > self.part {
-                buffer = Vec::new();
-            }
-            work.done(done, size);
-        }
-    }
-
-    fn perform(&self, job: Job<'a>, buffer: &mut Vec<u8>, work: WorkQueue<'_, 'a>) -> Result<Done, Fault> {
-        match job {
-            Job::Whole { source, there } if source.size > self.part => {
-                let large = self.begin(source, there)?;
-                self.count(large.kept_bytes());
-                let missing = large.missing();
-                if missing.is_empty() {
-                    return self.finish(&large);
-                }
-                let large = std::sync::Arc::new(large);
-                work.add_first(missing.into_iter().map(|number| Job::Part(large.clone(), number)));
-                Ok(Done::Part)
-            }
-            Job::Whole { source, there } => {
-                buffer.resize(usize::try_from(source.size).expect("it has one part"), 0);
-                self.pace.take(source.size)?;
-                if self.ends.source.read(&source, 0, buffer)?.is_none() {
-                    return Ok(Done::Changed);
-                }
-                let named = Entry { path: self.name_there(&source), ..source };
-                let written = self.ends.sink.put(&named, buffer, there.as_ref())?;
-                if written == Written::Done {
-                    self.count(named.size);
-                }
-                Ok(self.of_file(written))
-            }
-            Job::Part(large, number) => {
-                let (offset, length) = large.range(number);
-                buffer.resize(length, 0);
-                self.pace.take(length as u64)?;
-                if self.ends.source.read(&large.source, offset, buffer)?.is_none() {
-                    large.give_up();
-                } else {
-                    large.put(number, offset, buffer)?;
-                    self.count(length as u64);
-                }
-                if large.is_last() { self.finish(&large) } else { Ok(Done::Part) }
-            }
-        }
-    }
-
-    fn begin(&self, source: Entry, there: Option<Entry>) -> Result<Large<'a>, Fault> {
-        let (name, share) = (self.name_there(&source), self.share_of(&source).1);
-        Large::begin(&*self.ends.sink, source, &name, there, (self.part, share))
-    }
-
-    fn finish(&self, large: &Large<'_>) -> Result<Done, Fault> {
-        if large.has_changed() {
-            return Ok(Done::Changed);
-        }
-        if large.missing_of_all() == 0 {
-            return large.finish().map(|written| self.of_file(written));
-        }
-        // Others have the rest. They may have sent it meanwhile.
-        let again = self.begin(large.source.clone(), large.there.clone())?;
-        match again.missing_of_all() {
-            0 => again.finish().map(|written| self.of_file(written)),
-            missing => Ok(Done::Own(missing)),
-        }
-    }
-
-    fn of_file(&self, written: Written) -> Done {
-        match written {
-            Written::Done => {
-                self.counts.done_files.fetch_add(1, Relaxed);
-                Done::File
-            }
-            Written::Changed => Done::Changed,
-        }
     }
 
     fn name_there(&self, source: &Entry) -> String {

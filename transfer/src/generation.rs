@@ -7,14 +7,13 @@
 //! A copy that was cut off is never taken for a whole one.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use crate::copy::Summary;
 use crate::fault::{Fault, Kind};
 use crate::options::Options;
 use crate::order::Order;
 use crate::place;
-use crate::store::{Entry, Sink, Written};
+use crate::store::{Entry, Sink, Written, now_ns};
 
 /// The folder that says which generations there are.
 const LIST: &str = "generations/";
@@ -161,20 +160,12 @@ fn is_instant(name: &str) -> bool {
     name.ends_with('Z') && form.eq(*b"0000-00-00T00-00-00")
 }
 
-fn now_ns() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
-}
-
 /// An instant as the name of a folder.
 fn name_of(instant: &str) -> String {
     instant.replace(':', "-")
 }
 
 /// The folder of the newest complete generation, not later than `until`, which is `latest` or the beginning of an instant.
-///
-/// # Errors
-/// There is none.
 pub(crate) fn restored(order: &Order, until: &str) -> Result<String, Fault> {
     let from = folder(&order.from)?;
     // A year or a month alone are as good as a day.

@@ -1,7 +1,7 @@
 //! Requests to stores over HTTP. What fails for a moment is tried again, as slowly as the service asks for.
 
-use std::io;
-use std::sync::{Arc, OnceLock};
+use std::io::{self, Read};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use rustls::crypto::ring;
@@ -27,15 +27,17 @@ pub(crate) struct Service {
     agent: Agent,
     gate: Gate,
     /// For messages.
-    name: String,
+    pub(crate) name: String,
 }
+
+pub(crate) type Headers = Vec<(&'static str, String)>;
 
 /// A request, ready to be sent.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) method: Method,
     pub(crate) url: String,
-    pub(crate) headers: Vec<(&'static str, String)>,
+    pub(crate) headers: Headers,
     pub(crate) body: &'a [u8],
 }
 
@@ -74,11 +76,8 @@ impl Service {
     }
 
     /// As [`Service::ask`], and reads the body of a good answer into `buffer`, which it fills.
-    ///
-    /// # Errors
-    /// As there.
     pub(crate) fn read<'a>(&self, make: impl Fn() -> Call<'a>, buffer: &mut [u8]) -> Result<Answer, Fault> {
-        self.send(make, |body| Some(fill(body, buffer)))
+        self.send(make, |body| Some(body.as_reader().read_exact(buffer)))
     }
 
     fn send<'a>(
@@ -119,10 +118,7 @@ impl Service {
         let status = head.status.as_u16();
         let taken = if head.status.is_success() { take(&mut body) } else { None };
         let text = match taken {
-            Some(taken) => {
-                taken?;
-                Vec::new()
-            }
+            Some(taken) => taken.map(|()| Vec::new())?,
             None => body.with_config().limit(TEXT_MAX).read_to_vec()?,
         };
         Ok(Answer { status, headers: head.headers, text })
@@ -130,15 +126,11 @@ impl Service {
 }
 
 /// For requests that are sent once.
-fn single() -> &'static Agent {
-    static AGENT: OnceLock<Agent> = OnceLock::new();
-    AGENT.get_or_init(|| agent(1))
-}
+static SINGLE: LazyLock<Agent> = LazyLock::new(|| agent(1));
 
-/// The status with which an address answers, asked once. The error says why there is none.
-pub(crate) fn status(url: &str) -> Result<u16, String> {
-    let answer = single().get(url).call();
-    answer.map(|answer| answer.status().as_u16()).map_err(|error| error.to_string())
+/// The status with which an address answers, asked once.
+pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
+    Ok(SINGLE.get(url).call()?.status().as_u16())
 }
 
 /// Sends a request once. The error says why there is no answer; it may have arrived nevertheless.
@@ -152,7 +144,7 @@ pub(crate) fn once(
         request = request.header(name, value);
     }
     let request = request.body(body).map_err(|error| error.to_string())?;
-    let answer = single().run(request).map_err(|error| error.to_string())?;
+    let answer = SINGLE.run(request).map_err(|error| error.to_string())?;
     let (head, mut body) = answer.into_parts();
     let text = body.with_config().limit(TEXT_MAX).read_to_vec().map_err(|error| error.to_string())?;
     Ok(Answer { status: head.status.as_u16(), headers: head.headers, text })
@@ -161,10 +153,6 @@ pub(crate) fn once(
 /// Whether another try can help.
 pub(crate) fn is_passing(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
-}
-
-fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<()> {
-    io::Read::read_exact(&mut body.as_reader(), buffer)
 }
 
 fn agent(at_once: usize) -> Agent {

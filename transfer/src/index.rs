@@ -3,34 +3,26 @@
 //! Each document has an id that follows from its content, so a copy that begins again writes the same documents and no others.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read};
-use std::time::{Duration, Instant};
+use std::io::{self, BufRead};
+use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use ureq::http::Method;
 
 use crate::copy::Summary;
 use crate::fault::{Fault, Kind, Refusals};
-use crate::http::{Call, Service, refusal};
-use crate::options::Options;
 use crate::order::{Connection, Order};
-use crate::select::Select;
 use crate::store::Entry;
+use crate::store::search::{Search, WORD};
 use crate::table::rows::Reader;
-use crate::table::{self, FileReader};
-use crate::{place, progress, stop};
+use crate::{progress, stop, table_copy};
 
-/// What the addresses of indexes begin with.
-pub(crate) const WORD: &str = "es";
 /// The most documents and bytes of one request.
 const DOCUMENTS: usize = 2_000;
 const BYTES: usize = 4 << 20;
 /// How often documents that the service had no room for are sent again.
 const TRIES: u32 = 8;
-const TELL_EVERY: Duration = Duration::from_millis(500);
 
 /// Whether the destination is a search index.
 pub fn is_meant(order: &Order) -> bool {
@@ -38,9 +30,8 @@ pub fn is_meant(order: &Order) -> bool {
 }
 
 struct Index<'a> {
-    service: Service,
-    url: String,
-    authorization: Option<String>,
+    search: Search,
+    path: String,
     /// For messages.
     shown: &'a str,
     /// The field whose value is the id of a document.
@@ -64,9 +55,8 @@ pub fn copy(order: &Order) -> Result<Summary, Fault> {
     }
     let connection = Connection::read(&order.dir, name, WORD)?;
     let mut to = Index {
-        service: Service::new(&order.to, &Options { at_once: 1, ..order.options.clone() }),
-        url: format!("{}/{index}/_bulk", connection.need("endpoint")?.trim_end_matches('/')),
-        authorization: authorization(&connection),
+        search: Search::new(&order.to, &connection, &order.options)?,
+        path: format!("/{index}/_bulk"),
         shown: &order.to,
         id: order.options.id.as_deref(),
         lines: Vec::new(),
@@ -74,63 +64,28 @@ pub fn copy(order: &Order) -> Result<Summary, Fault> {
         written: 0,
         refused: Refusals::default(),
     };
-    let mut summary = Summary::default();
-    table::with_rows(order, |order| {
-        let (source, select) = (place::source(order)?, Select::new(&order.options)?);
-        for entry in source.list() {
-            let entry = entry?;
-            if select.takes(&entry.path) && select.wants(&entry) {
-                (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + entry.size);
-                to.add_file(&entry, FileReader::new(&*source, entry.clone()))?;
-            }
-        }
-        to.send()
+    let summary = table_copy::each_file(order, |source, entry| {
+        to.add_file(entry, table_copy::reader(source, entry.clone()))
     })?;
+    to.send()?;
     let Index { written, refused, shown, .. } = to;
     if !refused.is_empty() {
         let (count, named) = (refused.count(), refused.named());
         let text = format!("{shown} has taken {written} documents and refused {count}:\n  {named}");
         return Err(Fault::new(Kind::Refused, text));
     }
-    Ok(Summary { copied: summary.files, rows: Some(written), ..summary })
-}
-
-fn authorization(connection: &Connection) -> Option<String> {
-    match (connection.get("account"), connection.key.as_str()) {
-        (_, "") => None,
-        (Some(user), password) => Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}")))),
-        (None, key) => Some(format!("ApiKey {key}")),
-    }
-}
-
-/// Asks whether this key may do anything.
-///
-/// # Errors
-/// It may not, or the service is away.
-pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
-    let (shown, url) = (format!("es://{name}"), connection.need("endpoint")?);
-    let headers = || authorization(connection).map(|text| ("authorization", text)).into_iter().collect();
-    let ask = || Call { method: Method::GET, url: url.to_owned(), headers: headers(), body: &[] };
-    let answer = Service::new(&shown, options).ask(ask)?;
-    if answer.is_good() { Ok(()) } else { Err(refusal(&shown, "in", &answer, "")) }
+    Ok(Summary { rows: Some(written), ..summary })
 }
 
 impl Index<'_> {
     /// Adds each row of a csv file, or each line of any other, which is a document.
-    fn add_file(&mut self, entry: &Entry, file: impl Read) -> Result<(), Fault> {
+    fn add_file(&mut self, entry: &Entry, file: impl BufRead) -> Result<(), Fault> {
         let broken = |error: io::Error| Fault::new(Kind::Away, format!("{}: {error}", entry.path));
         let wrong = |line: usize, error: &dyn std::fmt::Display| {
             Fault::new(Kind::Refused, format!("{}, line {line}: {error}", entry.path))
         };
-        let mut told = Instant::now();
-        let mut tell = |written: u64| {
-            if told.elapsed() >= TELL_EVERY {
-                told = Instant::now();
-                progress::documents(written);
-            }
-        };
         if entry.path.ends_with(".csv") {
-            let mut rows = Reader::new(BufReader::new(file));
+            let mut rows = Reader::new(file);
             let unread = |error: io::Error| {
                 let Fault { kind, text } = Fault::of_read(error);
                 Fault::new(kind, format!("{}: {text}", entry.path))
@@ -142,11 +97,10 @@ impl Index<'_> {
                     fields.map(|(name, value)| (name, Value::from(value))).collect();
                 let id = self.id.and_then(|field| Some(document.get(field)?.as_str()?.to_owned()));
                 self.add(Value::Object(document).to_string(), id)?;
-                tell(self.written);
             }
             return Ok(());
         }
-        for (at, line) in BufReader::new(file).lines().enumerate() {
+        for (at, line) in file.lines().enumerate() {
             let line = line.map_err(broken)?;
             if !line.trim().is_empty() {
                 // It goes on as it is: numbers may have more digits than a computer counts with.
@@ -161,7 +115,6 @@ impl Index<'_> {
                     }
                 });
                 self.add(line, id)?;
-                tell(self.written);
             }
         }
         Ok(())
@@ -191,28 +144,11 @@ impl Index<'_> {
                 return Ok(());
             }
             if again > 0 {
-                std::thread::sleep(Duration::from_millis(100 << again));
-            }
-            if stop::is_asked() {
-                return Err(Fault::stopped());
+                stop::pause(Duration::from_millis(100 << again))?;
             }
             let body: String =
                 lines.iter().map(|(action, document)| format!("{action}\n{document}\n")).collect();
-            let headers = || {
-                let kind = ("content-type", "application/x-ndjson".to_owned());
-                std::iter::once(kind)
-                    .chain(self.authorization.clone().map(|text| ("authorization", text)))
-                    .collect()
-            };
-            let answer = self.service.ask(|| Call {
-                method: Method::POST,
-                url: self.url.clone(),
-                headers: headers(),
-                body: body.as_bytes(),
-            })?;
-            if !answer.is_good() {
-                return Err(refusal(self.shown, "write", &answer, ""));
-            }
+            let answer = self.search.ask("write", &Method::POST, &self.path, &body)?;
             let told: Value = serde_json::from_slice(&answer.text).map_err(|_| {
                 Fault::new(Kind::Away, format!("{} gives an answer that makes no sense", self.shown))
             })?;
@@ -229,6 +165,7 @@ impl Index<'_> {
                     _ => self.refused.add(format!("{}: {}", item["_id"], item["error"]["reason"])),
                 }
             }
+            progress::documents(self.written);
             lines = rest;
         }
         Err(Fault::new(Kind::Away, format!("{} has no room for documents", self.shown)))
@@ -238,13 +175,14 @@ impl Index<'_> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::io::Write;
+    use std::io::{BufReader, Read, Write};
     use std::net::{TcpListener, TcpStream};
     use std::path::Path;
     use std::sync::{Arc, Mutex};
     use std::thread;
 
     use super::*;
+    use crate::options::Options;
 
     type Documents = Arc<Mutex<BTreeMap<String, Value>>>;
 

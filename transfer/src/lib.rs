@@ -22,5 +22,6 @@ pub mod select;
 mod shell;
 pub mod stop;
 pub mod store;
-pub mod table;
+mod table;
+mod table_copy;
 pub mod wait;

@@ -20,8 +20,8 @@ use serde_json::json;
 /// Names the file in which a task leaves values for later tasks.
 const OUTPUT: &str = "BERTH_OUTPUT";
 
-/// Set by `berth cp`.
-const FOR_A_PERSON: &str = "BERTH_CP";
+/// Follows the directory when `berth cp` has made it. It is no variable, because tasks and their commands inherit those.
+const TEMPORARY: &str = "--delete-order";
 /// Why a repeated `rows: append` adds nothing.
 const REPEATED: &str = "this run has added its rows before (berth_receipts)";
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     };
     let dir = Path::new(&dir);
     // `berth cp` has made the directory for this process alone. Nothing is left if it is killed.
-    let own = std::env::var_os(FOR_A_PERSON).map(|_| {
+    let own = std::env::args_os().nth(2).filter(|flag| flag == TEMPORARY).map(|_| {
         stop::end_with_parent();
         let own = dir.to_owned();
         thread::spawn(move || {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::fault::Fault;
-
 /// The most memory that buffers take if the order does not say how much there is.
 const MEMORY: u64 = 256 << 20;
 /// How long a service may be away if nobody says.
@@ -64,17 +62,6 @@ pub enum Verify {
     ReadBack,
 }
 
-impl Verify {
-    pub(crate) fn parse(word: &str) -> Result<Verify, Fault> {
-        match word {
-            "none" => Ok(Verify::None),
-            "listed" => Ok(Verify::Listed),
-            "read_back" => Ok(Verify::ReadBack),
-            _ => Err(Fault::order(format!("`verify {word}` is not known: write none, listed or read_back"))),
-        }
-    }
-}
-
 /// What is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
@@ -88,17 +75,6 @@ pub enum Mode {
     List,
 }
 
-impl Mode {
-    pub(crate) fn parse(word: &str) -> Result<Mode, Fault> {
-        match word {
-            "plan" => Ok(Mode::Plan),
-            "verify" => Ok(Mode::Verify),
-            "list" => Ok(Mode::List),
-            _ => Err(Fault::order(format!("`only {word}` is not known: write plan, verify or list"))),
-        }
-    }
-}
-
 /// What becomes of the rows that a table has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RowsMode {
@@ -109,17 +85,6 @@ pub enum RowsMode {
     Append,
     /// Those with the same primary key are replaced.
     Merge,
-}
-
-impl RowsMode {
-    pub(crate) fn parse(word: &str) -> Result<RowsMode, Fault> {
-        match word {
-            "replace" => Ok(RowsMode::Replace),
-            "append" => Ok(RowsMode::Append),
-            "merge" => Ok(RowsMode::Merge),
-            _ => Err(Fault::order(format!("`rows {word}` is not known: write replace, append or merge"))),
-        }
-    }
 }
 
 impl Default for Options {

@@ -18,6 +18,12 @@ use crate::options::{Archive, Lookup, Mode, Options, RowsMode, Share, Verify};
 /// The name of the order in its directory.
 pub const ORDER: &str = "order";
 
+const VERIFY: [(&str, Verify); 3] =
+    [("none", Verify::None), ("listed", Verify::Listed), ("read_back", Verify::ReadBack)];
+const ONLY: [(&str, Mode); 3] = [("plan", Mode::Plan), ("verify", Mode::Verify), ("list", Mode::List)];
+const ROWS: [(&str, RowsMode); 3] =
+    [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
     pub from: String,
@@ -59,9 +65,9 @@ impl Order {
                 "newer_than" => options.limits.newer_than = Some(Duration::from_millis(line.number()?)),
                 "older_than" => options.limits.older_than = Some(Duration::from_millis(line.number()?)),
                 "overwrite" => options.replace = line.value != "never",
-                "verify" => options.verify = Verify::parse(&line.value)?,
+                "verify" => options.verify = line.word(&VERIFY)?,
                 "mirror" => options.mirror = Some(line.number()?),
-                "only" => options.mode = Mode::parse(&line.value)?,
+                "only" => options.mode = line.word(&ONLY)?,
                 "seal" => options.seal = Some(line.value),
                 "generations" => options.generations = Some(line.number()?.max(1)),
                 "restore" => options.restore = Some(line.value),
@@ -69,7 +75,7 @@ impl Order {
                 "archive" => {
                     options.archive = Some(if line.value == "pack" { Archive::Pack } else { Archive::Unpack })
                 }
-                "rows" => options.rows = RowsMode::parse(&line.value)?,
+                "rows" => options.rows = line.word(&ROWS)?,
                 "query" => options.query = Some(line.value),
                 "newer_by" => options.newer_by = Some(line.value),
                 "bad_rows" => options.bad_rows = line.number()?,
@@ -116,6 +122,12 @@ impl<'a> Line<'a> {
 
     pub(crate) fn number(&self) -> Result<u64, Fault> {
         self.value.parse().map_err(|_| Fault::order(format!("`{}` needs a number", self.name)))
+    }
+
+    fn word<T: Copy>(&self, words: &[(&str, T); 3]) -> Result<T, Fault> {
+        let (Line { name, value }, [a, b, c]) = (self, words.map(|(word, _)| word));
+        let found = words.iter().find(|(word, _)| word == value).map(|(_, meaning)| *meaning);
+        found.ok_or_else(|| Fault::order(format!("`{name} {value}` is not known: write {a}, {b} or {c}")))
     }
 
     /// What to say of a name that means nothing here.
@@ -172,9 +184,6 @@ impl Connection {
     }
 
     /// As [`Connection::read`], for one who asks which kind it is.
-    ///
-    /// # Errors
-    /// There is none.
     pub(crate) fn of_any_kind(dir: &Path, name: &str) -> Result<Connection, Fault> {
         let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
             Fault::order(format!("there is no connection `{name}`: `berth connection set {name}` adds it"))
@@ -197,10 +206,15 @@ impl Connection {
         self.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
+    /// The host, port and database of an endpoint.
+    pub(crate) fn database(endpoint: &str, usual_port: u16) -> Result<(&str, u16, &str), Fault> {
+        let none = || Fault::order("the connection's endpoint has no database: write HOST:PORT/DATABASE");
+        let (place, name) = endpoint.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(none)?;
+        let Some((host, port)) = place.rsplit_once(':') else { return Ok((place, usual_port, name)) };
+        Ok((host, port.parse().map_err(|_| Fault::order(format!("`{port}` is no port")))?, name))
+    }
+
     /// A setting that must be there.
-    ///
-    /// # Errors
-    /// It is not.
     pub fn need(&self, name: &str) -> Result<&str, Fault> {
         self.get(name).ok_or_else(|| Fault::order(format!("the connection does not say `{name}`")))
     }

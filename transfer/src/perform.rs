@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, Thread};
 
 use crate::archive;
-use crate::copy::{Plan, Proof, Summary, Transfer};
+use crate::copy::{self, Plan, Proof, Summary, Transfer};
 use crate::fault::{Fault, Kind};
 use crate::options::{Archive, Mode, Options, RowsMode, Verify};
 use crate::order::Order;
 use crate::progress::Counts;
 use crate::select::Select;
 use crate::store::Entry;
-use crate::{generation, index, pipe, place, progress, table};
+use crate::{generation, index, pipe, place, progress, table_copy};
 
 /// Where a task in a sandbox says how far it is.
 const SOCKET_IN_SANDBOX: &str = "/berth/sock";
@@ -33,9 +33,6 @@ pub enum Outcome {
 }
 
 /// Does what an order says.
-///
-/// # Errors
-/// Why it could not be done.
 pub fn perform(order: &Order) -> Result<Outcome, Fault> {
     let options = &order.options;
     if let Some(until) = &options.restore {
@@ -46,11 +43,12 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
         return perform(&order);
     }
     let command = pipe::command(&order.from).or(pipe::command(&order.to));
-    let is_of_files = !index::is_meant(order) && !table::is_meant(order) && command.is_none();
+    let is_of_files = !index::is_meant(order) && !table_copy::is_meant(order) && command.is_none();
     let is_plain = is_of_files && options.archive.is_none();
-    let has_rows = table::is_meant(order) && command.is_none();
+    let has_rows = table_copy::is_meant(order) && command.is_none();
     let changes_rows = !options.changes.is_empty() || options.query.is_some() || options.newer_by.is_some();
-    if (changes_rows || options.bad_rows > 0 || options.rows != RowsMode::Replace) && !table::is_meant(order)
+    if (changes_rows || options.bad_rows > 0 || options.rows != RowsMode::Replace)
+        && !table_copy::is_meant(order)
     {
         return Err(Fault::order(
             "`rows`, `query`, `newer_by`, `bad_rows`, `lookup`, `mask`, `drop`, `rename` and `add` are for tables, and none of the places is one: nothing was copied",
@@ -63,9 +61,9 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
     match options.mode {
         Mode::Copy => {}
         Mode::List => return list(order).map(Outcome::Listed),
-        Mode::Plan if has_rows => return table::plan(order).map(Outcome::PlannedRows),
+        Mode::Plan if has_rows => return table_copy::plan(order).map(Outcome::PlannedRows),
         Mode::Verify if has_rows => {
-            return table::verify(order).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
+            return table_copy::verify(order).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
         }
         _ if !is_plain => {
             let what = "archives, commands and search indexes";
@@ -77,7 +75,7 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
         }
         Mode::Verify => return verify(&of_generation(order)?).map(Outcome::Verified),
     }
-    if options.verify == Verify::ReadBack && !is_plain && !table::is_meant(order) {
+    if options.verify == Verify::ReadBack && !is_plain && !table_copy::is_meant(order) {
         return Err(Fault::order(
             "archives, commands and search indexes cannot be read back: leave out `verify`",
         ));
@@ -101,8 +99,8 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
         pipe::to(order, command)?
     } else if index::is_meant(order) {
         index::copy(order)?
-    } else if table::is_meant(order) {
-        table::copy(order)?
+    } else if table_copy::is_meant(order) {
+        table_copy::copy(order)?
     } else {
         telling(&counts, || match options.generations {
             Some(keep) => generation::keep(order, keep, |order| files(order, &counts)),
@@ -129,9 +127,7 @@ fn list(order: &Order) -> Result<Vec<Entry>, Fault> {
     if place::is_table(&order.from) || pipe::command(&order.from).is_some() {
         return Err(Fault::order(format!("{} has no files that could be listed", order.from)));
     }
-    let (source, select) = (place::source(order)?, Select::new(&order.options)?);
-    let is_wanted = |entry: &Entry| select.takes(&entry.path) && select.wants(entry);
-    source.list().filter(|entry| entry.as_ref().map_or(true, is_wanted)).collect()
+    Select::new(&order.options)?.of(&*place::source(order)?).collect()
 }
 
 /// The order with the folder of its generation, if it makes some.
@@ -146,7 +142,7 @@ fn files(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
         Some(Archive::Pack) => return archive::pack(order, counts),
         None => {}
     }
-    let mut summary = Transfer::new(&place::open(order)?, &order.options, counts)?.run()?;
+    let mut summary = copy::files(order, counts)?;
     if order.options.verify == Verify::ReadBack {
         (summary.is_proved, summary.seal) = (true, verify(order)?.seal());
     }

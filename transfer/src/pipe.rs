@@ -5,16 +5,14 @@
 //! least once, and after a new beginning of the task all of them come again.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{BufRead, BufWriter, Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
 use crate::copy::Summary;
 use crate::fault::{Fault, Kind};
 use crate::order::Order;
-use crate::select::Select;
-use crate::table::{self, FileReader};
-use crate::{place, progress, shell, stop};
+use crate::{place, progress, shell, stop, table_copy};
 
 const SCHEME: &str = "pipe:";
 /// Variables for the command: the number of the piece from 1, and the file that it is from.
@@ -69,26 +67,15 @@ pub(crate) fn from<T>(
 /// Gives everything to a command.
 pub(crate) fn to(order: &Order, command: &str) -> Result<Summary, Fault> {
     let mut pieces = Pieces { command, number: 0, bytes: 0 };
-    let mut summary = Summary::default();
-    table::with_rows(order, |order| {
-        let (source, select) = (place::source(order)?, Select::new(&order.options)?);
-        for entry in source.list() {
-            let entry = entry?;
-            if !select.takes(&entry.path) || !select.wants(&entry) {
-                continue;
-            }
-            (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + entry.size);
-            let open = || BufReader::new(FileReader::new(&*source, entry.clone()));
-            let is_csv = entry.path.ends_with(".csv");
-            if is_csv || table::is_json(&entry.path) {
-                pieces.lines(open(), &entry.path, is_csv)?;
-            } else {
-                pieces.give((&entry.path, &entry.origin()), |into| copy(open(), into))?;
-            }
+    table_copy::each_file(order, |source, entry| {
+        let open = || table_copy::reader(source, entry.clone());
+        let is_csv = entry.path.ends_with(".csv");
+        if is_csv || table_copy::is_json(&entry.path) {
+            pieces.lines(open(), &entry.path, is_csv)
+        } else {
+            pieces.give((&entry.path, &entry.origin()), |into| copy(open(), into))
         }
-        Ok(())
-    })?;
-    Ok(Summary { copied: summary.files, ..summary })
+    })
 }
 
 struct Pieces<'a> {

@@ -43,6 +43,14 @@ impl Address {
         Some(Address { kind, connection: connection.to_owned(), path })
     }
 
+    fn files(&self, order: &Order) -> Result<Box<dyn kind::Files>, Fault> {
+        let Address { kind, connection: name, path } = self;
+        match kind.open {
+            Open::Files(open) => open((name, &self.connection(&order.dir)?), path, &order.options),
+            Open::Table(_) | Open::Index => Err(Fault::order(format!("{}://{name} has no files", kind.word))),
+        }
+    }
+
     fn connection(&self, dir: &Path) -> Result<Connection, Fault> {
         Connection::read(dir, &self.connection, self.kind.word)
     }
@@ -127,16 +135,6 @@ impl Place {
     }
 }
 
-impl Address {
-    fn files(&self, order: &Order) -> Result<Box<dyn kind::Files>, Fault> {
-        let Address { kind, connection: name, path } = self;
-        match kind.open {
-            Open::Files(open) => open((name, &self.connection(&order.dir)?), path, &order.options),
-            Open::Table(_) | Open::Index => Err(Fault::order(format!("{}://{name} has no files", kind.word))),
-        }
-    }
-}
-
 /// Whether a place is a table.
 pub(crate) fn is_table(place: &str) -> bool {
     Address::parse(place).is_some_and(|address| matches!(address.kind.open, Open::Table(_)))
@@ -156,9 +154,6 @@ pub(crate) fn name_of(place: &str) -> Option<String> {
 }
 
 /// Opens the destination of an order for reading.
-///
-/// # Errors
-/// It makes no sense.
 pub(crate) fn back(order: &Order) -> Result<Box<dyn Source>, Fault> {
     let (from, to) = (Place::parse(&order.from)?, Place::parse(&order.to)?);
     destination(&from, to).source(order)
@@ -183,9 +178,6 @@ pub struct Ends {
 }
 
 /// Asks whether the store of a connection lets us in.
-///
-/// # Errors
-/// It does not, or is away.
 pub(crate) fn reach(dir: &Path, name: &str) -> Result<(), Fault> {
     let connection = Connection::of_any_kind(dir, name)?;
     let options = Options { at_once: 1, patience: REACHED_WITHIN, ..Options::default() };
@@ -195,17 +187,11 @@ pub(crate) fn reach(dir: &Path, name: &str) -> Result<(), Fault> {
 }
 
 /// Opens the place from which an order copies.
-///
-/// # Errors
-/// It makes no sense.
 pub fn source(order: &Order) -> Result<Box<dyn Source>, Fault> {
     Place::parse(&order.from)?.source(order)
 }
 
 /// Opens both ends.
-///
-/// # Errors
-/// One of them makes no sense.
 pub fn open(order: &Order) -> Result<Ends, Fault> {
     let (from, to) = (Place::parse(&order.from)?, Place::parse(&order.to)?);
     let (is_folder, to) = (from.is_folder(), destination(&from, to));

@@ -92,9 +92,6 @@ enum State {
 
 impl Remote {
     /// Reads what an agent has written into this directory.
-    ///
-    /// # Errors
-    /// Something is missing.
     pub fn read(dir: &Path) -> Result<Remote, Fault> {
         let get = |name: &str| fs::read_to_string(dir.join(name)).ok();
         let need = |name: &str| get(name).ok_or_else(|| Fault::order(format!("`{name}` is missing")));

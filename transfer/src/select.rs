@@ -1,12 +1,12 @@
 //! Which files of a folder are copied.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 
 use crate::fault::Fault;
 use crate::options::{Limits, Options};
-use crate::store::Entry;
+use crate::store::{Entries, Entry, Source, now_ns};
 
 /// Patterns for paths below the folder. `*` stays within a folder, `**` does not. A pattern without `/` is for names.
 #[derive(Debug)]
@@ -23,13 +23,18 @@ impl Select {
     /// A pattern is none.
     pub(crate) fn new(options: &Options) -> Result<Select, Fault> {
         let include = (!options.include.is_empty()).then(|| set(&options.include)).transpose()?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Select {
             include,
             exclude: set(&options.exclude)?,
             limits: options.limits.clone(),
-            now_ns: nanos(now),
+            now_ns: now_ns(),
         })
+    }
+
+    /// The files of a source whose paths, sizes and ages fit.
+    pub(crate) fn of(self, source: &dyn Source) -> Entries<'_> {
+        let fits = move |entry: &Entry| self.takes(&entry.path) && self.wants(entry);
+        Box::new(source.list().filter(move |entry| entry.as_ref().map_or(true, &fits)))
     }
 
     /// Whether the size and the age of a file fit. An age that nobody knows does.

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::SystemTime;
 
 use blake3::hazmat::ChainingValue;
 
-use crate::fault::Fault;
+use crate::fault::{Fault, Kind};
 
 pub(crate) mod aztable;
 pub mod azure;
 pub mod files;
 pub(crate) mod mysql;
-mod pages;
+mod objects;
 pub(crate) mod postgres;
 pub mod s3;
+pub(crate) mod search;
 pub mod sftp;
 mod walk;
 pub mod web;
@@ -39,6 +41,12 @@ impl Entry {
     }
 }
 
+/// The present time, in the form of [`Entry::modified_ns`].
+pub(crate) fn now_ns() -> u64 {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
+}
+
 /// Entries by their paths, in the order of their bytes.
 pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Fault>> + Send + 'a>;
 
@@ -59,13 +67,17 @@ pub(crate) fn in_order<'a>(entries: Entries<'a>, whose: &'static str) -> Entries
     }))
 }
 
+/// The entries of a destination, which has none if it is not there yet.
+fn or_none(entries: Entries<'_>) -> Entries<'_> {
+    let mut entries = entries.peekable();
+    entries.next_if(|first| matches!(first, Err(Fault { kind: Kind::Absent, .. })));
+    Box::new(entries)
+}
+
 pub trait Source: fmt::Debug + Send + Sync {
     fn list(&self) -> Entries<'_>;
 
     /// Fills the buffer with what is from `offset` on. `None` if the file is another one by now, or gone.
-    ///
-    /// # Errors
-    /// It cannot be read.
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault>;
 }
 
@@ -90,32 +102,15 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 
     /// Writes a file as a whole. `there` is what it replaces.
-    ///
-    /// # Errors
-    /// It cannot be written.
     fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Fault>;
 
     /// Begins to write a file in parts of this length, or goes on with one that was begun.
-    ///
-    /// # Errors
-    /// It cannot be written.
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        part: u64,
-        there: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault>;
+    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault>;
 
     /// Deletes what the source does not have.
-    ///
-    /// # Errors
-    /// It cannot be deleted.
     fn remove(&self, there: &Entry) -> Result<(), Fault>;
 
     /// Makes sure that what was written stays, also after a loss of power.
-    ///
-    /// # Errors
-    /// That cannot be made sure.
     fn settle(&self) -> Result<(), Fault> {
         Ok(())
     }
@@ -126,13 +121,8 @@ pub trait Parts: fmt::Debug + Send + Sync {
     /// The parts that an earlier attempt has written, with their values for the digest.
     fn kept(&self) -> BTreeMap<u32, ChainingValue>;
 
-    /// # Errors
-    /// It cannot be written.
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault>;
 
     /// Makes one file of all parts.
-    ///
-    /// # Errors
-    /// It cannot be written.
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault>;
 }

@@ -12,12 +12,14 @@ use std::fs;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
+use crate::digest::Sum;
 use crate::fault::{Fault, Kind};
 use crate::http;
 use crate::options::Options;
 use crate::order::{Line, Order};
+use crate::store::now_ns;
 use crate::{place, shell, stop};
 
 /// The name of the file that says what to wait for.
@@ -69,7 +71,7 @@ struct Seen {
     bytes: u64,
     newest_ns: u64,
     /// Another one when anything is different.
-    digest: u64,
+    digest: Sum,
 }
 
 impl Wait {
@@ -136,22 +138,22 @@ impl Wait {
         loop {
             let mut missing = None;
             for (condition, seen) in self.conditions.iter().zip(&mut seen) {
-                missing = missing.or(condition.missing(dir, seen)?);
+                missing = missing.or(match condition.missing(dir, seen) {
+                    // The next look may find it.
+                    Err(Fault { kind: Kind::Away | Kind::Disk, text }) => Some(text),
+                    found => found?,
+                });
             }
             let Some(missing) = missing else { return Ok(None) };
             tell(&missing);
-            let left = self.until_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms())));
+            let left =
+                self.until_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ns() / 1_000_000)));
             if left.is_some_and(|left| left.is_zero()) {
-                return match self.runs_anyway {
-                    true => Ok(Some(missing)),
-                    false => Err(Fault::new(
-                        Kind::TimedOut,
-                        match is_first {
-                            true => missing,
-                            false => format!("it has waited long enough: {missing}"),
-                        },
-                    )),
-                };
+                if self.runs_anyway {
+                    return Ok(Some(missing));
+                }
+                let waited = if is_first { "" } else { "it has waited long enough: " };
+                return Err(Fault::new(Kind::TimedOut, format!("{waited}{missing}")));
             }
             if began.elapsed() >= LOOK_FOR + longest {
                 return Err(Fault::new(Kind::Stopped, format!("it still waits, and looks on: {missing}")));
@@ -160,11 +162,6 @@ impl Wait {
             is_first = false;
         }
     }
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Condition {
@@ -188,33 +185,23 @@ impl Condition {
                 Ok(reached.err().map(|error| format!("{address} does not accept connections: {error}")))
             }
             Subject::Command(command) => run(command, COMMAND_MAX),
-            Subject::Connection(name) => match place::reach(dir, name) {
-                Ok(()) => Ok(None),
-                Err(fault) if matches!(fault.kind, Kind::Away | Kind::Disk) => Ok(Some(fault.text)),
-                Err(fault) => Err(fault),
-            },
-            Subject::Absent(place) => match look(dir, place)? {
-                Ok(Seen { count: 0, .. }) => Ok(None),
-                Ok(_) => Ok(Some(format!("{place} is still there"))),
-                Err(why) => Ok(Some(why)),
-            },
-            Subject::Exists(place) => match look(dir, place)? {
-                Ok(now) => {
-                    if now != seen.0 {
-                        *seen = (now, Instant::now());
-                    }
-                    Ok(self.lacking(place, now, seen.1.elapsed()))
+            Subject::Connection(name) => place::reach(dir, name).map(|()| None),
+            Subject::Absent(place) => {
+                Ok((look(dir, place)?.count > 0).then(|| format!("{place} is still there")))
+            }
+            Subject::Exists(place) => {
+                let now = look(dir, place)?;
+                if now != seen.0 {
+                    *seen = (now, Instant::now());
                 }
-                Err(why) => Ok(Some(why)),
-            },
+                Ok(self.lacking(place, now, seen.1.elapsed()))
+            }
         }
     }
 
     fn lacking(&self, place: &str, now: Seen, unchanged: Duration) -> Option<String> {
-        let is_old = self.newer_than.is_some_and(|span| {
-            let newest = Duration::from_nanos(now.newest_ns);
-            Duration::from_millis(now_ms()).saturating_sub(newest) > span
-        });
+        let age = Duration::from_nanos(now_ns().saturating_sub(now.newest_ns));
+        let is_old = self.newer_than.is_some_and(|span| age > span);
         match now.count {
             0 => Some(format!("{place} is not there yet")),
             count if count < self.min_count => {
@@ -244,21 +231,17 @@ fn run(command: &str, most: Duration) -> Result<Option<String>, Fault> {
     })
 }
 
-/// Looks at a place. The inner error says that it cannot be looked at now.
-fn look(dir: &Path, place: &str) -> Result<Result<Seen, String>, Fault> {
-    match seen(dir, place) {
-        Ok(seen) => Ok(Ok(seen)),
-        Err(fault) if fault.kind == Kind::Absent => Ok(Ok(Seen::default())),
-        Err(fault) if matches!(fault.kind, Kind::Away | Kind::Disk) => Ok(Err(fault.text)),
-        Err(fault) => Err(fault),
-    }
+/// What is not there has no files or rows.
+fn look(dir: &Path, place: &str) -> Result<Seen, Fault> {
+    seen(dir, place)
+        .or_else(|fault| if fault.kind == Kind::Absent { Ok(Seen::default()) } else { Err(fault) })
 }
 
 fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
     if let Some(mut table) = place::table(dir, place, None)? {
         // Of a table, the rows count.
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
-        return Ok(Seen { count, digest: count, ..Seen::default() });
+        return Ok(Seen { count, ..Seen::default() });
     }
     let options = Options { at_once: 1, patience: PATIENCE, ..Options::default() };
     let order = Order { from: place.to_owned(), to: String::new(), options, dir: dir.to_owned() };
@@ -269,10 +252,7 @@ fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
         seen.count += 1;
         seen.bytes += entry.size;
         seen.newest_ns = seen.newest_ns.max(entry.modified_ns);
-        let digest = blake3::hash(format!("{} {}", entry.path, entry.origin()).as_bytes());
-        let part = u64::from_le_bytes(digest.as_bytes()[..8].try_into().expect("eight bytes"));
-        // In any order, the same files have the same sum.
-        seen.digest = seen.digest.wrapping_add(part);
+        seen.digest.add(&blake3::hash(format!("{} {}", entry.path, entry.origin()).as_bytes()));
     }
     Ok(seen)
 }

@@ -19,7 +19,8 @@ fn run(dir: &Path) -> Result<(i32, Value)> {
     socket.set_nonblocking(true)?;
     let mut program = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
     program.arg(dir).current_dir(place.path()).env("BERTH_SOCK", &address);
-    program.env_remove("BERTH_CP").env_remove("BERTH_OUTPUT");
+    // The tests use a directory several times: no variable may make the program delete it.
+    program.env("BERTH_CP", "1").env_remove("BERTH_OUTPUT");
     let ended = program.output()?.status;
     let (mut buffer, mut last) = ([0; 8192], None);
     while let Ok(length) = socket.recv(&mut buffer) {

@@ -6,11 +6,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
-use super::PARTS_MAX;
 use crate::digest;
 use crate::fault::Fault;
 use crate::options::Share;
 use crate::store::{Entry, Parts, Sink, Written};
+
+/// The most parts of a file that every store takes.
+const PARTS_MAX: u64 = 10_000;
 
 /// How a file is cut: what its parts have in bytes, and how many there are.
 #[derive(Debug, Clone, Copy)]

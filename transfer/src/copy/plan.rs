@@ -37,9 +37,6 @@ pub struct Plan {
 
 impl Transfer<'_> {
     /// Compares both ends, and says what a copy would do.
-    ///
-    /// # Errors
-    /// One of them cannot be read.
     pub fn plan(&self) -> Result<Plan, Fault> {
         let (mut found, mut missing, mut bytes) = (Look::default(), 0, 0);
         let (mut named, mut given) = (Vec::new(), 0);

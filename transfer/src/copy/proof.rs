@@ -1,6 +1,6 @@
 //! The proof that a copy is complete: both sides are read once more, and compared.
 
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 
 use super::Transfer;
@@ -33,15 +33,18 @@ impl Proof {
     }
 }
 
+/// A file of the source, if that is compared, and its copy.
+type Pair = (Option<Entry>, Entry);
+
 impl Transfer<'_> {
     /// Reads what is at the destination, and compares it with the source if `with_source`.
     ///
     /// # Errors
     /// Something is missing or different, or cannot be read.
     pub fn prove(&self, back: &dyn Source, with_source: bool) -> Result<Proof, Fault> {
-        let (sender, receiver) = mpsc::sync_channel::<(Option<Entry>, Entry)>(self.workers());
-        let (receiver, result) = (Mutex::new(receiver), Mutex::new((Proof::default(), Refusals::default())));
-        let work = || -> Result<(), Fault> {
+        let (sender, receiver) = mpsc::sync_channel(self.workers());
+        let result = Mutex::new((Proof::default(), Refusals::default()));
+        let work = |receiver: Arc<Mutex<mpsc::Receiver<Pair>>>| -> Result<(), Fault> {
             let mut buffers = (Vec::new(), Vec::new());
             loop {
                 let next = receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
@@ -55,11 +58,10 @@ impl Transfer<'_> {
             }
         };
         let ended = thread::scope(|scope| {
-            let workers: Vec<_> = (0..self.workers()).map(|_| scope.spawn(work)).collect();
-            let listed = self.pairs(back, with_source, |source, there| {
-                // Nobody takes it only if all workers have failed.
-                sender.send((source, there)).is_ok()
-            });
+            // The receiver goes with the last worker, so that nobody waits for workers that have failed.
+            let receivers = std::iter::repeat_n(Arc::new(Mutex::new(receiver)), self.workers());
+            let workers: Vec<_> = receivers.map(|receiver| scope.spawn(move || work(receiver))).collect();
+            let listed = self.pairs(back, with_source, |source, there| sender.send((source, there)).is_ok());
             drop(sender);
             let ended = workers.into_iter().map(|worker| worker.join().unwrap_or(Ok(())));
             ended.collect::<Result<Vec<()>, Fault>>().and(listed)

@@ -63,16 +63,16 @@ pub(super) struct Queue<'a> {
 }
 
 /// Where workers find their jobs.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct WorkQueue<'q, 'a> {
-    pub(super) queue: &'q Mutex<Queue<'a>>,
-    pub(super) changed: &'q Condvar,
+#[derive(Debug, Default)]
+pub(super) struct WorkQueue<'a> {
+    pub(super) queue: Mutex<Queue<'a>>,
+    pub(super) changed: Condvar,
     /// How many bytes the workers may hold together.
     pub(super) memory_max: u64,
 }
 
-impl<'q, 'a> WorkQueue<'q, 'a> {
-    pub(super) fn queue(&self) -> MutexGuard<'q, Queue<'a>> {
+impl<'a> WorkQueue<'a> {
+    pub(super) fn queue(&self) -> MutexGuard<'_, Queue<'a>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -7,14 +7,42 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::Transfer;
+use super::large::Cut;
 use crate::fault::Fault;
 use crate::options::Share;
 use crate::stop;
+use crate::store::Entry;
 
 /// How often the first task looks whether the others have sent their parts.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// After this time without a new part, the first task sends the rest itself.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Files with more parts than this are divided between the tasks of an array.
+const DIVIDED: u64 = 8;
+
+impl Transfer<'_> {
+    /// Whether a file counts as one of this task, and its share if several tasks send parts of the file.
+    pub(super) fn share_of(&self, entry: &Entry) -> (bool, Option<Share>) {
+        let Some(share) = self.options.share else { return (true, None) };
+        let is_divided = self.ends.sink.is_divisible() && entry.size > self.part * DIVIDED;
+        let is_left = self.others.are_given_up.load(Ordering::Relaxed);
+        match (share.has_file(&entry.path), is_divided) {
+            // Nobody else sends its parts any more.
+            (has_file, true) if is_left => (has_file, Some(Share { index: 0, count: 1 })),
+            (has_file, is_divided) => (has_file, is_divided.then_some(share)),
+        }
+    }
+
+    /// How many bytes of a file this task copies.
+    pub(super) fn own_bytes(&self, entry: &Entry) -> u64 {
+        match self.options.share.filter(|_| self.share_of(entry).1.is_some()) {
+            Some(share) => Cut::of(entry.size, self.part).bytes_of(Some(share)),
+            None => entry.size,
+        }
+    }
+}
 
 impl Share {
     pub(super) fn has_file(self, path: &str) -> bool {

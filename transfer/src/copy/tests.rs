@@ -1,15 +1,16 @@
 //! Copies between simulated stores that break off at any step, while their source changes.
 
 use std::collections::BTreeMap;
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{Mutex, MutexGuard};
 
 use blake3::hazmat::ChainingValue;
 use proptest::prelude::*;
 
 use super::*;
 use crate::digest;
-use crate::store::{Parts, Sink, Source};
+use crate::options::Share;
+use crate::store::{Parts, Sink, Source, Written};
 
 const SMALL_PART: u64 = 1024;
 
@@ -125,12 +126,7 @@ impl Sink for Store {
         self.write(source, bytes.to_vec(), there)
     }
 
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        _: u64,
-        there: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault> {
+    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
         self.step()?;
         Ok(Box::new(Begun { store: self, source: source.clone(), there: there.cloned() }))
     }
@@ -399,4 +395,26 @@ fn what_is_there_is_kept_if_the_order_says_so() {
     assert_eq!(sink.contents()["a"], [2]);
     copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
     assert_eq!(sink.contents()["a"], [1]);
+}
+
+#[test]
+fn a_proof_ends_when_no_file_can_be_read() {
+    #[derive(Debug)]
+    struct Unreadable;
+
+    impl Source for Unreadable {
+        fn list(&self) -> Entries<'_> {
+            Box::new((100..999).map(|name| Ok(Entry { path: name.to_string(), size: 1, ..Entry::default() })))
+        }
+
+        fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Fault> {
+            Err(Fault::new(Kind::Access, "no"))
+        }
+    }
+
+    let sink = Box::new(crate::store::files::Files::folder("/unused"));
+    let ends = Ends { source: Box::new(Unreadable), sink, renamed: None };
+    let (options, counts) = (Options::default(), Counts::default());
+    let proved = Transfer::new(&ends, &options, &counts).unwrap().prove(&Unreadable, false);
+    assert_eq!(proved.unwrap_err().kind, Kind::Access);
 }

@@ -1,7 +1,6 @@
 //! The kinds of stores. All that the rest of the program knows of one is its line here.
 
 use crate::fault::Fault;
-use crate::index;
 use crate::options::Options;
 use crate::order::Connection;
 use crate::store::aztable::AzTable;
@@ -9,6 +8,7 @@ use crate::store::azure::Azure;
 use crate::store::mysql::{self, Mysql};
 use crate::store::postgres::{self, Postgres};
 use crate::store::s3::S3;
+use crate::store::search::{self, Search};
 use crate::store::sftp::Sftp;
 use crate::store::{Sink, Source};
 use crate::table::Table;
@@ -32,7 +32,7 @@ pub(super) enum Open {
     Files(fn(Named<'_>, &str, &Options) -> Opened<dyn Files>),
     /// A table, or the query in its place.
     Table(fn(Named<'_>, &str, Option<&str>) -> Opened<dyn Table>),
-    /// Only [`index`] writes there.
+    /// Only a copy of documents writes there.
     Index,
 }
 
@@ -79,7 +79,7 @@ pub(super) static KINDS: [Kind; 7] = [
         open: Open::Table(|at, table, query| Ok(Box::new(AzTable::open(at, table, query)?))),
         reach: AzTable::reach,
     },
-    Kind { word: index::WORD, form: "CONNECTION/INDEX", open: Open::Index, reach: index::reach },
+    Kind { word: search::WORD, form: "CONNECTION/INDEX", open: Open::Index, reach: Search::reach },
 ];
 
 impl Kind {

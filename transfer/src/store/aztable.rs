@@ -13,25 +13,21 @@ use serde_json::value::RawValue;
 use ureq::http::Method;
 
 use crate::fault::{Fault, Kind};
-use crate::http::{Answer, Service, refusal};
+use crate::http::{Answer, Headers, refusal};
 use crate::options::Options;
 use crate::order::Connection;
-use crate::store::azure::Headers;
 use crate::store::azure::sign::{self, Account};
+use crate::store::objects::Objects;
 use crate::table::column::{self, Column};
-use crate::table::{Export, Import, LATE_MAX_MINUTES, Table, rows};
+use crate::table::{Export, Import, LATE_MAX_MINUTES, PIECE, Table, rows};
 use entity::{CHANGED, Entity, PARTITION, ROW};
 
 mod entity;
 mod import;
 
-/// How many bytes go over at a time.
-const PIECE: usize = 256 << 10;
-
 /// A table, or the entities of it that a filter takes.
 pub(crate) struct AzTable {
-    service: Service,
-    account: Account,
+    api: Objects<Account>,
     table: String,
     /// What is to hold for the entities, in the words of OData. It stands in place of a query.
     filter: Option<String>,
@@ -42,8 +38,6 @@ pub(crate) struct AzTable {
 }
 
 impl AzTable {
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub(crate) fn open(
         (name, connection): (&str, &Connection),
         table: &str,
@@ -55,19 +49,17 @@ impl AzTable {
                 format!("{shown} names no table: write aztable://{name}/TABLE, with letters and digits");
             return Err(Fault::order(why));
         }
-        let service = Service::new(&shown, &Options::default());
         let account = Account::new(connection, sign::Service::Tables)?;
+        let api = Objects::new(&shown, account, &Options::default());
         let (table, filter) = (table.to_owned(), query.map(str::to_owned));
-        Ok(AzTable { service, account, table, filter, shown, columns: None })
+        Ok(AzTable { api, table, filter, shown, columns: None })
     }
 
     /// Asks whether the account lets us in.
     pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
         let shown = format!("aztable://{name}");
-        let (service, account) =
-            (Service::new(&shown, options), Account::new(connection, sign::Service::Tables)?);
-        let answer =
-            service.ask(|| account.call(&Method::GET, "Tables", &[("$top", "1")], headers(), &[]))?;
+        let api = Objects::new(&shown, Account::new(connection, sign::Service::Tables)?, options);
+        let answer = api.ask(&Method::GET, "Tables", &[("$top", "1")], &headers(None), &[])?;
         if answer.is_good() {
             Ok(())
         } else {
@@ -87,7 +79,7 @@ impl AzTable {
             after.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         query.extend(filter.map(|filter| ("$filter", filter)));
         query.extend((!select.is_empty()).then_some(("$select", select)));
-        let answer = self.service.ask(|| self.account.call(&Method::GET, &path, &query, headers(), &[]))?;
+        let answer = self.api.ask(&Method::GET, &path, &query, &headers(None), &[])?;
         match answer.status {
             _ if answer.is_good() => Ok(Some(answer)),
             404 => Ok(None),
@@ -154,11 +146,8 @@ impl Table for AzTable {
 
     fn make(&mut self, _: &[Column]) -> Result<(), Fault> {
         let body = format!("{{\"TableName\":\"{}\"}}", self.table);
-        let answer = self.service.ask(|| {
-            let mut headers = headers();
-            headers.push(("content-type", "application/json".to_owned()));
-            self.account.call(&Method::POST, "Tables", &[], headers, body.as_bytes())
-        })?;
+        let headers = headers(Some("application/json"));
+        let answer = self.api.ask(&Method::POST, "Tables", &[], &headers, body.as_bytes())?;
         let code = code(&answer);
         match answer.is_good() || code == "TableAlreadyExists" {
             true => Ok(()),
@@ -227,11 +216,10 @@ impl Table for AzTable {
     }
 }
 
-fn headers() -> Headers {
-    vec![
-        ("accept", "application/json;odata=minimalmetadata".to_owned()),
-        ("dataserviceversion", "3.0".to_owned()),
-    ]
+fn headers(content: Option<&str>) -> Headers {
+    let always = [("accept", "application/json;odata=minimalmetadata"), ("dataserviceversion", "3.0")];
+    let all = always.into_iter().chain(content.map(|content| ("content-type", content)));
+    all.map(|(name, value)| (name, value.to_owned())).collect()
 }
 
 fn note_columns(entity: &Entity<'_>, found: &mut BTreeMap<String, column::Kind>) {

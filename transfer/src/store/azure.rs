@@ -9,14 +9,13 @@ use std::fmt::Write as _;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use blake3::hazmat::ChainingValue;
-use md5::{Digest, Md5};
 use ureq::http::Method;
 
-use super::pages::{Extent, Page};
+use super::objects::{Extent, Objects, Page, Query, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
 use crate::digest::VALUE;
 use crate::fault::{DAMAGED_MAX, Fault, Kind};
-use crate::http::{Answer, Service, refusal};
+use crate::http::{Answer, Headers};
 use crate::options::Options;
 use crate::order::Connection;
 use sign::Account;
@@ -34,21 +33,13 @@ const BLOCK_NAME: usize = 4 + 16 + 4 + VALUE;
 /// What is below a path of a container, or one blob.
 #[derive(Debug)]
 pub struct Azure {
-    service: Service,
-    account: Account,
-    /// For messages: `az://lake/raw`.
-    name: String,
+    api: Objects<Account>,
     container: String,
     extent: Extent,
 }
 
-pub(super) type Headers = Vec<(&'static str, String)>;
-
 impl Azure {
     /// The path begins with a container.
-    ///
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub fn new(
         (name, connection): (&str, &Connection),
         path: &str,
@@ -64,50 +55,20 @@ impl Azure {
             let rule = "has 3 to 63 small letters, digits and dashes";
             return Err(Fault::order(format!("`{container}` cannot be a container: its name {rule}")));
         }
-        let full_name = format!("az://{name}/{container}");
-        Ok(Azure {
-            service: Service::new(&full_name, options),
-            account: Account::new(connection, sign::Service::Blobs)?,
-            name: full_name,
-            container: container.to_owned(),
-            extent: Extent::of(path),
-        })
+        let account = Account::new(connection, sign::Service::Blobs)?;
+        let api = Objects::new(&format!("az://{name}/{container}"), account, options);
+        Ok(Azure { api, container: container.to_owned(), extent: Extent::of(path) })
     }
 
     /// Asks whether this key may do anything.
-    ///
-    /// # Errors
-    /// It may not, or the service is away.
     pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
-        let shown = format!("az://{name}");
-        let (service, account) =
-            (Service::new(&shown, options), Account::new(connection, sign::Service::Blobs)?);
-        let query = [("comp", "list"), ("maxresults", "1")];
-        let answer = service.ask(|| account.call(&Method::GET, "", &query, Vec::new(), &[]))?;
-        if answer.is_good() {
-            Ok(())
-        } else {
-            Err(refusal(&shown, "list containers", &answer, code(&answer)))
-        }
+        let account = Account::new(connection, sign::Service::Blobs)?;
+        let api = Objects::new(&format!("az://{name}"), account, options);
+        api.get("list containers", "", &[("comp", "list"), ("maxresults", "1")]).map(drop)
     }
 
     fn blob(&self, path: &str) -> String {
         format!("{}/{}{path}", self.container, self.extent.prefix)
-    }
-
-    fn ask(
-        &self,
-        method: &Method,
-        path: &str,
-        query: &[(&str, &str)],
-        headers: &Headers,
-        body: &[u8],
-    ) -> Result<Answer, Fault> {
-        self.service.ask(|| self.account.call(method, path, query, headers.clone(), body))
-    }
-
-    fn refusal(&self, what: &str, answer: &Answer) -> Fault {
-        refusal(&self.name, what, answer, code(answer))
     }
 
     fn page(&self, marker: &str) -> Result<Page, Fault> {
@@ -119,25 +80,14 @@ impl Azure {
             ("prefix", prefix.as_str()),
             ("marker", marker),
         ];
-        let query: Vec<_> = query.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-        let answer = self.ask(&Method::GET, &self.container, &query, &Vec::new(), &[])?;
-        if !answer.is_good() {
-            return Err(self.refusal("list what is there", &answer));
-        }
-        list::page(&answer.text, &self.extent.prefix)
-            .ok_or_else(|| Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.name)))
+        let text = self.api.get("list what is there", &self.container, &query)?;
+        list::page(&text, &self.extent.prefix).ok_or_else(|| {
+            Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
+        })
     }
 
     fn entries(&self) -> Entries<'_> {
         self.extent.entries(|marker| self.page(marker))
-    }
-
-    /// Says what a write replaces, so that it does not undo that of somebody else.
-    fn condition(there: Option<&Entry>) -> (&'static str, String) {
-        match there {
-            Some(there) => ("if-match", there.version.clone()),
-            None => ("if-none-match", "*".to_owned()),
-        }
     }
 
     fn written(&self, answer: &Answer) -> Result<Written, Fault> {
@@ -146,37 +96,31 @@ impl Azure {
             409 | 412 if matches!(code(answer), "BlobAlreadyExists" | "ConditionNotMet" | "") => {
                 Ok(Written::Changed)
             }
-            _ => Err(self.refusal("write", answer)),
+            _ => Err(self.api.refusal("write", answer)),
         }
     }
 
     /// Sends a file or a part of one. Sends it again if it was damaged on its way, or if the container was not there.
-    fn send(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-        headers: &Headers,
-        body: &[u8],
-    ) -> Result<Answer, Fault> {
+    fn send(&self, path: &str, query: Query<'_>, headers: &Headers, body: &[u8]) -> Result<Answer, Fault> {
         for _ in 0..DAMAGED_MAX {
-            let answer = self.ask(&Method::PUT, path, query, headers, body)?;
+            let answer = self.api.ask(&Method::PUT, path, query, headers, body)?;
             match code(&answer) {
                 "Md5Mismatch" => {}
                 "ContainerNotFound" => self.make_container()?,
                 _ => return Ok(answer),
             }
         }
-        Err(Fault::damaged(&self.name))
+        Err(Fault::damaged(&self.api.service.name))
     }
 
     /// Makes the container if it is not there.
     fn make_container(&self) -> Result<(), Fault> {
         let answer =
-            self.ask(&Method::PUT, &self.container, &[("restype", "container")], &Vec::new(), &[])?;
+            self.api.ask(&Method::PUT, &self.container, &[("restype", "container")], &Vec::new(), &[])?;
         match code(&answer) {
             _ if answer.is_good() => Ok(()),
             "ContainerAlreadyExists" => Ok(()),
-            _ => Err(self.refusal("make the container", &answer)),
+            _ => Err(self.api.refusal("make the container", &answer)),
         }
     }
 }
@@ -191,40 +135,20 @@ fn code(answer: &Answer) -> &str {
     answer.header("x-ms-error-code").unwrap_or_default()
 }
 
-fn md5(bytes: &[u8]) -> String {
-    BASE64.encode(Md5::digest(bytes))
-}
-
 impl Source for Azure {
     fn list(&self) -> Entries<'_> {
-        self.extent.of_source(&self.name, self.entries())
+        self.extent.of_source(&self.api.service.name, self.entries())
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
-        if buffer.is_empty() {
-            return Ok(Some(()));
-        }
-        let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
-        let headers = vec![("x-ms-range", range), ("if-match", entry.version.clone())];
-        let path = self.blob(&entry.path);
-        let make = || self.account.call(&Method::GET, &path, &[], headers.clone(), &[]);
-        let answer = self.service.read(make, buffer)?;
-        match answer.status {
-            200..300 => Ok(Some(())),
-            404 | 412 | 416 => Ok(None),
-            _ => Err(self.refusal("read", &answer)),
-        }
+        self.api.read(&self.blob(&entry.path), entry, offset, buffer)
     }
 }
 
 impl Sink for Azure {
     fn list(&self) -> Entries<'_> {
-        let mut entries = self.entries();
-        match entries.next() {
-            // The first write makes the container.
-            Some(Err(fault)) if fault.kind == Kind::Absent => Box::new(std::iter::empty()),
-            first => Box::new(first.into_iter().chain(entries)),
-        }
+        // The first write makes the container.
+        super::or_none(self.entries())
     }
 
     fn holds(&self, there: &Entry, source: &Entry) -> bool {
@@ -241,24 +165,19 @@ impl Sink for Azure {
             ("content-md5", md5(bytes)),
             (ORIGIN, source.origin()),
             (DIGEST, blake3::hash(bytes).to_hex().to_string()),
-            Azure::condition(there),
+            condition(there),
         ];
         self.written(&self.send(&self.blob(&source.path), &[], &headers, bytes)?)
     }
 
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        part: u64,
-        there: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
         let path = self.blob(&source.path);
         let query = [("comp", "blocklist"), ("blocklisttype", "all")];
-        let answer = self.ask(&Method::GET, &path, &query, &Vec::new(), &[])?;
+        let answer = self.api.ask(&Method::GET, &path, &query, &Vec::new(), &[])?;
         let (whole, names) = match answer.status {
             200..300 => list::blocks(&answer.text),
             404 => (Vec::new(), Vec::new()),
-            _ => return Err(self.refusal("look at unfinished blocks", &answer)),
+            _ => return Err(self.api.refusal("look at unfinished blocks", &answer)),
         };
         let origin = source.origin();
         let mut kept = BTreeMap::new();
@@ -281,11 +200,11 @@ impl Sink for Azure {
     }
 
     fn remove(&self, there: &Entry) -> Result<(), Fault> {
-        let headers = vec![("if-match", there.version.clone())];
-        let answer = self.ask(&Method::DELETE, &self.blob(&there.path), &[], &headers, &[])?;
+        let headers = vec![condition(Some(there))];
+        let answer = self.api.ask(&Method::DELETE, &self.blob(&there.path), &[], &headers, &[])?;
         match answer.status {
             200..300 | 404 | 412 => Ok(()),
-            _ => Err(self.refusal("delete", &answer)),
+            _ => Err(self.api.refusal("delete", &answer)),
         }
     }
 }
@@ -301,12 +220,7 @@ struct Blocks<'a> {
 }
 
 fn block_name(origin: &str, number: u32, value: &ChainingValue) -> String {
-    let mut name = Vec::with_capacity(BLOCK_NAME);
-    name.extend_from_slice(OURS);
-    name.extend_from_slice(origin.as_bytes());
-    name.extend_from_slice(&number.to_be_bytes());
-    name.extend_from_slice(value);
-    BASE64.encode(name)
+    BASE64.encode([OURS, origin.as_bytes(), &number.to_be_bytes(), value].concat())
 }
 
 fn read_block_name(name: &str) -> Option<(String, u32, ChainingValue)> {
@@ -329,7 +243,7 @@ impl Parts for Blocks<'_> {
         let query = [("comp", "block"), ("blockid", name.as_str())];
         let headers = vec![("content-md5", md5(bytes))];
         let answer = self.store.send(&self.path, &query, &headers, bytes)?;
-        if answer.is_good() { Ok(()) } else { Err(self.store.refusal("write a block", &answer)) }
+        if answer.is_good() { Ok(()) } else { Err(self.store.api.refusal("write a block", &answer)) }
     }
 
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault> {
@@ -341,10 +255,15 @@ impl Parts for Blocks<'_> {
         let headers = vec![
             (ORIGIN, self.origin.clone()),
             (DIGEST, digest.to_hex().to_string()),
-            Azure::condition(self.there.as_ref()),
+            condition(self.there.as_ref()),
         ];
-        let answer =
-            self.store.ask(&Method::PUT, &self.path, &[("comp", "blocklist")], &headers, list.as_bytes())?;
+        let answer = self.store.api.ask(
+            &Method::PUT,
+            &self.path,
+            &[("comp", "blocklist")],
+            &headers,
+            list.as_bytes(),
+        )?;
         match code(&answer) {
             // An earlier try has made the blob, and its answer was lost.
             "InvalidBlockList" => Ok(Written::Changed),

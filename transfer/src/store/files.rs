@@ -3,27 +3,24 @@
 //! A file appears under its name when it is whole, with the time of its source, by which the next attempt knows it. Parts of a
 //! large file are in a draft beside it, with a list of those that are on the disk.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File, FileTimes, OpenOptions, TryLockError};
+use std::fs::{self, File, FileTimes};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use blake3::hazmat::ChainingValue;
 use nix::unistd::syncfs;
 
-use super::walk::{self, DRAFT, LIST, walk};
+use super::walk::{self, DRAFT, walk};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
-use crate::digest::VALUE;
 use crate::fault::{Fault, Kind};
+use draft::Draft;
+
+mod draft;
 
 /// The steps in which file systems keep times: from a nanosecond to two seconds.
 const TIME_STEPS_NS: [u64; 6] = [1, 100, 1_000, 1_000_000, 1_000_000_000, 2_000_000_000];
-/// So many bytes of a draft are written before they are made to stay and put on its list.
-const SETTLE_EVERY: u64 = 64 << 20;
 
 /// A folder, or one file.
 #[derive(Debug)]
@@ -138,9 +135,7 @@ impl Source for Files {
 
 impl Sink for Files {
     fn list(&self) -> Entries<'_> {
-        let is_absent = |entry: &Result<Entry, Fault>| matches!(entry, Err(Fault { kind: Kind::Absent, .. }));
-        // What is not there yet has no entries.
-        Box::new(self.entries().take_while(move |entry| !is_absent(entry)))
+        super::or_none(self.entries())
     }
 
     fn holds(&self, there: &Entry, source: &Entry) -> bool {
@@ -167,12 +162,7 @@ impl Sink for Files {
         Ok(Written::Done)
     }
 
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        part: u64,
-        _: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
         let path = self.place(&source.path)?;
         let draft = beside(&path, DRAFT);
         let begin = || {
@@ -237,125 +227,12 @@ fn unwritten(path: &Path, draft: &Path, error: &io::Error) -> Fault {
     }
 }
 
-/// A large file that is being written.
-#[derive(Debug)]
-struct Draft {
-    path: PathBuf,
-    draft: PathBuf,
-    list_path: PathBuf,
-    file: File,
-    source: Entry,
-    part: u64,
-    kept: BTreeMap<u32, ChainingValue>,
-    unsettled: Mutex<Unsettled>,
-}
-
-/// What is written and may still be lost.
-#[derive(Debug)]
-struct Unsettled {
-    list: File,
-    bytes: u64,
-    parts: Vec<(u32, ChainingValue)>,
-}
-
-impl Draft {
-    /// `None` if another process writes the same file.
-    fn open(path: &Path, source: &Entry, part: u64) -> io::Result<Option<Draft>> {
-        let (draft, list_path) = (beside(path, DRAFT), beside(path, LIST));
-        let open =
-            |path: &Path| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
-        let mut list = open(&list_path)?;
-        // Where locks are not known, nobody else is expected.
-        if let Err(TryLockError::WouldBlock) = list.try_lock() {
-            return Ok(None);
-        }
-        let head = format!("{} {part}", source.origin());
-        let text = io::read_to_string(&list).unwrap_or_default();
-        let mut lines = text.lines();
-        let file = open(&draft)?;
-        let goes_on = lines.next() == Some(&head) && file.metadata()?.len() == source.size;
-        let kept: BTreeMap<u32, ChainingValue> =
-            if goes_on { lines.filter_map(read_line).collect() } else { BTreeMap::new() };
-        if !goes_on {
-            file.set_len(0)?;
-            file.set_len(source.size)?;
-            list.set_len(0)?;
-            io::Seek::rewind(&mut list)?;
-            writeln!(list, "{head}")?;
-        } else if !text.ends_with('\n') {
-            // The last line was cut off.
-            writeln!(list)?;
-        }
-        let unsettled = Mutex::new(Unsettled { list, bytes: 0, parts: Vec::new() });
-        let (path, source) = (path.to_owned(), source.clone());
-        Ok(Some(Draft { path, draft, list_path, file, source, part, kept, unsettled }))
-    }
-
-    fn write(&self, number: u32, bytes: &[u8], value: ChainingValue) -> io::Result<()> {
-        self.file.write_all_at(bytes, u64::from(number) * self.part)?;
-        let mut unsettled = self.unsettled.lock().unwrap_or_else(PoisonError::into_inner);
-        unsettled.bytes += bytes.len() as u64;
-        unsettled.parts.push((number, value));
-        if unsettled.bytes >= SETTLE_EVERY {
-            self.settle(&mut unsettled)?;
-        }
-        Ok(())
-    }
-
-    /// Puts parts on the list when they are on the disk.
-    fn settle(&self, unsettled: &mut Unsettled) -> io::Result<()> {
-        self.file.sync_data()?;
-        unsettled.bytes = 0;
-        let lines: String = unsettled.parts.drain(..).map(|(number, value)| line(number, &value)).collect();
-        unsettled.list.write_all(lines.as_bytes())
-    }
-}
-
-fn line(number: u32, value: &ChainingValue) -> String {
-    format!("{number} {}\n", blake3::Hash::from_bytes(*value).to_hex())
-}
-
-fn read_line(line: &str) -> Option<(u32, ChainingValue)> {
-    let (number, value) = line.split_once(' ')?;
-    let value: [u8; VALUE] = *blake3::Hash::from_hex(value).ok()?.as_bytes();
-    Some((number.parse().ok()?, value))
-}
-
-impl Parts for Draft {
-    fn kept(&self) -> BTreeMap<u32, ChainingValue> {
-        self.kept.clone()
-    }
-
-    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault> {
-        // The draft stays, for the next attempt.
-        let failed = |error| Fault::of_disk(format!("write {}", self.path.display()), &error);
-        self.write(number, bytes, value).map_err(failed)
-    }
-
-    fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<Written, Fault> {
-        let finish = || {
-            self.file.sync_data()?;
-            become_whole(&self.file, &self.draft, &self.path, &self.source)?;
-            fs::remove_file(&self.list_path)
-        };
-        finish().map_err(|error| unwritten(&self.path, &self.draft, &error))?;
-        Ok(Written::Done)
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        let mut unsettled = self.unsettled.lock().unwrap_or_else(PoisonError::into_inner);
-        if !unsettled.parts.is_empty() && self.draft.exists() {
-            // What is not on the list is only copied again.
-            let _ = self.settle(&mut unsettled);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::digest::VALUE;
 
     #[test]
     fn a_folder_is_listed_in_the_order_of_whole_paths_without_links_and_drafts() {

@@ -3,16 +3,16 @@
 use std::io::Write;
 use std::os::fd::AsRawFd;
 
-use mysql::consts::{ColumnFlags, ColumnType};
 use mysql::prelude::Queryable;
-use mysql::{Conn, Error, Row, Value};
+use mysql::{Conn, Error, Row};
 use nix::sys::socket::{Shutdown, shutdown};
 
 use crate::fault::{Fault, Kind};
 use crate::order::Connection;
-use crate::table::column::{self, Column, key_of};
-use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, Table, rows};
+use crate::table::column::{self, Column};
+use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, PIECE, Table, rows};
 pub(crate) use connect::connect;
+use values::of_row;
 
 mod connect;
 mod import;
@@ -21,8 +21,6 @@ mod values;
 
 /// The word of this database in addresses.
 const WORD: &str = "mysql";
-/// How many bytes go over at a time.
-const PIECE: usize = 256 << 10;
 /// The first line makes the same text of the same values everywhere, and lets the database refuse what it would cut. The others say how
 /// long the server waits: for the reader of its rows, and for a copy that is gone, whose locks stay until then. We wait as
 /// long for the locks of others.
@@ -106,17 +104,9 @@ impl Mysql {
     }
 
     /// The columns and the primary key, as they stand in the making of a table.
-    fn declared(&self, columns: &[&Column]) -> Result<String, Fault> {
-        let mut typed = Vec::with_capacity(columns.len() + 1);
-        for column in columns {
-            let of = types::write(column, self.has_uuid).ok_or_else(|| {
-                let (shown, name) = (&self.shown, &column.name);
-                let place = if column.in_key.is_some() { " of a primary key" } else { "" };
-                let why = format!(
-                    "{shown}: there is no equal type for the column `{name}`{place}: make the table first"
-                );
-                Fault::new(Kind::Refused, why)
-            })?;
+    fn declared(&self, columns: &[Column]) -> Result<String, Fault> {
+        let typed = column::declared(&self.shown, columns, quoted, |column| {
+            let of = types::write(column, self.has_uuid)?;
             let required = match (column.is_required, column.kind) {
                 (false, _) => " NULL".to_owned(),
                 // Without a default, old releases change the first such column with each change of its row.
@@ -125,12 +115,9 @@ impl Mysql {
                 }
                 (true, _) => " NOT NULL".to_owned(),
             };
-            typed.push(format!("{} {of}{required}", quoted(&column.name)));
-        }
-        let columns: Vec<Column> = columns.iter().map(|column| (*column).clone()).collect();
-        let key = key_of(&columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
-        typed.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
-        let (typed, order) = (typed.join(", "), self.collation);
+            Some(of + &required)
+        })?;
+        let order = self.collation;
         Ok(format!("({typed}) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = {order}"))
     }
 
@@ -146,7 +133,7 @@ impl Table for Mysql {
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
             let prepared = self.conn.prep(query).map_err(|error| self.failed(&error))?;
-            return Ok(Some(prepared.columns().iter().map(of_query).collect()));
+            return Ok(Some(prepared.columns().iter().map(types::of_query).collect()));
         }
         let is_json = if self.is_mariadb { IS_JSON } else { "? <> ? AND FALSE" };
         let query = format!(
@@ -172,7 +159,7 @@ impl Table for Mysql {
     }
 
     fn make(&mut self, columns: &[Column]) -> Result<(), Fault> {
-        let declared = self.declared(&columns.iter().collect::<Vec<_>>())?;
+        let declared = self.declared(columns)?;
         let make = format!("CREATE TABLE {} {declared}", self.name());
         self.conn.query_drop(make).map_err(|error| self.failed(&error))
     }
@@ -241,52 +228,6 @@ impl Table for Mysql {
         let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.relation()));
         found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
     }
-}
-
-/// A row in the form of all databases.
-fn of_row(columns: &[Column], row: Row) -> Result<rows::Row, String> {
-    let value = |(column, value)| match value {
-        Value::Bytes(bytes) => values::read(column, bytes).map(Some),
-        Value::NULL => Ok(None),
-        other => Ok(Some(other.as_sql(true))),
-    };
-    columns.iter().zip(row.unwrap()).map(value).collect()
-}
-
-/// A column of a query, of which the database tells less.
-fn of_query(column: &mysql::Column) -> Column {
-    /// The character set of what is no text.
-    const BINARY: u16 = 63;
-    let length = column.column_length();
-    let is_text = column.character_set() != BINARY;
-    let unsigned = if column.flags().contains(ColumnFlags::UNSIGNED_FLAG) { " unsigned" } else { "" };
-    let of = match column.column_type() {
-        ColumnType::MYSQL_TYPE_TINY if length == 1 => "tinyint(1)".to_owned(),
-        ColumnType::MYSQL_TYPE_TINY => format!("tinyint{unsigned}"),
-        ColumnType::MYSQL_TYPE_SHORT => format!("smallint{unsigned}"),
-        ColumnType::MYSQL_TYPE_INT24 => format!("mediumint{unsigned}"),
-        ColumnType::MYSQL_TYPE_LONG => format!("int{unsigned}"),
-        ColumnType::MYSQL_TYPE_LONGLONG => format!("bigint{unsigned}"),
-        ColumnType::MYSQL_TYPE_YEAR => "year".to_owned(),
-        ColumnType::MYSQL_TYPE_BIT => format!("bit({length})"),
-        ColumnType::MYSQL_TYPE_FLOAT => "float".to_owned(),
-        ColumnType::MYSQL_TYPE_DOUBLE => "double".to_owned(),
-        ColumnType::MYSQL_TYPE_DECIMAL | ColumnType::MYSQL_TYPE_NEWDECIMAL => {
-            // The length has room for a sign and a point.
-            let after = u32::from(column.decimals());
-            let digits = length.saturating_sub(u32::from(unsigned.is_empty()) + u32::from(after > 0));
-            format!("decimal({digits},{after})")
-        }
-        ColumnType::MYSQL_TYPE_DATE | ColumnType::MYSQL_TYPE_NEWDATE => "date".to_owned(),
-        ColumnType::MYSQL_TYPE_TIME => "time(6)".to_owned(),
-        ColumnType::MYSQL_TYPE_DATETIME => "datetime(6)".to_owned(),
-        ColumnType::MYSQL_TYPE_TIMESTAMP => "timestamp(6)".to_owned(),
-        ColumnType::MYSQL_TYPE_JSON => "json".to_owned(),
-        ColumnType::MYSQL_TYPE_GEOMETRY => "geometry".to_owned(),
-        _ if is_text => "longtext".to_owned(),
-        _ => "longblob".to_owned(),
-    };
-    types::column(&column.name_str(), &of)
 }
 
 /// What an error of the database means.

@@ -11,16 +11,14 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::fault::{Fault, Kind};
 use crate::order::Connection;
-use crate::table::column::{self, Column, key_of};
-use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, Table};
+use crate::table::column::{self, Column};
+use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, PIECE, Table};
 
 mod import;
 mod types;
 
 /// The word of this database in addresses.
 const WORD: &str = "pg";
-/// How many bytes go over at a time.
-const PIECE: usize = 256 << 10;
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 /// Without the first three, the locks of a copy whose node has lost its power stay for hours. The others make the same text of the same
 /// values everywhere.
@@ -79,12 +77,7 @@ impl Postgres {
 
 /// Opens a connection to the database that a connection's endpoint names.
 pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<Client, Fault> {
-    let (place, database) = connection
-        .need("endpoint")?
-        .split_once('/')
-        .ok_or_else(|| Fault::order("the connection's endpoint has no database: write HOST:PORT/DATABASE"))?;
-    let (host, port) = place.rsplit_once(':').unwrap_or((place, "5432"));
-    let port = port.parse().map_err(|_| Fault::order(format!("`{port}` is no port")))?;
+    let (host, port, database) = Connection::database(connection.need("endpoint")?, 5432)?;
     let mut config = Config::new();
     config.host(host).port(port).dbname(database).user(connection.need("account")?).password(&connection.key);
     config.application_name("berth").ssl_mode(SslMode::Prefer).connect_timeout(CONNECT_MAX);
@@ -114,22 +107,10 @@ impl Table for Postgres {
     }
 
     fn make(&mut self, columns: &[Column]) -> Result<(), Fault> {
-        let mut typed = Vec::with_capacity(columns.len() + 1);
-        for column in columns {
-            let of = types::write(column).ok_or_else(|| {
-                let name = &column.name;
-                let why = format!(
-                    "{}: there is no equal type for the column `{name}`: make the table first",
-                    self.shown
-                );
-                Fault::new(Kind::Refused, why)
-            })?;
-            let required = if column.is_required { " NOT NULL" } else { "" };
-            typed.push(format!("{} {of}{required}", quoted(&column.name)));
-        }
-        let key = key_of(columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
-        typed.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
-        let make = format!("CREATE TABLE {} ({})", self.name, typed.join(", "));
+        let declared = column::declared(&self.shown, columns, quoted, |column| {
+            Some(types::write(column)? + if column.is_required { " NOT NULL" } else { "" })
+        })?;
+        let make = format!("CREATE TABLE {} ({declared})", self.name);
         self.client.batch_execute(&make).map_err(|error| fault(&self.shown, &error))
     }
 
@@ -239,12 +220,7 @@ fn of_stream(shown: &str, error: io::Error) -> Fault {
     }
 }
 
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        text.push_str(&format!(": {cause}"));
-        next = cause.source();
-    }
-    text
+fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let all = std::iter::successors(Some(error), |error| error.source());
+    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -13,10 +13,10 @@ use blake3::hazmat::ChainingValue;
 use md5::{Digest, Md5};
 use ureq::http::Method;
 
-use super::pages::{Extent, Page};
+use super::objects::{Extent, Objects, Page, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
 use crate::fault::{DAMAGED_MAX, Fault, Kind};
-use crate::http::{Answer, Service, refusal};
+use crate::http::{Answer, Headers};
 use crate::options::Options;
 use crate::order::Connection;
 use sign::Account;
@@ -29,78 +29,40 @@ const DIGEST: &str = "x-amz-meta-berth-blake3";
 /// What is below a path of a bucket, or one object.
 #[derive(Debug)]
 pub struct S3 {
-    service: Service,
-    account: Account,
-    /// For messages: `s3://lake/raw`.
-    name: String,
+    api: Objects<Account>,
     extent: Extent,
     /// What this process has written: the origins by path.
     written: Mutex<HashMap<String, String>>,
 }
 
-type Headers = Vec<(&'static str, String)>;
-
 impl S3 {
     /// The path begins with a bucket.
-    ///
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub fn new((name, connection): (&str, &Connection), path: &str, options: &Options) -> Result<S3, Fault> {
         let (bucket, path) = path.split_once('/').unwrap_or((path, ""));
         if bucket.is_empty() {
             return Err(Fault::order(format!("s3://{name} names no bucket: write s3://{name}/BUCKET/PATH")));
         }
-        let full_name = format!("s3://{name}/{bucket}");
-        Ok(S3 {
-            service: Service::new(&full_name, options),
-            account: Account::new(connection, bucket)?,
-            name: full_name,
-            extent: Extent::of(path),
-            written: Mutex::default(),
-        })
+        let api = Objects::new(&format!("s3://{name}/{bucket}"), Account::new(connection, bucket)?, options);
+        Ok(S3 { api, extent: Extent::of(path), written: Mutex::default() })
     }
 
     /// Asks whether this key may do anything.
-    ///
-    /// # Errors
-    /// It may not, or the service is away.
     pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
-        let shown = format!("s3://{name}");
-        let (service, account) = (Service::new(&shown, options), Account::new(connection, "")?);
-        let answer = service.ask(|| account.call(&Method::GET, "", &[], Vec::new(), &[]))?;
-        let code = list::code(&answer.text);
-        if answer.is_good() { Ok(()) } else { Err(refusal(&shown, "list buckets", &answer, &code)) }
+        let api = Objects::new(&format!("s3://{name}"), Account::new(connection, "")?, options);
+        api.get("list buckets", "", &[]).map(drop)
     }
 
     fn key(&self, path: &str) -> String {
         format!("{}{path}", self.extent.prefix)
     }
 
-    fn ask(
-        &self,
-        method: &Method,
-        key: &str,
-        query: &[(&str, &str)],
-        headers: &Headers,
-        body: &[u8],
-    ) -> Result<Answer, Fault> {
-        self.service.ask(|| self.account.call(method, key, query, headers.clone(), body))
-    }
-
-    fn refusal(&self, what: &str, answer: &Answer) -> Fault {
-        refusal(&self.name, what, answer, &list::code(&answer.text))
-    }
-
     fn page(&self, marker: &str) -> Result<Page, Fault> {
         let prefix = self.extent.begin();
         let query = [("list-type", "2"), ("prefix", prefix.as_str()), ("continuation-token", marker)];
-        let query: Vec<_> = query.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-        let answer = self.ask(&Method::GET, "", &query, &Vec::new(), &[])?;
-        if !answer.is_good() {
-            return Err(self.refusal("list what is there", &answer));
-        }
-        list::page(&answer.text, &self.extent.prefix)
-            .ok_or_else(|| Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.name)))
+        let text = self.api.get("list what is there", "", &query)?;
+        list::page(&text, &self.extent.prefix).ok_or_else(|| {
+            Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
+        })
     }
 
     fn entries(&self) -> Entries<'_> {
@@ -113,13 +75,6 @@ impl S3 {
         Written::Done
     }
 
-    fn condition(there: Option<&Entry>) -> (&'static str, String) {
-        match there {
-            Some(there) => ("if-match", there.version.clone()),
-            None => ("if-none-match", "*".to_owned()),
-        }
-    }
-
     /// Sends a write that says what it replaces. Some services do not know such conditions, and get it without.
     fn write(
         &self,
@@ -128,9 +83,9 @@ impl S3 {
         (mut headers, there): (Headers, Option<&Entry>),
         body: &[u8],
     ) -> Result<Answer, Fault> {
-        headers.push(S3::condition(there));
+        headers.push(condition(there));
         for _ in 0..DAMAGED_MAX {
-            let answer = self.ask(method, key, query, &headers, body)?;
+            let answer = self.api.ask(method, key, query, &headers, body)?;
             match list::code(&answer.text).as_str() {
                 "NotImplemented" if headers.last().is_some_and(|(name, _)| name.starts_with("if-")) => {
                     headers.pop();
@@ -140,33 +95,17 @@ impl S3 {
                 _ => return Ok(answer),
             }
         }
-        Err(Fault::damaged(&self.name))
+        Err(Fault::damaged(&self.api.service.name))
     }
-}
-
-fn md5(bytes: &[u8]) -> String {
-    BASE64.encode(Md5::digest(bytes))
 }
 
 impl Source for S3 {
     fn list(&self) -> Entries<'_> {
-        self.extent.of_source(&self.name, self.entries())
+        self.extent.of_source(&self.api.service.name, self.entries())
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
-        if buffer.is_empty() {
-            return Ok(Some(()));
-        }
-        let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
-        let headers = vec![("range", range), ("if-match", entry.version.clone())];
-        let key = self.key(&entry.path);
-        let answer =
-            self.service.read(|| self.account.call(&Method::GET, &key, &[], headers.clone(), &[]), buffer)?;
-        match answer.status {
-            200..300 => Ok(Some(())),
-            404 | 412 | 416 => Ok(None),
-            _ => Err(self.refusal("read", &answer)),
-        }
+        self.api.read(&self.key(&entry.path), entry, offset, buffer)
     }
 }
 
@@ -191,19 +130,14 @@ impl Sink for S3 {
         match answer.status {
             200..300 => Ok(self.note(source)),
             409 | 412 => Ok(Written::Changed),
-            _ => Err(self.refusal("write", &answer)),
+            _ => Err(self.api.refusal("write", &answer)),
         }
     }
 
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        _: u64,
-        there: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault> {
+    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
         let key = self.key(&source.path);
         let query = [("uploads", ""), ("prefix", key.as_str())];
-        let answer = self.ask(&Method::GET, "", &query, &Vec::new(), &[])?;
+        let answer = self.api.ask(&Method::GET, "", &query, &Vec::new(), &[])?;
         let begun = if answer.is_good() { list::upload(&answer.text, &key) } else { None };
         let (id, sums) = match begun {
             Some(id) => {
@@ -211,9 +145,9 @@ impl Sink for S3 {
                 (id, sums)
             }
             None => {
-                let answer = self.ask(&Method::POST, &key, &[("uploads", "")], &Vec::new(), &[])?;
+                let answer = self.api.ask(&Method::POST, &key, &[("uploads", "")], &Vec::new(), &[])?;
                 let id = list::text(&answer.text, "UploadId").filter(|_| answer.is_good());
-                (id.ok_or_else(|| self.refusal("begin to write", &answer))?, BTreeMap::new())
+                (id.ok_or_else(|| self.api.refusal("begin to write", &answer))?, BTreeMap::new())
             }
         };
         let (source, there) = (source.clone(), there.cloned());
@@ -221,10 +155,10 @@ impl Sink for S3 {
     }
 
     fn remove(&self, there: &Entry) -> Result<(), Fault> {
-        let answer = self.ask(&Method::DELETE, &self.key(&there.path), &[], &Vec::new(), &[])?;
+        let answer = self.api.ask(&Method::DELETE, &self.key(&there.path), &[], &Vec::new(), &[])?;
         match answer.status {
             200..300 | 404 => Ok(()),
-            _ => Err(self.refusal("delete", &answer)),
+            _ => Err(self.api.refusal("delete", &answer)),
         }
     }
 }
@@ -235,18 +169,10 @@ impl S3 {
         let (mut sums, mut after) = (BTreeMap::new(), String::new());
         loop {
             let query = [("uploadId", id), ("part-number-marker", after.as_str())];
-            let query: Vec<_> = query.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-            let answer = self.ask(&Method::GET, key, &query, &Vec::new(), &[])?;
-            if !answer.is_good() {
-                return Err(self.refusal("look at unfinished parts", &answer));
-            }
-            sums.extend(list::parts(&answer.text));
-            match list::text(&answer.text, "NextPartNumberMarker")
-                .filter(|next| *next != after && next != "0")
-            {
-                Some(next) if list::text(&answer.text, "IsTruncated").as_deref() == Some("true") => {
-                    after = next
-                }
+            let text = self.api.get("look at unfinished parts", key, &query)?;
+            sums.extend(list::parts(&text));
+            match list::text(&text, "NextPartNumberMarker").filter(|next| *next != after && next != "0") {
+                Some(next) if list::text(&text, "IsTruncated").as_deref() == Some("true") => after = next,
                 _ => return Ok(sums),
             }
         }
@@ -282,17 +208,17 @@ impl Parts for Upload<'_> {
         let query = [("partNumber", place.as_str()), ("uploadId", self.id.as_str())];
         let headers = vec![("content-md5", BASE64.encode(sum))];
         for _ in 0..DAMAGED_MAX {
-            let answer = self.store.ask(&Method::PUT, &self.key, &query, &headers, bytes)?;
+            let answer = self.store.api.ask(&Method::PUT, &self.key, &query, &headers, bytes)?;
             match answer.header("etag") {
                 Some(tag) if answer.is_good() => {
                     sums().insert(number + 1, tag.to_owned());
                     return Ok(());
                 }
                 _ if list::code(&answer.text) == "BadDigest" => {}
-                _ => return Err(self.store.refusal("write a part", &answer)),
+                _ => return Err(self.store.api.refusal("write a part", &answer)),
             }
         }
-        Err(Fault::damaged(&self.store.name))
+        Err(Fault::damaged(&self.store.api.service.name))
     }
 
     fn finish(&self, values: &[ChainingValue], _: &blake3::Hash) -> Result<Written, Fault> {
@@ -309,7 +235,7 @@ impl Parts for Upload<'_> {
             // An error can come after the first line of a good answer.
             (200..300, "") => Ok(self.store.note(&self.source)),
             (409 | 412, _) | (_, "NoSuchUpload") => Ok(Written::Changed),
-            _ => Err(self.store.refusal("finish", &answer)),
+            _ => Err(self.store.api.refusal("finish", &answer)),
         }
     }
 }

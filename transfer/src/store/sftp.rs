@@ -66,9 +66,6 @@ fn above(path: &str) -> &str {
 
 impl Sftp {
     /// A path that ends with a slash is a folder.
-    ///
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub fn new(connection: (&str, &Connection), path: &str, options: &Options) -> Result<Sftp, Fault> {
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         Ok(Sftp {
@@ -81,9 +78,6 @@ impl Sftp {
     }
 
     /// Asks whether the server lets us in.
-    ///
-    /// # Errors
-    /// It does not, or is away.
     pub(crate) fn reach(connection: (&str, &Connection), options: &Options) -> Result<(), Fault> {
         // The home directory is there, or nobody is let in.
         Sftp::new(connection, "", options)?.entries().next().transpose().map(drop)
@@ -230,9 +224,7 @@ impl Source for Sftp {
 
 impl Sink for Sftp {
     fn list(&self) -> Entries<'_> {
-        let is_absent = |entry: &Result<Entry, Fault>| matches!(entry, Err(Fault { kind: Kind::Absent, .. }));
-        // What is not there yet has no entries.
-        Box::new(self.entries().take_while(move |entry| !is_absent(entry)))
+        super::or_none(self.entries())
     }
 
     fn holds(&self, there: &Entry, source: &Entry) -> bool {
@@ -262,12 +254,7 @@ impl Sink for Sftp {
         }
     }
 
-    fn begin<'a>(
-        &'a self,
-        source: &Entry,
-        part: u64,
-        _: Option<&Entry>,
-    ) -> Result<Box<dyn Parts + 'a>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
         let path = self.place(&source.path)?;
         Ok(Box::new(Draft::begin(self, path, source, part)?))
     }

@@ -1,5 +1,7 @@
 //! The files below a folder, in the order of their whole paths. Links are not followed, because they can lead anywhere.
 
+use blake3::hazmat::ChainingValue;
+
 use super::{Entries, Entry};
 use crate::fault::{Fault, Kind};
 
@@ -63,4 +65,15 @@ pub(super) fn name(dir: &str, name: Vec<u8>, is_folder: bool) -> Result<Option<S
     let is_hostile = name.is_empty() || name.contains(['/', '\0']);
     let is_draft = !is_folder && (name.ends_with(DRAFT) || name.ends_with(LIST));
     Ok((!is_hostile && !is_draft).then(|| if is_folder { name + "/" } else { name }))
+}
+
+/// A part in the list of a draft.
+pub(super) fn line(number: u32, value: &ChainingValue) -> String {
+    format!("{number} {}\n", blake3::Hash::from_bytes(*value).to_hex())
+}
+
+pub(super) fn read_line(line: &str) -> Option<(u32, ChainingValue)> {
+    let (number, value) = line.split_once(' ')?;
+    let value = *blake3::Hash::from_hex(value).ok()?.as_bytes();
+    Some((number.parse().ok()?, value))
 }

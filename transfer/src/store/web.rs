@@ -1,7 +1,5 @@
 //! A file at an address of the web. It can be a source and nothing else.
 
-use std::time::SystemTime;
-
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 use ureq::http::Method;
@@ -34,13 +32,12 @@ impl Web {
         if name.is_empty() {
             return Err(Fault::order(format!("{shown} names no file, and the web has no lists of folders")));
         }
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Web {
             service: Service::new(&shown, options),
             url: url.to_owned(),
             shown,
             name: name.to_owned(),
-            asked_ns: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX),
+            asked_ns: super::now_ns(),
         })
     }
 

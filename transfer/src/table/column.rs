@@ -3,6 +3,8 @@
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::fault::{self, Fault};
+
 /// A column of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Column {
@@ -34,6 +36,28 @@ pub(crate) fn key_of(columns: &[Column]) -> Vec<&str> {
         columns.iter().filter_map(|column| Some((column.in_key?, column.name.as_str()))).collect();
     key.sort_unstable();
     key.into_iter().map(|(_, name)| name).collect()
+}
+
+/// The columns and the primary key, as they stand in the making of a table. `typed` gives what follows the name of a column, or
+/// `None` if the database has no type for it.
+pub(crate) fn declared(
+    shown: &str,
+    columns: &[Column],
+    quoted: fn(&str) -> String,
+    typed: impl Fn(&Column) -> Option<String>,
+) -> Result<String, Fault> {
+    let mut parts = Vec::new();
+    for column @ Column { name, in_key, .. } in columns {
+        let Some(of) = typed(column) else {
+            let place = if in_key.is_some() { " of a primary key" } else { "" };
+            let why = format!("there is no equal type for the column `{name}`{place}: make the table first");
+            return Err(Fault::new(fault::Kind::Refused, format!("{shown}: {why}")));
+        };
+        parts.push(format!("{} {of}", quoted(name)));
+    }
+    let key = key_of(columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
+    parts.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
+    Ok(parts.join(", "))
 }
 
 /// What the values of a column are.

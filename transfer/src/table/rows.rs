@@ -9,6 +9,12 @@
 
 use std::io::{self, BufRead, Read};
 
+use crate::fault::Fault;
+
+/// The most rows and bytes that a database gets together.
+const BATCH: usize = 5_000;
+const BATCH_BYTES: usize = 8 << 20;
+
 /// The values of a row; `None` where there is nothing at all.
 pub(crate) type Row = Vec<Option<String>>;
 
@@ -61,6 +67,18 @@ impl<R: BufRead> Reader<R> {
             rows.push(row);
         }
         Ok(rows)
+    }
+
+    /// Gives `put` all rows, some at a time, with the sum of what it has returned so far. Returns that sum.
+    pub(crate) fn in_batches(
+        mut self,
+        mut put: impl FnMut(&[Row], u64) -> Result<u64, Fault>,
+    ) -> Result<u64, Fault> {
+        let mut count = 0;
+        while let rows @ [_, ..] = &self.some(BATCH, BATCH_BYTES).map_err(Fault::of_read)?[..] {
+            count += put(rows, count)?;
+        }
+        Ok(count)
     }
 
     /// The next row; `None` after the last one.

@@ -186,7 +186,7 @@ impl AzTable {
             }
             let url = format!(
                 "{}/{}({PARTITION}='{}',{ROW}='{}')",
-                self.account.endpoint(),
+                self.api.account.endpoint(),
                 self.table,
                 part(partition),
                 part(name)
@@ -213,11 +213,8 @@ impl AzTable {
         body.push_str("--changeset_berth--\r\n--batch_berth--\r\n");
         let mut tries = 0;
         loop {
-            let mut answer = self.service.ask(|| {
-                let mut headers = super::headers();
-                headers.push(("content-type", "multipart/mixed; boundary=batch_berth".to_owned()));
-                self.account.call(&Method::POST, "$batch", &[], headers, body.as_bytes())
-            })?;
+            let headers = super::headers(Some("multipart/mixed; boundary=batch_berth"));
+            let mut answer = self.api.ask(&Method::POST, "$batch", &[], &headers, body.as_bytes())?;
             if answer.is_good() {
                 // The request was understood. What became of the entities stands within.
                 let text = String::from_utf8_lossy(&answer.text);

@@ -4,6 +4,7 @@ use percent_encoding::percent_decode_str;
 use roxmltree::{Document, Node};
 
 use super::{Entry, Page};
+use crate::store::objects::child;
 
 /// Reads a part of the list of a container's blobs. The names of all of them begin with `prefix`, which is taken off. Blobs that only
 /// stand for a folder are left out.
@@ -12,18 +13,7 @@ pub(super) fn page(text: &[u8], prefix: &str) -> Option<Page> {
     let document = Document::parse(text).ok()?;
     let blobs = child(document.root_element(), "Blobs")?.children().filter(|node| node.has_tag_name("Blob"));
     let entries = blobs.map(|blob| entry(blob, prefix)).collect::<Option<Vec<_>>>()?;
-    let marker = child(document.root_element(), "NextMarker").and_then(|node| node.text());
-    Some(Page {
-        entries: entries
-            .into_iter()
-            .filter(|entry| !entry.path.is_empty() && !entry.path.ends_with('/'))
-            .collect(),
-        marker: marker.filter(|marker| !marker.is_empty()).map(str::to_owned),
-    })
-}
-
-fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
-    node.children().find(|child| child.has_tag_name(name))
+    Some(Page::new(entries, child(document.root_element(), "NextMarker")))
 }
 
 fn entry(blob: Node<'_, '_>, prefix: &str) -> Option<Entry> {

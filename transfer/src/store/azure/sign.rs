@@ -8,10 +8,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::hmac;
 use ureq::http::Method;
 
-use super::Headers;
 use crate::fault::Fault;
-use crate::http::Call;
+use crate::http::{Answer, Call, Headers};
 use crate::order::Connection;
+use crate::store::objects::Dialect;
 
 /// The version of the service's protocol.
 const VERSION: &str = "2021-08-06";
@@ -82,9 +82,12 @@ impl Account {
     pub(in crate::store) fn endpoint(&self) -> &str {
         &self.endpoint
     }
+}
 
-    /// Makes a request for what is at `path`, signed now.
-    pub(in crate::store) fn call<'a>(
+impl Dialect for Account {
+    const RANGE: &'static str = "x-ms-range";
+
+    fn call<'a>(
         &self,
         method: &Method,
         path: &str,
@@ -118,6 +121,10 @@ impl Account {
             }
         }
         Call { method: method.clone(), url, headers, body }
+    }
+
+    fn code(answer: &Answer) -> String {
+        super::code(answer).to_owned()
     }
 }
 

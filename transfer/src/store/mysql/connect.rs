@@ -32,12 +32,7 @@ struct Endpoint<'a> {
 impl<'a> Endpoint<'a> {
     fn parse(text: &'a str) -> Result<Endpoint<'a>, Fault> {
         let (text, is_verified) = text.strip_suffix(UNVERIFIED).map_or((text, true), |text| (text, false));
-        let (place, database) =
-            text.split_once('/').filter(|(_, database)| !database.is_empty()).ok_or_else(|| {
-                Fault::order("the connection's endpoint has no database: write HOST:PORT/DATABASE")
-            })?;
-        let (host, port) = place.rsplit_once(':').unwrap_or((place, "3306"));
-        let port = port.parse().map_err(|_| Fault::order(format!("`{port}` is no port")))?;
+        let (host, port, database) = Connection::database(text, 3306)?;
         // Servers make a certificate of their own, which is good enough where nobody is in between.
         let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         Ok(Endpoint { host, port, database, is_verified: is_verified && !is_here })

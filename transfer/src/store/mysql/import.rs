@@ -1,6 +1,6 @@
 //! Puts rows into a table of MySQL or MariaDB, all of them or none.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufReader, Read};
 
 use mysql::prelude::Queryable;
 use mysql::{Conn, Error, IsolationLevel, Transaction, TxOpts};
@@ -10,7 +10,7 @@ use crate::fault::{Fault, Kind};
 use crate::options::RowsMode;
 use crate::table::column::{Column, key_of};
 use crate::table::rows::{Reader, Row};
-use crate::table::{Import, Table, bad};
+use crate::table::{ARRIVED, Import, RECEIPTS, Table, bad};
 
 /// Another table whose rows change when rows of this one are deleted. The database tells only of those that the account may read.
 const TIED: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS \
@@ -19,13 +19,6 @@ const TIED: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) FROM infor
 /// The engine of a table, if it has no transactions.
 const UNSAFE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
-/// Where it is noted which runs have added their rows.
-const RECEIPTS: &str = "berth_receipts";
-/// Where rows are first that replace those with the same key.
-const ARRIVED: &str = "berth_arrived";
-/// So many rows are tried together.
-const TOGETHER: usize = 5_000;
-const TOGETHER_BYTES: usize = 8 << 20;
 /// A statement is sent when it has this length.
 const STATEMENT: usize = 1 << 20;
 
@@ -36,9 +29,9 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
     let names = from.names().map_err(Fault::of_read)?;
     let find = |name: &String| {
         let missing = || Fault::order(format!("{} has no column `{name}`", table.shown));
-        known.iter().find(|column| column.name.eq_ignore_ascii_case(name)).ok_or_else(missing)
+        known.iter().find(|column| column.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(missing)
     };
-    let columns = names.iter().map(find).collect::<Result<Vec<&Column>, Fault>>()?;
+    let columns = names.iter().map(find).collect::<Result<Vec<Column>, Fault>>()?;
     let list = columns.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ");
     let (name, shown) = (table.name(), table.shown.clone());
     let refused = |why: String| Err(Fault::new(Kind::Refused, why));
@@ -98,7 +91,10 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
     };
     how.bad.begin(&names);
     let mut inserts = Inserts { conn: &mut all, columns: &columns, head, most, shown: &shown };
-    let mut count = inserts.put_all(&mut from, how)?;
+    let mut count = from.in_batches(|rows, before| match how.bad.most {
+        0 => inserts.put(rows, Some(before)),
+        _ => bad::put(rows, &mut how.bad, &mut |rows| inserts.try_put(rows)),
+    })?;
     if how.rows == RowsMode::Merge {
         count = merge(&mut all, &name, &key, &columns).map_err(failed)?;
     }
@@ -107,7 +103,7 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
 }
 
 /// Brings the rows that have arrived into the table. A statement for both would take other unique columns for the key.
-fn merge(all: &mut Transaction<'_>, name: &str, key: &[String], columns: &[&Column]) -> Result<u64, Error> {
+fn merge(all: &mut Transaction<'_>, name: &str, key: &[String], columns: &[Column]) -> Result<u64, Error> {
     let names: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
     let joined = |each: &dyn Fn(&String) -> String, names: &[&String]| {
         names.iter().map(|name| each(name)).collect::<Vec<_>>().join(", ")
@@ -143,7 +139,7 @@ fn note_receipt(all: &mut Transaction<'_>, receipt: &str) -> Result<bool, Error>
 /// Rows as long statements.
 struct Inserts<'a, 'b> {
     conn: &'a mut Transaction<'b>,
-    columns: &'a [&'a Column],
+    columns: &'a [Column],
     /// What stands before the values.
     head: String,
     /// The server takes no statement that is longer.
@@ -152,20 +148,6 @@ struct Inserts<'a, 'b> {
 }
 
 impl Inserts<'_, '_> {
-    fn put_all(&mut self, from: &mut Reader<impl BufRead>, how: &mut Import) -> Result<u64, Fault> {
-        let mut count = 0;
-        loop {
-            let rows = from.some(TOGETHER, TOGETHER_BYTES).map_err(Fault::of_read)?;
-            if rows.is_empty() {
-                return Ok(count);
-            }
-            count += match how.bad.most {
-                0 => self.put(&rows, Some(count))?,
-                _ => bad::put(&rows, &mut how.bad, &mut |rows| self.try_put(rows))?,
-            };
-        }
-    }
-
     /// Puts all of these rows or none, and all else stays.
     fn try_put(&mut self, rows: &[Row]) -> Result<u64, Fault> {
         self.send("SAVEPOINT berth", None)?;

@@ -1,5 +1,7 @@
 //! The types of MySQL and MariaDB, and those that all databases have.
 
+use mysql::consts::{ColumnFlags, ColumnType};
+
 use super::WORD;
 use crate::table::column::{Column, Kind};
 
@@ -71,6 +73,42 @@ pub(super) fn write(column: &Column, has_uuid: bool) -> Option<String> {
         Kind::Json => "json".to_owned(),
         Kind::Decimal(_) | Kind::Own => return None,
     })
+}
+
+/// A column of a query, of which the database tells less.
+pub(super) fn of_query(column: &mysql::Column) -> Column {
+    /// The character set of what is no text.
+    const BINARY: u16 = 63;
+    let length = column.column_length();
+    let is_text = column.character_set() != BINARY;
+    let unsigned = if column.flags().contains(ColumnFlags::UNSIGNED_FLAG) { " unsigned" } else { "" };
+    let of = match column.column_type() {
+        ColumnType::MYSQL_TYPE_TINY if length == 1 => "tinyint(1)".to_owned(),
+        ColumnType::MYSQL_TYPE_TINY => format!("tinyint{unsigned}"),
+        ColumnType::MYSQL_TYPE_SHORT => format!("smallint{unsigned}"),
+        ColumnType::MYSQL_TYPE_INT24 => format!("mediumint{unsigned}"),
+        ColumnType::MYSQL_TYPE_LONG => format!("int{unsigned}"),
+        ColumnType::MYSQL_TYPE_LONGLONG => format!("bigint{unsigned}"),
+        ColumnType::MYSQL_TYPE_YEAR => "year".to_owned(),
+        ColumnType::MYSQL_TYPE_BIT => format!("bit({length})"),
+        ColumnType::MYSQL_TYPE_FLOAT => "float".to_owned(),
+        ColumnType::MYSQL_TYPE_DOUBLE => "double".to_owned(),
+        ColumnType::MYSQL_TYPE_DECIMAL | ColumnType::MYSQL_TYPE_NEWDECIMAL => {
+            // The length has room for a sign and a point.
+            let after = u32::from(column.decimals());
+            let digits = length.saturating_sub(u32::from(unsigned.is_empty()) + u32::from(after > 0));
+            format!("decimal({digits},{after})")
+        }
+        ColumnType::MYSQL_TYPE_DATE | ColumnType::MYSQL_TYPE_NEWDATE => "date".to_owned(),
+        ColumnType::MYSQL_TYPE_TIME => "time(6)".to_owned(),
+        ColumnType::MYSQL_TYPE_DATETIME => "datetime(6)".to_owned(),
+        ColumnType::MYSQL_TYPE_TIMESTAMP => "timestamp(6)".to_owned(),
+        ColumnType::MYSQL_TYPE_JSON => "json".to_owned(),
+        ColumnType::MYSQL_TYPE_GEOMETRY => "geometry".to_owned(),
+        _ if is_text => "longtext".to_owned(),
+        _ => "longblob".to_owned(),
+    };
+    self::column(&column.name_str(), &of)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Values as the database gives and takes them, and as all rows have them.
 
 use jiff::Timestamp;
+use mysql::{Row, Value};
 
 use super::WORD;
 use crate::table::column::{Column, Kind};
@@ -113,6 +114,16 @@ pub(super) fn quote(text: &str, into: &mut String) {
         into.push(letter);
     }
     into.push('\'');
+}
+
+/// A row in the form of all databases.
+pub(super) fn of_row(columns: &[Column], row: Row) -> Result<rows::Row, String> {
+    let value = |(column, value)| match value {
+        Value::Bytes(bytes) => read(column, bytes).map(Some),
+        Value::NULL => Ok(None),
+        other => Ok(Some(other.as_sql(true))),
+    };
+    columns.iter().zip(row.unwrap()).map(value).collect()
 }
 
 #[cfg(test)]

@@ -9,18 +9,11 @@ use crate::fault::{Fault, Kind};
 use crate::options::RowsMode;
 use crate::table::column::key_of;
 use crate::table::rows::{self, Reader, Row};
-use crate::table::{Import, Table, bad};
+use crate::table::{ARRIVED, Import, RECEIPTS, Table, bad};
 
 /// Another table whose rows change when rows of this one are deleted.
 const TIED: &str = "SELECT conrelid::regclass::text FROM pg_constraint WHERE confrelid = to_regclass($1) AND contype = 'f' \
                     AND confdeltype IN ('c', 'n', 'd') AND conrelid <> confrelid LIMIT 1";
-/// Where it is noted which runs have added their rows.
-const RECEIPTS: &str = "berth_receipts";
-/// Where rows are first that replace those with the same key.
-const ARRIVED: &str = "berth_arrived";
-/// So many rows are tried together when bad ones may be left out.
-const TOGETHER: usize = 5_000;
-const TOGETHER_BYTES: usize = 8 << 20;
 
 pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
     let columns = table.columns()?.unwrap_or_default();
@@ -83,14 +76,12 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import
         stream(&mut all, &query, &mut lines, shown)?
     } else {
         how.bad.begin(&names);
-        sift(&mut all, &query, &mut from, how, shown)?
+        let mut put = |rows: &[Row]| try_put(&mut all, &query, rows, shown);
+        from.in_batches(|rows, _| bad::put(rows, &mut how.bad, &mut put))?
     };
     if how.rows == RowsMode::Merge {
-        let of = |prefix: &str| {
-            let set = names.iter().map(|name| quoted(name)).filter(|name| !key.contains(name));
-            set.map(|name| format!("{name} = {prefix}{name}")).collect::<Vec<_>>().join(", ")
-        };
-        let set = of("EXCLUDED.");
+        let set = names.iter().map(|name| quoted(name)).filter(|name| !key.contains(name));
+        let set = set.map(|name| format!("{name} = EXCLUDED.{name}")).collect::<Vec<_>>().join(", ");
         let then = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
         let key = key.join(", ");
         // Of several rows with the same key, the last one stays.
@@ -116,32 +107,15 @@ fn stream(all: &mut Transaction<'_>, query: &str, from: &mut dyn Read, shown: &s
     }
 }
 
-/// Sends rows in small numbers, and leaves out those that the table does not take.
-fn sift(
-    all: &mut Transaction<'_>,
-    query: &str,
-    from: &mut Reader<impl io::BufRead>,
-    how: &mut Import,
-    shown: &str,
-) -> Result<u64, Fault> {
-    let mut put_all = |rows: &[Row]| {
-        let failed = |error: Error| fault(shown, &error);
-        let mut text = Vec::new();
-        rows.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
-        // What fails in it is undone, and all else stays.
-        let mut some = all.transaction().map_err(failed)?;
-        let count = stream(&mut some, query, &mut &text[..], shown)?;
-        some.commit().map_err(failed)?;
-        Ok(count)
-    };
-    let mut count = 0;
-    loop {
-        let rows = from.some(TOGETHER, TOGETHER_BYTES).map_err(Fault::of_read)?;
-        if rows.is_empty() {
-            return Ok(count);
-        }
-        count += bad::put(&rows, &mut how.bad, &mut put_all)?;
-    }
+/// Puts all of these rows or none, and all else stays.
+fn try_put(all: &mut Transaction<'_>, query: &str, rows: &[Row], shown: &str) -> Result<u64, Fault> {
+    let failed = |error: Error| fault(shown, &error);
+    let mut text = Vec::new();
+    rows.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
+    let mut some = all.transaction().map_err(failed)?;
+    let count = stream(&mut some, query, &mut &text[..], shown)?;
+    some.commit().map_err(failed)?;
+    Ok(count)
 }
 
 /// Makes the table of receipts. Another copy may do so at the same time.

@@ -3,10 +3,7 @@
 use roxmltree::{Document, Node};
 
 use super::{Entry, Page};
-
-fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
-    node.children().find(|child| child.tag_name().name() == name)
-}
+use crate::store::objects::child;
 
 fn text_in(node: Node<'_, '_>, name: &str) -> Option<String> {
     child(node, name).map(|node| node.text().unwrap_or_default().to_owned())
@@ -39,14 +36,7 @@ pub(super) fn page(answer: &[u8], prefix: &str) -> Option<Page> {
         })
     });
     let entries = entries.collect::<Option<Vec<Entry>>>()?;
-    Some(Page {
-        // Names that end with a slash stand for folders.
-        entries: entries
-            .into_iter()
-            .filter(|entry| !entry.path.is_empty() && !entry.path.ends_with('/'))
-            .collect(),
-        marker: text_in(root, "NextContinuationToken").filter(|marker| !marker.is_empty()),
-    })
+    Some(Page::new(entries, child(root, "NextContinuationToken")))
 }
 
 /// The id of the unfinished object of this name, the latest if there are several.

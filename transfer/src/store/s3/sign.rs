@@ -6,10 +6,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use ureq::http::Method;
 
-use super::Headers;
 use crate::fault::Fault;
-use crate::http::Call;
+use crate::http::{Answer, Call, Headers};
 use crate::order::Connection;
+use crate::store::objects::Dialect;
 
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
@@ -66,36 +66,6 @@ impl Account {
         Ok(Account { id, secret, region, origin, host, path })
     }
 
-    /// Makes a request for an object, or for the bucket if `key` is empty, signed now.
-    pub(super) fn call<'a>(
-        &self,
-        method: &Method,
-        key: &str,
-        query: &[(&str, &str)],
-        mut headers: Headers,
-        body: &'a [u8],
-    ) -> Call<'a> {
-        let path = format!("{}/{}", self.path, utf8_percent_encode(key, IN_PATH));
-        let sorted: BTreeMap<String, String> = query
-            .iter()
-            .map(|(name, value)| {
-                (
-                    utf8_percent_encode(name, IN_QUERY).to_string(),
-                    utf8_percent_encode(value, IN_QUERY).to_string(),
-                )
-            })
-            .collect();
-        let query =
-            sorted.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
-        let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
-        headers.push(("x-amz-content-sha256", NOT_SIGNED.to_owned()));
-        headers.push(("x-amz-date", now.clone()));
-        let authorization = self.authorization(method, &path, &query, &headers, &now);
-        headers.push(("authorization", authorization));
-        let question = if query.is_empty() { "" } else { "?" };
-        Call { method: method.clone(), url: format!("{}{path}{question}{query}", self.origin), headers, body }
-    }
-
     fn authorization(
         &self,
         method: &Method,
@@ -126,6 +96,43 @@ impl Account {
             self.id,
             hex(&sign(&key, &text))
         )
+    }
+}
+
+impl Dialect for Account {
+    const RANGE: &'static str = "range";
+
+    fn call<'a>(
+        &self,
+        method: &Method,
+        key: &str,
+        query: &[(&str, &str)],
+        mut headers: Headers,
+        body: &'a [u8],
+    ) -> Call<'a> {
+        let path = format!("{}/{}", self.path, utf8_percent_encode(key, IN_PATH));
+        let sorted: BTreeMap<String, String> = query
+            .iter()
+            .map(|(name, value)| {
+                (
+                    utf8_percent_encode(name, IN_QUERY).to_string(),
+                    utf8_percent_encode(value, IN_QUERY).to_string(),
+                )
+            })
+            .collect();
+        let query =
+            sorted.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
+        let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
+        headers.push(("x-amz-content-sha256", NOT_SIGNED.to_owned()));
+        headers.push(("x-amz-date", now.clone()));
+        let authorization = self.authorization(method, &path, &query, &headers, &now);
+        headers.push(("authorization", authorization));
+        let question = if query.is_empty() { "" } else { "?" };
+        Call { method: method.clone(), url: format!("{}{path}{question}{query}", self.origin), headers, body }
+    }
+
+    fn code(answer: &Answer) -> String {
+        super::list::code(&answer.text)
     }
 }
 

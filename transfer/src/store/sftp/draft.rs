@@ -15,9 +15,8 @@ use super::Sftp;
 use super::error::Error;
 use super::opened::How;
 use super::session::Session;
-use crate::digest::VALUE;
 use crate::fault::{Fault, Kind};
-use crate::store::walk::{DRAFT, LIST};
+use crate::store::walk::{DRAFT, LIST, line, read_line};
 use crate::store::{Entry, Parts, Written};
 
 /// The longest list: a file has at most 10,000 parts.
@@ -64,11 +63,14 @@ impl<'a> Draft<'a> {
             }
             // Without its draft, a list says nothing.
             let size = absent_or(session.look(&draft, false))?.map_or(0, |found| found.size);
-            let mut kept: BTreeMap<u32, ChainingValue> =
-                text.lines().filter_map(|line| read_line(line.strip_prefix(&head)?)).collect();
+            let mut kept: BTreeMap<u32, ChainingValue> = text
+                .lines()
+                .filter_map(|line| read_line(line.strip_prefix(&head)?.strip_prefix(' ')?))
+                .collect();
             let end = |number: u32| (u64::from(number) + 1).saturating_mul(part).min(source.size);
             kept.retain(|number, _| end(*number) <= size);
-            let lines: String = kept.iter().map(|(number, value)| line(&head, *number, value)).collect();
+            let lines: String =
+                kept.iter().map(|(number, value)| format!("{head} {}", line(*number, value))).collect();
             let text = format!("{head}\n{lines}");
             session.file(&list, How::Anew)?.write(0, text.as_bytes())?;
             session.file(&draft, How::Begin)?;
@@ -119,17 +121,6 @@ fn read(session: &Session, list: &str) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn line(head: &str, number: u32, value: &ChainingValue) -> String {
-    format!("{head} {number} {}\n", blake3::Hash::from_bytes(*value).to_hex())
-}
-
-/// What a line has after its head.
-fn read_line(line: &str) -> Option<(u32, ChainingValue)> {
-    let (number, value) = line.strip_prefix(' ')?.split_once(' ')?;
-    let value: [u8; VALUE] = *blake3::Hash::from_hex(value).ok()?.as_bytes();
-    Some((number.parse().ok()?, value))
-}
-
 impl Parts for Draft<'_> {
     fn kept(&self) -> BTreeMap<u32, ChainingValue> {
         self.kept.clone()
@@ -139,7 +130,7 @@ impl Parts for Draft<'_> {
         let head = format!("{} {}", self.source.origin(), self.part);
         let written = self.store.server.ask(|session| {
             session.file(&self.draft, How::Write)?.write(u64::from(number) * self.part, bytes)?;
-            let line = line(&head, number, &value);
+            let line = format!("{head} {}", line(number, &value));
             self.unsettled.lock().unwrap_or_else(PoisonError::into_inner).push_str(&line);
             self.settle(session)
         })?;
@@ -177,11 +168,12 @@ impl Parts for Draft<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::digest::VALUE;
 
     #[test]
     fn only_a_whole_line_names_a_part() {
-        let whole = line("origin 8", 3, &[7; VALUE]);
-        let rest = whole.strip_prefix("origin 8").unwrap().trim_end();
+        let whole = format!("origin 8 {}", line(3, &[7; VALUE]));
+        let rest = whole.strip_prefix("origin 8 ").unwrap().trim_end();
         assert_eq!(read_line(rest), Some((3, [7; VALUE])));
         assert!((0..rest.len()).all(|end| read_line(&rest[..end]).is_none()));
         assert_eq!(read_line(&rest.replace('3', "99999999999")), None);

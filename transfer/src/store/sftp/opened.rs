@@ -31,10 +31,32 @@ pub(super) enum How {
 #[derive(Debug)]
 pub(super) struct Opened<'a> {
     session: &'a Session,
-    pub(super) handle: Vec<u8>,
+    handle: Vec<u8>,
 }
 
 impl Session {
+    /// The names in a folder, in any order.
+    pub(super) fn folder(&self, path: &str) -> Result<Vec<(Vec<u8>, Attributes)>, Error> {
+        let folder = Opened::of(self, Request::new(OPENDIR).bytes(path.as_bytes()))?;
+        let mut found = Vec::new();
+        loop {
+            let answer = self.ask(Request::new(READDIR).bytes(&folder.handle))?;
+            let mut fields = match answer.of(NAME) {
+                Err(Error::No(No { code: No::END, .. })) => return Ok(found),
+                fields => fields?,
+            };
+            for _ in 0..fields.number().ok_or_else(senseless)? {
+                let name = fields.bytes().ok_or_else(senseless)?;
+                // The same for people.
+                fields.bytes().ok_or_else(senseless)?;
+                let attributes = fields.attributes().ok_or_else(senseless)?;
+                if name != b"." && name != b".." {
+                    found.push((name.to_vec(), attributes));
+                }
+            }
+        }
+    }
+
     pub(super) fn file(&self, path: &str, how: How) -> Result<Opened<'_>, Error> {
         let flags = match how {
             How::Read => TO_READ,
@@ -48,7 +70,7 @@ impl Session {
 }
 
 impl<'a> Opened<'a> {
-    pub(super) fn of(session: &'a Session, request: Request) -> Result<Opened<'a>, Error> {
+    fn of(session: &'a Session, request: Request) -> Result<Opened<'a>, Error> {
         let answer = session.ask(request)?;
         let handle = answer.of(HANDLE)?.bytes().ok_or_else(senseless)?.to_vec();
         Ok(Opened { session, handle })

@@ -1,5 +1,7 @@
 //! Packets of SFTP, version 3: draft-ietf-secsh-filexfer-02, which all servers speak.
 
+use super::error::{Error, No, senseless};
+
 pub(super) const INIT: u8 = 1;
 pub(super) const OPEN: u8 = 3;
 pub(super) const CLOSE: u8 = 4;
@@ -85,6 +87,38 @@ impl Request {
 
 fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("packets are short")
+}
+
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) id: u32,
+    pub(super) kind: u8,
+    pub(super) body: Vec<u8>,
+}
+
+impl Answer {
+    /// What the answer has, if it is of this kind.
+    pub(super) fn of(&self, kind: u8) -> Result<Fields<'_>, Error> {
+        if self.kind == kind { Ok(Fields(&self.body)) } else { Err(self.no()) }
+    }
+
+    pub(super) fn done(&self) -> Result<(), Error> {
+        match self.of(STATUS)?.number() {
+            Some(0) => Ok(()),
+            _ => Err(self.no()),
+        }
+    }
+
+    fn no(&self) -> Error {
+        let mut fields = Fields(&self.body);
+        match (self.kind, fields.number()) {
+            (STATUS, Some(code)) => {
+                let words = String::from_utf8_lossy(fields.bytes().unwrap_or_default()).into_owned();
+                Error::No(No { code, words })
+            }
+            _ => senseless(),
+        }
+    }
 }
 
 /// What is left of an answer. `None` comes where it ends too early.

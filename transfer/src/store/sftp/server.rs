@@ -32,8 +32,6 @@ struct Connections {
 }
 
 impl Server {
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub(super) fn new((name, connection): (&str, &Connection), options: &Options) -> Result<Server, Fault> {
         Ok(Server {
             ssh: Ssh::new(name, connection)?,

@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::error::{Error, No, senseless};
-use super::opened::Opened;
+use super::error::{Error, senseless};
 use super::packet::*;
 use super::ssh::Ssh;
 use crate::fault::{Fault, Kind};
@@ -38,38 +37,6 @@ const NOISE: &str = "it says something that is no SFTP: does a login print any t
 const RENAME_OVER: &str = "posix-rename@openssh.com";
 const LIMITS: &str = "limits@openssh.com";
 pub(super) const FSYNC: &str = "fsync@openssh.com";
-
-#[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) id: u32,
-    kind: u8,
-    body: Vec<u8>,
-}
-
-impl Answer {
-    /// What the answer has, if it is of this kind.
-    pub(super) fn of(&self, kind: u8) -> Result<Fields<'_>, Error> {
-        if self.kind == kind { Ok(Fields(&self.body)) } else { Err(self.no()) }
-    }
-
-    pub(super) fn done(&self) -> Result<(), Error> {
-        match self.of(STATUS)?.number() {
-            Some(0) => Ok(()),
-            _ => Err(self.no()),
-        }
-    }
-
-    fn no(&self) -> Error {
-        let mut fields = Fields(&self.body);
-        match (self.kind, fields.number()) {
-            (STATUS, Some(code)) => {
-                let words = String::from_utf8_lossy(fields.bytes().unwrap_or_default()).into_owned();
-                Error::No(No { code, words })
-            }
-            _ => senseless(),
-        }
-    }
-}
 
 /// Those who wait for answers, by the numbers of their requests. They get `None` when the connection is lost.
 #[derive(Debug, Default)]
@@ -222,28 +189,6 @@ impl Session {
                 rename()
             }
             renamed => renamed,
-        }
-    }
-
-    /// The names in a folder, in any order.
-    pub(super) fn folder(&self, path: &str) -> Result<Vec<(Vec<u8>, Attributes)>, Error> {
-        let folder = Opened::of(self, Request::new(OPENDIR).bytes(path.as_bytes()))?;
-        let mut found = Vec::new();
-        loop {
-            let answer = self.ask(Request::new(READDIR).bytes(&folder.handle))?;
-            let mut fields = match answer.of(NAME) {
-                Err(Error::No(No { code: No::END, .. })) => return Ok(found),
-                fields => fields?,
-            };
-            for _ in 0..fields.number().ok_or_else(senseless)? {
-                let name = fields.bytes().ok_or_else(senseless)?;
-                // The same for people.
-                fields.bytes().ok_or_else(senseless)?;
-                let attributes = fields.attributes().ok_or_else(senseless)?;
-                if name != b"." && name != b".." {
-                    found.push((name.to_vec(), attributes));
-                }
-            }
         }
     }
 }

@@ -87,8 +87,6 @@ impl client::Handler for Guard {
 }
 
 impl Ssh {
-    /// # Errors
-    /// The connection does not say all that is needed.
     pub(super) fn new(name: &str, connection: &Connection) -> Result<Ssh, Fault> {
         let secret = match connection.key.as_str() {
             "" => return Err(Fault::order(format!("the connection `{name}` has no password and no key"))),

@@ -5,46 +5,24 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use serde_json::value::RawValue;
 
-use super::column::{Column, Kind};
-use super::rows::{self, Made, Reader, Row, wrong};
 use crate::fault::Fault;
-use crate::store::{Entry, Source};
+use crate::store::{Entries, Entry, Source};
+use crate::table::column::{Column, Kind};
+use crate::table::rows::{self, Made, Reader, Row, wrong};
 
 /// How much of a file is read at a time.
 const PART: usize = 8 << 20;
 
 /// Reads a file of any store from its beginning to its end.
-pub(crate) struct FileReader<'a> {
-    source: &'a dyn Source,
-    entry: Entry,
-    offset: u64,
-    buffer: Vec<u8>,
-    /// How much of the buffer was taken.
-    at: usize,
-}
-
-impl<'a> FileReader<'a> {
-    pub(crate) fn new(source: &'a dyn Source, entry: Entry) -> FileReader<'a> {
-        FileReader { source, entry, offset: 0, buffer: Vec::new(), at: 0 }
-    }
-}
-
-impl Read for FileReader<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.at == self.buffer.len() {
-            let left = usize::try_from(self.entry.size - self.offset).unwrap_or(usize::MAX);
-            self.buffer.resize(left.min(PART), 0);
-            self.at = 0;
-            let read =
-                self.source.read(&self.entry, self.offset, &mut self.buffer).map_err(io::Error::other)?;
-            read.ok_or_else(|| io::Error::other("the file has changed while it was read"))?;
-            self.offset += self.buffer.len() as u64;
-        }
-        let count = into.len().min(self.buffer.len() - self.at);
-        into[..count].copy_from_slice(&self.buffer[self.at..self.at + count]);
-        self.at += count;
-        Ok(count)
-    }
+pub(crate) fn reader(source: &dyn Source, entry: Entry) -> Box<dyn BufRead + '_> {
+    let mut offset = 0;
+    Box::new(BufReader::new(Made::new(move |part: &mut Vec<u8>| {
+        part.resize(usize::try_from(entry.size - offset).unwrap_or(PART).min(PART), 0);
+        let read = source.read(&entry, offset, part).map_err(io::Error::other)?;
+        read.ok_or_else(|| io::Error::other("the file has changed while it was read"))?;
+        offset += part.len() as u64;
+        Ok(!part.is_empty())
+    })))
 }
 
 /// Whether the lines of a file are JSON, by its name.
@@ -62,7 +40,7 @@ pub(super) fn rows<'a>(
     if let [only] = &entries[..]
         && !is_json(&only.path)
     {
-        return Box::new(FileReader::new(source, only.clone()));
+        return reader(source, only.clone());
     }
     let mut entries = entries.into_iter();
     let (mut names, mut open): (Option<Vec<String>>, Option<Lines<'a>>) = (None, None);
@@ -102,8 +80,8 @@ struct Lines<'a> {
 }
 
 enum Form<'a> {
-    Csv(Reader<BufReader<FileReader<'a>>>),
-    Json { from: BufReader<FileReader<'a>>, columns: &'a [Column], line: String, at: u64 },
+    Csv(Reader<Box<dyn BufRead + 'a>>),
+    Json { from: Box<dyn BufRead + 'a>, columns: &'a [Column], line: String, at: u64 },
 }
 
 impl<'a> Lines<'a> {
@@ -114,7 +92,7 @@ impl<'a> Lines<'a> {
         expected: &'a [Column],
     ) -> io::Result<(Lines<'a>, Vec<String>)> {
         let path = entry.path.clone();
-        let from = BufReader::new(FileReader::new(source, entry));
+        let from = reader(source, entry);
         let (form, names) = if is_json(&path) {
             let names = expected.iter().map(|column| column.name.clone()).collect();
             (Form::Json { from, columns: expected, line: String::new(), at: 0 }, names)
@@ -207,9 +185,8 @@ pub(super) fn to_json<'a>(from: impl BufRead + 'a, columns: &'a [Column]) -> imp
 }
 
 /// The files of a source that are taken, of which there must be one.
-pub(super) fn entries(source: &dyn Source, takes: impl Fn(&Entry) -> bool) -> Result<Vec<Entry>, Fault> {
-    let entries: Result<Vec<Entry>, Fault> =
-        source.list().filter(|entry| entry.as_ref().map_or(true, &takes)).collect();
+pub(super) fn entries(entries: Entries<'_>) -> Result<Vec<Entry>, Fault> {
+    let entries: Result<Vec<Entry>, Fault> = entries.collect();
     entries.and_then(|entries| match entries.is_empty() {
         true => Err(Fault::new(crate::fault::Kind::Absent, "there is no file to read rows from")),
         false => Ok(entries),
@@ -236,7 +213,7 @@ mod tests {
         let expected = ["id", "name"].map(Column::text);
         let read = || {
             let source = Files::folder(home.path());
-            let entries = entries(&source, |_| true).unwrap();
+            let entries = entries(source.list()).unwrap();
             io::read_to_string(rows(&source, entries, &expected))
         };
         let text = read().unwrap();

@@ -4,13 +4,11 @@ use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, Read, Write};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use super::{Export, Table};
 use crate::copy::Pace;
 use crate::fault::Fault;
+use crate::table::{Export, PIECE, Table};
 use crate::{progress, stop};
 
-/// How many bytes go over at a time.
-const PIECE: usize = 256 << 10;
 const TELL_EVERY: Duration = Duration::from_millis(500);
 
 /// Gives `take` the rows of a table while they come.

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::io::{BufRead, Read};
 
-use super::column::{Column, Kind};
-use super::rows::{self, Made, Reader, Row};
 use crate::fault::Fault;
 use crate::options::Changes;
+use crate::table::column::{Column, Kind};
+use crate::table::rows::{self, Made, Reader, Row};
 
 /// The values of a lookup, by those of its column.
 pub(super) type Known = HashMap<String, Row>;
@@ -118,6 +118,9 @@ impl Changes {
         from: impl BufRead + 'a,
         known: &'a [Known],
     ) -> Result<Box<dyn Read + 'a>, Fault> {
+        if self.is_empty() {
+            return Ok(Box::new(from));
+        }
         let mut from = Reader::new(from);
         let plan = self.plan(&from.names().map_err(Fault::of_read)?)?;
         let mut is_first = true;

@@ -1,13 +1,15 @@
 //! The proof that a table has all rows: they are added up on their way, and once more as the table gives them.
 
-use std::io::{BufRead, Read};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io::{self, BufRead, BufReader, Read};
 
-use super::column::{self, Column};
-use super::rows::{self, Made, Reader, Row};
-use super::{Export, Table, stream};
+use super::{columns_of, learn, pour, stream};
 use crate::digest::Sum;
 use crate::fault::{Fault, Kind};
+use crate::order::Order;
+use crate::place;
+use crate::table::column::{self, Column};
+use crate::table::rows::{self, Made, Reader, Row};
+use crate::table::{Export, Table};
 
 /// How many rows there are, and the sum of a digest for each. The same rows have the same sum in any order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,10 +30,9 @@ impl Rows {
 }
 
 /// The same rows, which are added up when they are read.
-pub(super) fn adding<'a>(from: impl BufRead + 'a, to: Arc<Mutex<Rows>>) -> impl Read + 'a {
+pub(super) fn adding<'a>(from: impl BufRead + 'a, sum: &'a mut Rows) -> impl Read + 'a {
     let (mut from, mut is_first) = (Reader::new(from), true);
     Made::new(move |text: &mut Vec<u8>| {
-        let mut sum = to.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::take(&mut is_first) {
             sum.names = from.names()?;
             rows::write(text, sum.names.iter().map(|name| Some(name.as_str())));
@@ -83,4 +84,26 @@ pub(super) fn check(
         return Err(Fault::new(Kind::Refused, text));
     }
     Ok(by_value.then(|| found.sum.to_string()))
+}
+
+/// Reads both sides of an order and compares their rows. Returns how many there are, and whether their values were compared, too.
+///
+/// # Errors
+/// They differ.
+pub(crate) fn verify(order: &Order) -> Result<(u64, bool), Fault> {
+    let Order { from, to, options, dir } = order;
+    let (Some(mut table), Some(mut into)) =
+        (place::table(dir, from, options.query.as_deref())?, place::table(dir, to, None)?)
+    else {
+        return Err(Fault::order("only a copy from table to table can be verified later"));
+    };
+    let known = learn(order)?;
+    let columns = options.changes.columns(&columns_of(&mut *table, from)?)?;
+    let mut sum = Rows::default();
+    stream::export(&mut *table, &Export::default(), |rows| {
+        let changed = options.changes.apply(rows, &known)?;
+        pour(adding(BufReader::new(changed), &mut sum), &mut io::sink())
+    })?;
+    let seal = check(&mut *into, to, (&sum, &columns))?;
+    Ok((into.count()?, seal.is_some()))
 }

@@ -1,0 +1,253 @@
+//! Copies of tables: to another table, to a file, or from files. All rows come in one transaction, or none.
+//!
+//! ```text
+//! table ──export──> csv ──> changes ──> csv ──import──> table
+//! files ──────────>                         ──────────> file, search index
+//! ```
+//! A database needs no more than a [`Table`] of its own.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::copy::{self, Summary};
+use crate::fault::{Fault, Kind};
+use crate::options::{Changes, Options, RowsMode, Verify};
+use crate::order::Order;
+use crate::progress::{self, Counts};
+use crate::select::Select;
+use crate::store::{Entry, Source};
+use crate::table::bad::Bad;
+use crate::table::column::{self, Column};
+use crate::table::{Export, Import, Table};
+use crate::{place, stop};
+use change::Known;
+pub(crate) use file::{is_json, reader};
+use lookup::learn;
+pub(crate) use proof::verify;
+use stream::Told;
+
+mod change;
+mod file;
+mod lookup;
+mod proof;
+mod stream;
+
+/// How often a table is looked at that another copy writes to.
+const LOCK_TRIED_EVERY: Duration = Duration::from_secs(1);
+
+/// Whether one of the ends is a table.
+pub(crate) fn is_meant(order: &Order) -> bool {
+    place::is_table(&order.from) || place::is_table(&order.to)
+}
+
+/// The columns of a table that must be there.
+fn columns_of(table: &mut dyn Table, place: &str) -> Result<Vec<Column>, Fault> {
+    table.columns()?.ok_or_else(|| Fault::new(Kind::Absent, format!("{place} does not exist")))
+}
+
+/// Copies the rows.
+///
+/// # Errors
+/// Why nothing has changed at the destination.
+pub(crate) fn copy(order: &Order) -> Result<Summary, Fault> {
+    let Order { from, to, options, dir } = order;
+    // What is wrong with it is said before anything is made.
+    let known = learn(order)?;
+    let mut into = place::table(dir, to, None)?;
+    // A slow copy must not bring older rows after those of a newer one, so it reads nothing before it has the table.
+    while let Some(into) = &mut into
+        && !into.lock()?
+    {
+        progress::note(&format!("another copy writes to {to}"));
+        stop::pause(LOCK_TRIED_EVERY)?;
+    }
+    match (place::table(dir, from, options.query.as_deref())?, into) {
+        (Some(mut table), Some(mut into)) => {
+            let columns = options.changes.columns(&columns_of(&mut *table, from)?)?;
+            if into.taken()?.is_none() {
+                into.make(&columns)?;
+            }
+            let newest = newest(options, &mut *into)?;
+            let since = options.newer_by.as_deref().zip(newest.as_deref());
+            let as_kept = is_taken_as_kept(options, (&*table, &columns), &mut *into)?;
+            stream::export(&mut *table, &Export { since, as_kept, ..Export::default() }, |rows| {
+                fill((order, &known), (rows, None), (columns, as_kept), &mut *into)
+            })
+        }
+        (None, Some(mut into)) => {
+            let Some(columns) = into.taken()? else {
+                let why = format!(
+                    "{to} does not exist: a file does not say which types its columns have, so make the table first"
+                );
+                return Err(Fault::new(Kind::Absent, why));
+            };
+            let source = place::source(order)?;
+            let entries = file::entries(Select::new(options)?.of(&*source))?;
+            let (files, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.size).sum());
+            let expected = options.changes.sources(&columns);
+            let mut rows = BufReader::new(file::rows(&*source, entries, &expected));
+            fill((order, &known), (&mut rows, Some(bytes)), (columns, false), &mut *into)
+                .map(|summary| Summary { files, ..summary })
+        }
+        (Some(_), None) if options.newer_by.is_some() => {
+            Err(Fault::order("`newer_by` needs a table as the destination, which says how far it is"))
+        }
+        (Some(_), None) if !has_form_of_rows(to) => Err(Fault::order(format!(
+            "a table becomes csv or ndjson: end the name of {to} with .csv or .ndjson"
+        ))),
+        (Some(mut table), None) => {
+            in_file((order, &known), &mut *table, is_json(to), |order| copy::files(order, &Counts::default()))
+        }
+        (None, None) => Err(Fault::order("none of the places is a table")),
+    }
+}
+
+/// Whether rows can go over without becoming text: nobody looks at them, and both tables are of the same kind and have the same types.
+fn is_taken_as_kept(
+    options: &Options,
+    (from, columns): (&dyn Table, &[Column]),
+    into: &mut dyn Table,
+) -> Result<bool, Fault> {
+    let is_seen = !options.changes.is_empty() || options.bad_rows > 0 || options.verify == Verify::ReadBack;
+    if is_seen || from.own_form().is_none() || from.own_form() != into.own_form() {
+        return Ok(false);
+    }
+    let there = into.columns()?.unwrap_or_default();
+    let is_there = |column: &Column| there.iter().any(|one| one.name == column.name && one.own == column.own);
+    // Types of a database's own have other numbers elsewhere.
+    Ok(columns.iter().all(|column| column.kind != column::Kind::Own && is_there(column)))
+}
+
+/// Whether the name of a file is one for rows. A folder and a name without an ending are for csv.
+fn has_form_of_rows(place: &str) -> bool {
+    let name = place.rsplit('/').next().unwrap_or_default();
+    !name.contains('.') || name.ends_with(".csv") || is_json(name)
+}
+
+/// How many rows a copy would read.
+///
+/// # Errors
+/// The source is no table, or is not there.
+pub(crate) fn plan(order: &Order) -> Result<u64, Fault> {
+    let Order { from, options, dir, .. } = order;
+    let mut table = place::table(dir, from, options.query.as_deref())?.ok_or_else(|| {
+        Fault::order("only copies from a table can be planned, and not those of files to a table")
+    })?;
+    columns_of(&mut *table, from)?;
+    table.count()
+}
+
+/// How far the destination is, if only newer rows are to come.
+fn newest(options: &Options, into: &mut dyn Table) -> Result<Option<String>, Fault> {
+    let Some(column) = &options.newer_by else { return Ok(None) };
+    if options.rows != RowsMode::Merge {
+        return Err(Fault::order(
+            "`newer_by` needs `rows: merge`: some rows come again, and would be there twice",
+        ));
+    }
+    into.greatest(options.changes.renamed(column))
+}
+
+/// Changes the rows and puts them into a table.
+fn fill(
+    (order, known): (&Order, &[Known]),
+    (from, total): (&mut dyn BufRead, Option<u64>),
+    (columns, as_kept): (Vec<Column>, bool),
+    into: &mut dyn Table,
+) -> Result<Summary, Fault> {
+    let options = &order.options;
+    let mut told = Told::new(from, total, options.rate);
+    let variable = |name: &str| std::env::var(name).ok();
+    let receipt = variable("BERTH_RUN_ID").map(|run| {
+        let task = variable("BERTH_TASK").unwrap_or_default();
+        format!("{run}/{task}/{}", variable("BERTH_TASK_INDEX").unwrap_or_default())
+    });
+    let bad = Bad::new(options.bad_rows, Path::new(""));
+    let mut how = Import { rows: options.rows, columns, as_kept, receipt, is_repeated: false, bad };
+    let mut sum = proof::Rows::default();
+    let mut changed = options.changes.apply(BufReader::new(&mut told), known)?;
+    let is_proved = options.verify == Verify::ReadBack;
+    if is_proved && (options.rows != RowsMode::Replace || options.bad_rows > 0) {
+        return Err(Fault::order(
+            "`verify: read_back` of a table needs `rows: replace` and no `bad_rows`: else other rows are there, too",
+        ));
+    }
+    if is_proved {
+        changed = Box::new(proof::adding(BufReader::new(changed), &mut sum));
+    }
+    let count = into.import(&mut *changed, &mut how)?;
+    drop(changed);
+    let seal = match is_proved {
+        true => {
+            // The text of files need not be that of the database.
+            let known = if place::is_table(&order.from) { &how.columns[..] } else { &[] };
+            proof::check(into, &order.to, (&sum, known))?
+        }
+        false => None,
+    };
+    let (copied, rows, bad) = (u64::from(count > 0), Some(count), how.bad.count);
+    let (bytes, is_repeated) = (told.done, how.is_repeated);
+    Ok(Summary { files: 1, bytes, copied, rows, is_repeated, bad, is_proved, seal, ..Summary::default() })
+}
+
+/// Gives `take` each selected file of the source. A table becomes one file with a line of JSON for each row.
+pub(crate) fn each_file(
+    order: &Order,
+    mut take: impl FnMut(&dyn Source, &Entry) -> Result<(), Fault>,
+) -> Result<Summary, Fault> {
+    let mut each = |order: &Order| {
+        let (source, mut files, mut bytes) = (place::source(order)?, 0, 0);
+        for entry in Select::new(&order.options)?.of(&*source) {
+            let entry = entry?;
+            (files, bytes) = (files + 1, bytes + entry.size);
+            take(&*source, &entry)?;
+        }
+        Ok(Summary { files, bytes, copied: files, ..Summary::default() })
+    };
+    match place::table(&order.dir, &order.from, order.options.query.as_deref())? {
+        Some(mut from) => in_file((order, &learn(order)?), &mut *from, true, each),
+        None => each(order),
+    }
+}
+
+/// Writes the rows to a file here first, so that the copy of the file can go on where it stopped.
+fn in_file<T>(
+    (order, known): (&Order, &[Known]),
+    from: &mut dyn Table,
+    json: bool,
+    next: impl FnOnce(&Order) -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    let table = order.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
+    let failed = |error: io::Error| Fault::of_disk("keep the rows for now", &error);
+    // Nobody else can read what is in it.
+    let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
+    let path = dir.path().join(format!("{table}.{}", if json { "ndjson" } else { "csv" }));
+    let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
+    let changes = &order.options.changes;
+    let columns = changes.columns(&columns_of(from, &order.from)?)?;
+    stream::export(from, &Export { json, ..Export::default() }, |rows| {
+        let rows = BufReader::new(Told::new(rows, None, order.options.rate));
+        let changed = changes.apply(rows, known)?;
+        match json {
+            true => pour(file::to_json(BufReader::new(changed), &columns), &mut file),
+            false => pour(changed, &mut file),
+        }
+    })?;
+    file.flush().map_err(failed)?;
+    let options = Options { changes: Changes::default(), ..order.options.clone() };
+    next(&Order { from: path.display().to_string(), options, ..order.clone() })
+}
+
+/// Writes all that can be read.
+fn pour(mut from: impl Read, to: &mut dyn Write) -> Result<(), Fault> {
+    let mut piece = vec![0; 64 << 10];
+    loop {
+        let count = from.read(&mut piece).map_err(Fault::of_read)?;
+        if count == 0 {
+            return Ok(());
+        }
+        to.write_all(&piece[..count]).map_err(|error| Fault::of_disk("write the rows", &error))?;
+    }
+}
