@@ -94,10 +94,7 @@ fn schedule(fields: &ScheduleFields) -> Option<Schedule> {
         max_parallel: u32::try_from(fields.max_parallel.value()?.0).ok()?,
         catch_up: fields.catch_up.value()?.0,
         jitter: fields.jitter.value()?.0,
-        count: match fields.count.value() {
-            Some(count) => Some(u32::try_from(count.0).ok()?),
-            None => None,
-        },
+        count: fields.count.value().and_then(|count| u32::try_from(count.0).ok()),
     })
 }
 
@@ -147,7 +144,7 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, places: &[u16]) -> Option
             None => Container::default(),
         },
         files: fields.files.value().map_or_else(Vec::new, |files| files.0.clone()),
-        one_per_node: fields.distinct.value().is_some(),
+        one_per_node: fields.distinct.value().is_some_and(|what| what.0 == "node"),
         cpu_max: fields.resources.value()?.cpu_max.value().map(|cpu| cpu.0),
         disk_max: fields.resources.value()?.disk_max.value().map(|disk| disk.0),
         rights: rights(fields.rights.value()?)?,
@@ -206,7 +203,7 @@ fn container(docker: &DockerFields) -> Option<Container> {
 }
 
 fn command(command: &Command) -> Vec<Template> {
-    command.0.iter().map(|argument| argument.value.0.0.clone()).collect()
+    command.0.iter().map(|argument| argument.value.0.clone()).collect()
 }
 
 fn fake(fields: &FakeFields) -> Option<FakeProgram> {

@@ -1,6 +1,7 @@
 //! Gives the conditions before and after a task tasks of their own, so that everybody sees what is waited for.
 
 use berth_core::job_spec::{Container, Count, Handling, ProgramSpec, Rights, TaskSpec, Trigger, Wait};
+use berth_core::name::NAME_MAX;
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_core::time::Millis;
 
@@ -11,8 +12,6 @@ pub(crate) struct Conditional {
     pub(crate) after: Option<Wait>,
 }
 
-/// The longest name of a task, in bytes.
-const NAME_MAX: usize = 63;
 /// What a task needs that only looks now and then: thousandths of a core, and bytes.
 pub(crate) fn little() -> NamedResources {
     [(CPU.to_owned(), 10), (MEMORY.to_owned(), 64 << 20)].into()

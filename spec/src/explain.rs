@@ -136,9 +136,6 @@ fn kind(schema: &Value) -> String {
         kinds.dedup();
         return kinds.join(", or ");
     }
-    if schema.get("not").is_some() {
-        return "not honoured yet, so it is refused".to_owned();
-    }
     let bounds = || match (schema.get("minimum"), schema.get("maximum")) {
         (Some(min), Some(max)) => format!(" from {min} to {max}"),
         (Some(min), None) => format!(" of at least {min}"),

@@ -6,7 +6,7 @@ use crate::fields::{JobFields, TaskFields};
 use crate::reader::{At, Slot};
 use crate::shape::task_list::TaskList;
 use crate::shape::text::Name;
-use crate::shape::trigger::TriggerWord;
+use crate::shape::word::TriggerWord;
 
 /// Moves the tasks of `on_failure` and `finally` into `tasks`. Each comes after all tasks that stand before its own
 /// list, unless it says something else.

@@ -54,11 +54,11 @@ pub use crate::explain::{NoSuchField, explain, field_paths};
 pub use crate::parse::{Parsed, parse, too_long};
 pub use crate::quote::escape;
 pub use crate::report::Report;
-pub use crate::schema::{fields_markdown, json_schema, reference};
+pub use crate::schema::{json_schema, reference};
 pub use crate::source::{Source, Span};
 pub use crate::suggest::nearest;
 pub use crate::typed::{NotTyped, parse_amount, parse_span};
-pub use crate::write::{bytes, milli, schedule_fields, task_fields, to_yaml};
+pub use crate::write::{bytes, milli, schedule_fields, to_yaml};
 pub use berth_core::code::{self, Code, NoSuchCode, Severity, catalogue};
 
 /// The version of the format that this crate reads.

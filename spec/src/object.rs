@@ -31,8 +31,6 @@ pub(crate) enum Presence {
     Optional,
     /// Exactly one of the fields with this presence has to be there.
     Executor,
-    /// The field must not be there: Berth knows it, but would ignore it.
-    NotYet,
 }
 
 /// The table of one kind of map.
@@ -67,9 +65,6 @@ impl Field {
     }
 
     fn schema(&self) -> Value {
-        if self.presence == Presence::NotYet {
-            return json!({ "not": {}, "description": format!("Not honoured yet: {}", self.summary()) });
-        }
         let mut schema = (self.schema)();
         schema["description"] = self.summary().into();
         if let Some(default) = self.default.filter(|default| *default != "{}") {
@@ -91,9 +86,8 @@ impl Layout {
         self.fields.iter().filter(move |field| field.presence == presence).map(|field| field.name)
     }
 
-    /// Returns the names of all fields that are not refused.
-    pub(crate) fn usable_names(&self) -> impl Iterator<Item = &'static str> {
-        self.fields.iter().filter(|field| field.presence != Presence::NotYet).map(|field| field.name)
+    pub(crate) fn all_names(&self) -> impl Iterator<Item = &'static str> {
+        self.fields.iter().map(|field| field.name)
     }
 
     /// True if a key outside the table may stand here, and does not look like a misspelt field of the table.
@@ -105,11 +99,11 @@ impl Layout {
     /// `gpu` and `cpu` are not taken for each other.
     pub(crate) fn suggest(&self, key: &str) -> Option<&'static str> {
         let lower = key.to_lowercase();
-        // What is refused next is no help.
-        let usable = || self.fields.iter().filter(|field| field.presence != Presence::NotYet);
-        let also_known = usable().find(|field| field.aka.contains(&lower.as_str())).map(|f| f.name);
-        let candidates =
-            usable().filter(|field| self.other.is_none() || field.name.len() >= 5 || field.name == lower);
+        let also_known = self.fields.iter().find(|field| field.aka.contains(&lower.as_str())).map(|f| f.name);
+        let candidates = self
+            .fields
+            .iter()
+            .filter(|field| self.other.is_none() || field.name.len() >= 5 || field.name == lower);
         also_known.or_else(|| nearest(key, candidates.map(|field| field.name)))
     }
 
@@ -174,7 +168,7 @@ macro_rules! object {
     ) => {
         $(#[doc = $about])+
         #[derive(Debug)]
-        #[allow(dead_code, reason = "fields that are refused are never used, and only some kinds of map have others")]
+        #[allow(dead_code, reason = "some fields are only checked, and only some kinds of map have others")]
         pub(crate) struct $name {
             $($(#[doc = $doc])+ pub(crate) $field: $crate::reader::Slot<$shape>,)+
             /// Fields outside the table.
@@ -227,7 +221,6 @@ macro_rules! object {
     (@presence required) => { $crate::object::Presence::Required };
     (@presence optional) => { $crate::object::Presence::Optional };
     (@presence executor) => { $crate::object::Presence::Executor };
-    (@presence not_yet) => { $crate::object::Presence::NotYet };
 }
 
 pub(crate) use object;

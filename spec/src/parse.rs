@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use berth_core::job_spec::JobSpec;
+use berth_core::job_spec::{JobSpec, TaskSpec};
+use berth_core::template::Variable;
 
 use crate::build;
 use crate::check::check;
@@ -47,7 +48,9 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
     let report = Report::new(source, found);
     match (job, documents.roots.into_iter().next()) {
         (Some(job), Some(root)) if !failed => {
-            Ok(Parsed { job, source: report.source, warnings: report.diagnostics, root })
+            let parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root };
+            let seen: Vec<_> = parsed.job.tasks.iter().filter_map(|task| parsed.seen_secret(task)).collect();
+            if seen.is_empty() { Ok(parsed) } else { Err(parsed.report(seen)) }
         }
         _ => {
             assert!(failed, "a spec that cannot be built has a mistake that says why");
@@ -94,14 +97,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
     if reader.has_errors() {
         return None;
     }
-    let job = build::job(&fields, &graph)?;
-    let misplaced = job.tasks.iter().find_map(|task| Some((task, task.secret_mistake()?)));
-    if let Some((task, mistake)) = misplaced {
-        let message = format!("task {} has a secret where it would be seen", quote(&task.name));
-        reader.note(Diagnostic::new(Code::IllegalValue, root.span, message).why(mistake));
-        return None;
-    }
-    Some(job)
+    build::job(&fields, &graph)
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {
@@ -114,6 +110,20 @@ fn wrong_document(span: Span, what: &str) -> Diagnostic {
 }
 
 impl Parsed {
+    /// The mistake of a task that has a secret where others would see it.
+    fn seen_secret(&self, task: &TaskSpec) -> Option<Diagnostic> {
+        let why = task.secret_mistake()?;
+        let is_in_env = TaskSpec { env: Vec::new(), ..task.clone() }.secret_mistake().is_none();
+        let is_secret = |variable: &Variable| matches!(variable, Variable::Secret(_));
+        let variable = task.env.iter().find(|(_, value)| is_in_env && value.variables().any(is_secret));
+        let field = variable.map_or("name".to_owned(), |(name, _)| format!("env.{name}"));
+        // The tasks of conditions are not in the text. They are named after one that is.
+        let of_condition = || self.task_path(task.name.rsplit_once('-')?.0, &field);
+        let path = self.task_path(&task.name, &field).or_else(of_condition).unwrap_or_default();
+        let message = format!("task {} has a secret where it would be seen", quote(&task.name));
+        Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
+    }
+
     /// Whether the text itself has this field, and not only its default.
     pub fn says(&self, field: &str) -> bool {
         self.root.get(field).is_some()

@@ -25,6 +25,11 @@ pub(crate) struct At<T> {
 }
 
 impl<T> At<T> {
+    /// A mistake at this place.
+    pub(crate) fn mistake(&self, code: Code, message: impl Into<String>) -> Diagnostic {
+        Diagnostic::new(code, self.span, message).at_path(&self.path)
+    }
+
     /// Another value with this place.
     pub(crate) fn with<U>(&self, value: U) -> At<U> {
         At { value, span: self.span, key: self.key, path: self.path.clone() }
@@ -85,6 +90,12 @@ impl<'s> Reader<'s> {
         }
     }
 
+    /// Notes why there is no value.
+    pub(crate) fn refuse<T>(&mut self, found: Diagnostic) -> Option<T> {
+        self.note(found);
+        None
+    }
+
     /// True if no more mistakes are noted. Then there is no need to search for helpful words.
     pub(crate) fn is_full(&self) -> bool {
         self.failed && self.found.len() >= NOTED_MAX
@@ -119,16 +130,12 @@ impl<'s> Reader<'s> {
     /// Calls `read` one step deeper in the tree.
     pub(crate) fn inside<R>(&mut self, step: &str, read: impl FnOnce(&mut Self) -> R) -> R {
         let (length, field_start) = (self.path.len(), self.field_start);
-        if step.starts_with('[') {
-            self.path.push_str(step);
-            self.field_start = self.path.len();
-        } else {
-            if length > 0 {
-                self.path.push('.');
-            }
-            self.field_start = self.path.len();
-            self.path.push_str(step);
+        if length > 0 && !step.starts_with('[') {
+            self.path.push('.');
         }
+        // An item of a list has no name.
+        self.field_start = self.path.len() + if step.starts_with('[') { step.len() } else { 0 };
+        self.path.push_str(step);
         let result = read(self);
         self.path.truncate(length);
         self.field_start = field_start;
@@ -153,8 +160,7 @@ impl<'s> Reader<'s> {
                 }
                 _ => None,
             };
-            self.note(self.type_mistake(node, wanted).maybe_help(help));
-            return None;
+            return self.refuse(self.type_mistake(node, wanted).maybe_help(help));
         };
         let read = (0usize..).zip(items).filter_map(|(place, item)| {
             self.inside(&format!("[{place}]"), |reader| {
@@ -171,14 +177,12 @@ impl<'s> Reader<'s> {
             Some(scalar) if scalar.meaning() == Meaning::Text => Some(&scalar.text),
             Some(scalar) if scalar.meaning() != Meaning::Nothing => {
                 let help = format!("put it in quotes: \"{}\"", scalar.text);
-                self.note(self.type_mistake(node, wanted).help(help));
-                None
+                self.refuse(self.type_mistake(node, wanted).help(help))
             }
             _ => {
                 let is_pair = matches!(&node.value, Value::Map(entries) if entries.len() == 1);
                 let help = is_pair.then(|| "put a text that contains `: ` in quotes".to_owned());
-                self.note(self.type_mistake(node, wanted).maybe_help(help));
-                None
+                self.refuse(self.type_mistake(node, wanted).maybe_help(help))
             }
         }
     }
@@ -186,15 +190,7 @@ impl<'s> Reader<'s> {
     /// Reads any value without parts, as it was written. Refuses null.
     pub(crate) fn scalar<'n>(&mut self, node: &'n Node, wanted: &str) -> Option<&'n Scalar> {
         let scalar = node.scalar().filter(|scalar| scalar.meaning() != Meaning::Nothing);
-        if scalar.is_none() {
-            self.wrong_type(node, wanted);
-        }
-        scalar
-    }
-
-    /// Notes that something else was expected.
-    pub(crate) fn wrong_type(&mut self, node: &Node, wanted: &str) {
-        self.note(self.type_mistake(node, wanted));
+        scalar.or_else(|| self.refuse(self.type_mistake(node, wanted)))
     }
 
     /// Returns the diagnostic that something else was expected. The caller can add help.

@@ -32,7 +32,7 @@ pub fn reference() -> String {
 }
 
 /// Returns tables of all fields in Markdown.
-pub fn fields_markdown() -> String {
+fn fields_markdown() -> String {
     let mut text = String::new();
     for layout in layouts() {
         let _ = write!(
@@ -45,7 +45,6 @@ pub fn fields_markdown() -> String {
             let default = match (field.presence, field.default) {
                 (Presence::Required, _) => "required".to_owned(),
                 (Presence::Executor, _) => "one of these".to_owned(),
-                (Presence::NotYet, _) => "refused, not honoured yet".to_owned(),
                 (Presence::Optional, Some("{}")) => "see its fields".to_owned(),
                 (Presence::Optional, Some(default)) => format!("`{default}`"),
                 (Presence::Optional, None) => String::new(),

@@ -6,9 +6,7 @@ use serde_json::{Value, json};
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::fields::StopAfterFields;
-use crate::quote::quote;
 use crate::reader::{At, Reader};
-use crate::suggest::{did_you_mean, nearest};
 use crate::tree::Node;
 
 pub(crate) mod decimal;
@@ -22,12 +20,10 @@ pub(crate) mod command;
 pub(crate) mod constraint;
 pub(crate) mod count;
 pub(crate) mod deadline;
-pub(crate) mod distinct;
 pub(crate) mod document;
 pub(crate) mod duration;
 pub(crate) mod env;
 pub(crate) mod file;
-pub(crate) mod network;
 pub(crate) mod notify;
 pub(crate) mod number;
 pub(crate) mod one_or_more;
@@ -39,9 +35,9 @@ pub(crate) mod schedule;
 pub(crate) mod task_list;
 pub(crate) mod template;
 pub(crate) mod transfer;
-pub(crate) mod trigger;
 pub(crate) mod volume;
 pub(crate) mod wait;
+pub(crate) mod word;
 
 /// A type of value.
 pub(crate) trait Shape: Sized {
@@ -62,28 +58,13 @@ impl<T: Shape> Shape for Vec<At<T>> {
     }
 }
 
-/// The type of fields that Berth knows but would ignore. The reader refuses their keys.
-#[derive(Debug)]
-pub(crate) enum NotYet {}
-
-impl Shape for NotYet {
-    fn read(_: &Node, _: &mut Reader<'_>) -> Option<Self> {
-        None
-    }
-
-    fn schema() -> Value {
-        json!({ "not": {} })
-    }
-}
-
 /// The type of fields outside a table if the table allows none.
 #[derive(Debug)]
 pub(crate) enum Nothing {}
 
 impl Shape for Nothing {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        reader.wrong_type(node, "nothing here");
-        None
+        reader.refuse(reader.type_mistake(node, "nothing here"))
     }
 
     fn schema() -> Value {
@@ -113,44 +94,11 @@ impl Shape for OnDisconnectShape {
                 Some(OnDisconnectShape(OnDisconnect::Keep))
             }
             Some(scalar) if scalar.text == "replace" => Some(OnDisconnectShape(OnDisconnect::Replace)),
-            _ => {
-                reader.note(reader.type_mistake(node, WANTED).help(format!("write {WANTED}")));
-                None
-            }
+            _ => reader.refuse(reader.type_mistake(node, WANTED).help(format!("write {WANTED}"))),
         }
     }
 
     fn schema() -> Value {
         json!({ "oneOf": [{ "enum": ["keep", "replace"] }, StopAfterFields::schema()] })
     }
-}
-
-/// Reads one of some words, for fields that hold nothing else. `later` has words that Berth knows but does
-/// not support yet.
-pub(crate) fn one_of<T: Copy>(
-    node: &Node,
-    reader: &mut Reader<'_>,
-    words: &[(&str, T)],
-    later: &[&str],
-) -> Option<T> {
-    let known: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-    let text = &reader.scalar(node, &format!("one of {}", crate::quote::list(known.iter().copied())))?.text;
-    if let Some((_, value)) = words.iter().find(|(word, _)| word == text) {
-        return Some(*value);
-    }
-    // An item of a list has no name of its own.
-    let field = if reader.field().is_empty() { String::new() } else { format!("{}: ", reader.field()) };
-    let found = if later.contains(&text.as_str()) {
-        let message =
-            format!("{field}{} is known, but this version of Berth does not honour it yet", quote(text));
-        Diagnostic::new(Code::NotHonoured, node.span, message)
-    } else {
-        reader.illegal(node.span, format!("{field}{} is not one of the legal words", quote(text)))
-    };
-    let legal = format!("legal are {}", crate::quote::list(known.iter().copied()));
-    reader.note(match nearest(text, known) {
-        Some(meant) => found.why(legal).help(did_you_mean(meant)),
-        None => found.help(legal),
-    });
-    None
 }

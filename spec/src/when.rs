@@ -5,7 +5,7 @@ use berth_core::job_spec::{Pattern, When};
 use crate::fields::{ExceptFields, ScheduleFields};
 use crate::reader::{At, Slot};
 use crate::shape::one_or_more::OneOrMore;
-use crate::shape::schedule::{DialectWord, Expression, Instant, Period};
+use crate::shape::schedule::{Expression, Instant, Period};
 
 /// The fields that name instants. `schedule` and `except` both have them.
 struct PatternFields<'a> {
@@ -31,9 +31,9 @@ impl ScheduleFields {
     pub(crate) fn draft(&self) -> Draft {
         let ScheduleFields { every, at, cron, iso, calendar, .. } = self;
         let fields = PatternFields { every, at, cron, iso, calendar };
-        let dialect = self.dialect.value().copied().unwrap_or(DialectWord::Unix);
-        let patterns = fields.patterns(dialect);
-        let except = self.except.value().map(|except| except.patterns(dialect)).unwrap_or_default();
+        let is_quartz = self.dialect.value().is_some_and(|dialect| dialect.0 == "quartz");
+        let patterns = fields.patterns(is_quartz);
+        let except = self.except.value().map(|except| except.patterns(is_quartz)).unwrap_or_default();
         let plain = |patterns: &[At<Pattern>]| patterns.iter().map(|pattern| pattern.value.clone()).collect();
         let when = When {
             patterns: plain(&patterns),
@@ -48,19 +48,16 @@ impl ScheduleFields {
 }
 
 impl ExceptFields {
-    fn patterns(&self, dialect: DialectWord) -> Vec<At<Pattern>> {
+    fn patterns(&self, is_quartz: bool) -> Vec<At<Pattern>> {
         let ExceptFields { every, at, cron, iso, calendar, .. } = self;
-        PatternFields { every, at, cron, iso, calendar }.patterns(dialect)
+        PatternFields { every, at, cron, iso, calendar }.patterns(is_quartz)
     }
 }
 
 impl PatternFields<'_> {
     /// All patterns, in the order of the fields.
-    fn patterns(&self, dialect: DialectWord) -> Vec<At<Pattern>> {
-        let cron = match dialect {
-            DialectWord::Unix => Pattern::Cron,
-            DialectWord::Quartz => Pattern::Quartz,
-        };
+    fn patterns(&self, is_quartz: bool) -> Vec<At<Pattern>> {
+        let cron = if is_quartz { Pattern::Quartz } else { Pattern::Cron };
         let text = |make: fn(String) -> Pattern| move |text: &Expression| make(text.0.clone());
         [
             each(self.every, |period| Pattern::Every(period.0)),

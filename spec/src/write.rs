@@ -2,6 +2,7 @@
 
 mod copies;
 mod schedule;
+mod value;
 
 use std::fmt::Write;
 
@@ -13,11 +14,12 @@ use berth_core::resources::{CPU, MEMORY};
 use berth_core::template::Template;
 use berth_core::time::Millis;
 
-use crate::quote::is_unsafe;
-use crate::shape::amount::MEMORY_UNITS;
 use crate::shape::document::API_VERSION;
 
 pub use schedule::schedule_fields;
+pub(crate) use value::quoted;
+pub use value::{bytes, milli};
+use value::{list, plain_or_quoted, template, texts};
 
 /// Returns the job as canonical YAML. Fields that usually have their default are left out if they have it.
 pub fn to_yaml(job: &JobSpec) -> String {
@@ -77,7 +79,7 @@ pub fn to_yaml(job: &JobSpec) -> String {
 
 /// Returns the fields of a task by their names in specs. Each has the text that follows its name in
 /// [`to_yaml`].
-pub fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
+pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
     let name = |place: u16| job.tasks.get(usize::from(place)).map_or("", |task| task.name.as_str());
     let some = |field, text: String| Some((field, text));
     [
@@ -144,9 +146,6 @@ fn file(file: &TaskFile) -> String {
 
 fn rights(rights: &Rights) -> String {
     let Rights { user, capabilities, devices, all_system_calls, privileged } = rights;
-    let texts = |field, texts: &[String]| {
-        (!texts.is_empty()).then(|| format!("{field}: {}", list(texts.iter().map(|text| quoted(text)))))
-    };
     let parts = [
         user.map(|user| format!("user: {user}")),
         texts("capabilities", capabilities),
@@ -188,9 +187,6 @@ fn channel(notify: &Notify) -> String {
 
 fn container(container: &Container) -> Vec<String> {
     let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports } = container;
-    let texts = |field, texts: &[String]| {
-        (!texts.is_empty()).then(|| format!("{field}: {}", list(texts.iter().map(|text| quoted(text)))))
-    };
     let port = |port: &Port| {
         let node = port.node.map(|node| format!("{node}:")).unwrap_or_default();
         let kind = if port.udp { "/udp" } else { "" };
@@ -248,53 +244,4 @@ fn resources(task: &TaskSpec) -> String {
     parts.extend(task.cpu_max.map(|max| format!("cpu_max: {max}m")));
     parts.extend(task.disk_max.map(|max| format!("disk_max: {}", bytes(max))));
     format!("{{ {} }}", parts.join(", "))
-}
-
-/// Formats an amount of memory in the largest unit that gives a whole number.
-pub fn bytes(amount: u64) -> String {
-    let (unit, size) = MEMORY_UNITS
-        .iter()
-        .filter(|(unit, _)| unit.ends_with('i'))
-        .find(|(_, size)| amount != 0 && amount.is_multiple_of(*size))
-        .copied()
-        .unwrap_or(("B", 1));
-    format!("{}{unit}", amount / size)
-}
-
-/// Formats thousandths as a decimal number.
-pub fn milli(amount: u64) -> String {
-    let text = format!("{}.{:03}", amount / 1000, amount % 1000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-fn list(items: impl Iterator<Item = String>) -> String {
-    format!("[{}]", items.collect::<Vec<_>>().join(", "))
-}
-
-fn template(template: &Template) -> String {
-    quoted(&template.to_string())
-}
-
-fn plain_or_quoted(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_lowercase() || c == '_') { word.to_owned() } else { quoted(word) }
-}
-
-/// Puts a text in double quotes, in a form that YAML and JSON both read.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        let _ = match c {
-            '"' | '\\' => write!(quoted, "\\{c}"),
-            '\n' => write!(quoted, "\\n"),
-            '\t' => write!(quoted, "\\t"),
-            '\r' => write!(quoted, "\\r"),
-            c if is_unsafe(c) || matches!(c, '\u{fffe}' | '\u{ffff}') => {
-                write!(quoted, "\\u{:04x}", u32::from(c))
-            }
-            c => write!(quoted, "{c}"),
-        };
-    }
-    quoted.push('"');
-    quoted
 }

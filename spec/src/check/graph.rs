@@ -81,8 +81,7 @@ fn places(list: &TaskList, reader: &mut Reader<'_>) -> BTreeMap<String, usize> {
         let (text, first, second) = (quote(&name.value.0), before.line, name.span.line);
         let message = format!("two tasks are named {text}, at line {first} and at line {second}");
         reader.note(
-            Diagnostic::new(Code::TaskName, name.span, message)
-                .at_path(name.path.clone())
+            name.mistake(Code::TaskName, message)
                 .related(before, "the first one")
                 .help("give one of them another name"),
         );
@@ -102,22 +101,16 @@ fn arrows(
         match places.get(text) {
             Some(&from) => match arrows.iter().find(|arrow| arrow.from == from) {
                 Some(first) => reader.note(
-                    Diagnostic::new(
-                        Code::TaskName,
-                        name.span,
-                        format!("{} is named twice in `after`", quote(text)),
-                    )
-                    .at_path(name.path.clone())
-                    .related(first.span, "the first time")
-                    .help("keep one"),
+                    name.mistake(Code::TaskName, format!("{} is named twice in `after`", quote(text)))
+                        .related(first.span, "the first time")
+                        .help("keep one"),
                 ),
                 None => arrows.push(Arrow { from, span: name.span }),
             },
             None if list.complete => {
                 let help = nearest(text, places.keys().map(String::as_str)).map(did_you_mean);
                 reader.note(
-                    Diagnostic::new(Code::TaskName, name.span, format!("there is no task {}", quote(text)))
-                        .at_path(name.path.clone())
+                    name.mistake(Code::TaskName, format!("there is no task {}", quote(text)))
                         .maybe_help(help),
                 );
             }

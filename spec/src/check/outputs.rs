@@ -92,7 +92,7 @@ impl TaskFields {
         let docker = self.docker.value();
         let in_docker = docker.and_then(|docker| docker.command.value());
         for argument in exec.into_iter().chain(in_docker).flat_map(|Command(arguments)| arguments) {
-            found.push((&argument.value.0.0, argument.span, argument.path.as_str()));
+            found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
         if let Some(image) = docker.and_then(|docker| docker.image.good()) {
             found.push((&image.value.0, image.span, image.path.as_str()));
@@ -107,7 +107,11 @@ impl TaskFields {
 fn uses(task: &TaskFields) -> Vec<Use<'_>> {
     let mut found = Vec::new();
     for (template, span, path) in task.templates() {
-        add(&mut found, template, span, path);
+        for variable in template.variables() {
+            if let Variable::Output { task, .. } = variable {
+                found.push(Use { task, variable: variable.to_string(), span, path });
+            }
+        }
     }
     if let Some(count) = task.count.good()
         && let CountShape::LengthOf { task, key } = &count.value
@@ -116,12 +120,4 @@ fn uses(task: &TaskFields) -> Vec<Use<'_>> {
         found.push(Use { task, variable, span: count.span, path: &count.path });
     }
     found
-}
-
-fn add<'a>(found: &mut Vec<Use<'a>>, template: &'a Template, span: Span, path: &'a str) {
-    for variable in template.variables() {
-        if let Variable::Output { task, .. } = variable {
-            found.push(Use { task, variable: variable.to_string(), span, path });
-        }
-    }
 }

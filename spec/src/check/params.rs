@@ -40,7 +40,7 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
         let Some(kind) = fields.kind.value() else { continue };
         if template.variables().next().is_none() && !kind.0.fits(&template.to_string()) {
             let message = format!("{} is no value of type `{}`", quote(&template.to_string()), kind.0.word());
-            reader.note(Diagnostic::new(Code::IllegalValue, default.span, message).at_path(&default.path));
+            reader.note(default.mistake(Code::IllegalValue, message));
         }
     }
     let names: Vec<&str> = params.iter().map(|(name, _)| name.as_str()).collect();

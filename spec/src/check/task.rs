@@ -20,8 +20,7 @@ pub(super) fn check(task: &At<TaskFields>, reader: &mut Reader<'_>) {
     if let Some(resources) = task.value.resources.value() {
         memory_max(resources, reader);
     }
-    files(&task.value, reader);
-    rights(&task.value, reader);
+    fits_executor(&task.value, reader);
     values(&task.value, reader);
     if let Some(retry) = task.value.retry.value() {
         backoff(retry, reader);
@@ -37,7 +36,7 @@ fn when(task: &TaskFields, reader: &mut Reader<'_>) {
     };
     if matches!(task.after, Slot::Absent) && !task.doubtful {
         let message = format!("{} has `when`, but comes after no task", called(task));
-        let found = Diagnostic::new(Code::IllegalValue, when.span, message).at_path(when.path.clone());
+        let found = when.mistake(Code::IllegalValue, message);
         reader.note(found.help("name the tasks before it: `after: [NAME]`"));
     }
 }
@@ -120,17 +119,13 @@ fn kind(task: &TaskFields) -> Option<ExecutorKind> {
     exec.or_else(docker).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))
 }
 
-fn files(task: &TaskFields, reader: &mut Reader<'_>) {
-    let Some((files, kind)) = task.files.good().zip(kind(task)) else { return };
-    if let Some(mistake) = TaskFile::list_mistake(&files.value.0, kind) {
-        reader.note(Diagnostic::new(Code::IllegalValue, files.span, mistake).at_path(files.path.clone()));
-    }
-}
-
-fn rights(task: &TaskFields, reader: &mut Reader<'_>) {
-    let Some((at, kind)) = task.rights.good().zip(kind(task)) else { return };
-    if let Some(mistake) = build::rights(&at.value).and_then(|rights| rights.mistake_of(kind)) {
-        reader.note(Diagnostic::new(Code::IllegalValue, at.span, mistake).at_path(at.path.clone()));
+/// Notes files and rights that the executor of the task cannot give.
+fn fits_executor(task: &TaskFields, reader: &mut Reader<'_>) {
+    let Some(kind) = kind(task) else { return };
+    let files = task.files.good().and_then(|at| Some(at.with(TaskFile::list_mistake(&at.value.0, kind)?)));
+    let rights = task.rights.good().and_then(|at| Some(at.with(build::rights(&at.value)?.mistake_of(kind)?)));
+    for at in files.into_iter().chain(rights) {
+        reader.note(at.mistake(Code::IllegalValue, &at.value));
     }
 }
 
@@ -141,8 +136,8 @@ fn memory_max(resources: &ResourceFields, reader: &mut Reader<'_>) {
     }
     let (asked, limit) = (grouped(memory.value.0), grouped(max.value.0));
     let message = format!("`memory_max` is {limit} bytes, less than `memory` with {asked} bytes");
-    let mut found = Diagnostic::new(Code::MemoryMax, max.span, message)
-        .at_path(max.path.clone())
+    let mut found = max
+        .mistake(Code::MemoryMax, message)
         .why("the task would be ended before it used what it asks for")
         .help("raise `memory_max`, or leave it out");
     if memory.span != memory.key {
@@ -160,9 +155,6 @@ fn backoff(retry: &RetryFields, reader: &mut Reader<'_>) {
     let message =
         format!("`initial` is {}, longer than {} with {}", initial.value.0, quote("max"), max.value.0);
     let longest = initial.value.0;
-    reader.note(
-        Diagnostic::new(Code::IllegalValue, initial.span, message)
-            .at_path(initial.path.clone())
-            .help(format!("write `max: {longest}` or longer")),
-    );
+    reader
+        .note(initial.mistake(Code::IllegalValue, message).help(format!("write `max: {longest}` or longer")));
 }

@@ -3,15 +3,15 @@
 use super::{HOUR, SECOND, Timeout};
 use crate::object::object;
 use crate::shape::amount::Memory;
-use crate::shape::deadline::Flag;
 use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
 use crate::shape::one_or_more::OneOrMore;
 use crate::shape::pairs::Pairs;
 use crate::shape::template::TemplateText;
 use crate::shape::text::FreeText;
-use crate::shape::transfer::{ArchiveWord, OverwriteWord, Place, RowsWord, VerifyWord};
-use crate::shape::wait::{ConditionShape, OnTimeoutWord};
+use crate::shape::transfer::Place;
+use crate::shape::wait::ConditionShape;
+use crate::shape::word::{ArchiveWord, Flag, OnTimeoutWord, OverwriteWord, RowsWord, VerifyWord};
 
 object! {
     /// A copy of a folder or of one file. What the destination has already is not copied again.

@@ -4,15 +4,15 @@ use super::DAY;
 use crate::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::command::Command;
-use crate::shape::deadline::Flag;
 use crate::shape::duration::DurationIn;
-use crate::shape::file::{Checksum, FileText};
+use crate::shape::file::Checksum;
 use crate::shape::number::IntIn;
 use crate::shape::one_or_more::OneOrMore;
 use crate::shape::ports::Ports;
-use crate::shape::template::TemplateText;
+use crate::shape::template::{AnyText, TemplateText};
 use crate::shape::text::{FreeText, Name};
 use crate::shape::volume::VolumePath;
+use crate::shape::word::Flag;
 
 object! {
     /// A program of the node.
@@ -91,7 +91,7 @@ object! {
     /// A file that a task finds in its working directory: `text`, or `url` and `checksum`.
     FileFields, "file" {
         /// What is in it. Variables are replaced.
-        optional text: FileText, aka "content", aka "data";
+        optional text: AnyText, aka "content", aka "data";
         /// The name of a secret that is in it.
         optional secret: FreeText;
         /// Where the node fetches it, with `http` or `https`.

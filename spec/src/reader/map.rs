@@ -29,9 +29,8 @@ impl Reader<'_> {
     /// required one may be missing.
     pub(crate) fn open<'n>(&mut self, node: &'n Node, layout: &Layout) -> Option<Opened<'n>> {
         let Value::Map(entries) = &node.value else {
-            let why = format!("the fields of {} are {}", self.place(layout), list(layout.usable_names()));
-            self.note(self.type_mistake(node, "a map").why(why));
-            return None;
+            let why = format!("the fields of {} are {}", self.place(layout), list(layout.all_names()));
+            return self.refuse(self.type_mistake(node, "a map").why(why));
         };
         let mut opened =
             Opened { fields: BTreeMap::new(), rest: Vec::new(), doubtful: node.truncated, span: node.span };
@@ -64,10 +63,6 @@ impl Reader<'_> {
     /// Reads a field of a map, or its default.
     pub(crate) fn slot<T: Shape>(&mut self, opened: &Opened<'_>, field: &Field) -> Slot<T> {
         let (node, key) = match (opened.fields.get(field.name), field.default) {
-            (Some(entry), _) if field.presence == Presence::NotYet => {
-                self.not_honoured(entry);
-                return Slot::Bad;
-            }
             (Some(entry), _) => (&*entry.value, entry.key_span),
             (None, Some(default)) => (&Node::default_value(default, opened.span), opened.span),
             (None, None) => return Slot::Absent,
@@ -80,10 +75,31 @@ impl Reader<'_> {
 
     /// Reads the fields outside the table.
     pub(crate) fn others<T: Shape>(&mut self, opened: &Opened<'_>) -> Vec<(String, At<T>)> {
-        let read = opened.rest.iter().filter_map(|entry| {
+        self.values(opened.rest.clone(), |entry, reader| T::read(&entry.value, reader))
+    }
+
+    /// Reads a map whose keys the user chooses. Wrong entries are noted and left out.
+    pub(crate) fn entries<T>(
+        &mut self,
+        node: &Node,
+        (wanted, help): (&str, &str),
+        read: impl Fn(&Entry, &mut Reader<'_>) -> Option<T>,
+    ) -> Option<Vec<(String, At<T>)>> {
+        let Value::Map(entries) = &node.value else {
+            return self.refuse(self.type_mistake(node, wanted).help(help));
+        };
+        let entries = self.once_each(entries);
+        Some(self.values(entries, read))
+    }
+
+    fn values<T>(
+        &mut self,
+        entries: Vec<&Entry>,
+        read: impl Fn(&Entry, &mut Reader<'_>) -> Option<T>,
+    ) -> Vec<(String, At<T>)> {
+        let read = entries.into_iter().filter_map(|entry| {
             self.inside(&entry.key, |reader| {
-                let value = T::read(&entry.value, reader)?;
-                let path = reader.path.clone();
+                let (value, path) = (read(entry, reader)?, reader.path.clone());
                 Some((entry.key.clone(), At { value, span: entry.value.span, key: entry.key_span, path }))
             })
         });
@@ -91,7 +107,7 @@ impl Reader<'_> {
     }
 
     /// Returns the entries of a map, with each key once. Notes keys that occur again.
-    pub(crate) fn once_each<'n>(&mut self, entries: &'n [Entry]) -> Vec<&'n Entry> {
+    fn once_each<'n>(&mut self, entries: &'n [Entry]) -> Vec<&'n Entry> {
         let mut seen: BTreeMap<&str, Span> = BTreeMap::new();
         let mut first = Vec::new();
         for entry in entries {
@@ -142,7 +158,7 @@ impl Reader<'_> {
         } else {
             let message = format!("unknown field {} in {place}", quote(&entry.key));
             Diagnostic::new(Code::UnknownField, entry.key_span, message)
-                .why(format!("the fields here are {}", list(layout.usable_names())))
+                .why(format!("the fields here are {}", list(layout.all_names())))
         };
         let help = if entry.key == "<<" {
             Some(
@@ -156,15 +172,6 @@ impl Reader<'_> {
                 .or_else(|| elsewhere(&entry.key))
         };
         self.inside(&entry.key, |reader| reader.note(found.maybe_help(help)));
-    }
-
-    fn not_honoured(&mut self, entry: &Entry) {
-        let field = quote(&entry.key);
-        let message = format!("{field} is known, but this version of Berth does not honour it yet");
-        let found = Diagnostic::new(Code::NotHonoured, entry.key_span, message)
-            .why("it is refused, so that nobody relies on what would be ignored")
-            .help(format!("remove {field}"));
-        self.inside(&entry.key, |reader| reader.note(found));
     }
 
     fn missing_field(&mut self, field: &Field, layout: &Layout, opened: &Opened<'_>) {
@@ -183,9 +190,6 @@ impl Reader<'_> {
 /// Says to which other map a field belongs, if there is one.
 fn elsewhere(key: &str) -> Option<String> {
     let tables = crate::fields::layouts();
-    let mut homes = tables
-        .iter()
-        .filter(|layout| layout.field(key).is_some_and(|field| field.presence != Presence::NotYet));
-    let home = homes.next()?;
+    let home = tables.iter().find(|layout| layout.field(key).is_some())?;
     Some(format!("{} is a field of {}", quote(key), home.title_with_article()))
 }

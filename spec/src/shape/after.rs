@@ -18,12 +18,6 @@ pub(crate) struct AfterShape {
     pub(crate) on: Upon,
 }
 
-/// `same_run`, `latest` or `window`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct JoinWord(pub(crate) Join);
-
-const JOINS: [Join; 3] = [Join::SameRun, Join::Latest, Join::Window];
-
 impl Shape for AfterShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let shape = if matches!(node.value, tree::Value::Map(_)) {
@@ -36,23 +30,13 @@ impl Shape for AfterShape {
             AfterShape { jobs: reader.items(node, "a list of jobs")?, join: None, on: Upon::Succeeded }
         };
         if shape.jobs.is_empty() {
-            reader.note(reader.illegal(node.span, "`after` names no job").help("remove it, or name one"));
-            return None;
+            return reader
+                .refuse(reader.illegal(node.span, "`after` names no job").help("remove it, or name one"));
         }
         Some(shape)
     }
 
     fn schema() -> Value {
         json!({ "oneOf": [<Vec<At<Name>>>::schema(), AfterFields::schema()] })
-    }
-}
-
-impl Shape for JoinWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &JOINS.map(|join| (join.word(), join)), &[]).map(JoinWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": JOINS.map(Join::word) })
     }
 }

@@ -56,8 +56,7 @@ impl Shape for Amount {
         if !Named::Resource.fits(&name) {
             let message = format!("{} is not a legal name of a resource", quote(&name));
             let why = format!("such a name has {}", Named::Resource.rule());
-            reader.note(reader.illegal(node.span, message).why(why));
-            return None;
+            return reader.refuse(reader.illegal(node.span, message).why(why));
         }
         let range = format!("from 1m, a thousandth, to {}", grouped(AMOUNT_MILLI_MAX / 1000));
         milli(node, reader, AMOUNT_MILLI_MAX, &range).map(Amount)
@@ -85,8 +84,7 @@ impl Shape for Memory {
             }
             None => memory_unit(node, &field, text),
         };
-        reader.note(found);
-        None
+        reader.refuse(found)
     }
 
     fn schema() -> Value {
@@ -138,8 +136,7 @@ fn milli(node: &Node, reader: &mut Reader<'_>, max: u64, range: &str) -> Option<
         }
         _ => "for example `500m`, `1.5` or `2`".to_owned(),
     };
-    reader.note(Diagnostic::new(Code::AmountRange, node.span, message).help(help));
-    None
+    reader.refuse(Diagnostic::new(Code::AmountRange, node.span, message).help(help))
 }
 
 /// Returns the diagnostic for memory without a clear unit. It says what each unit would mean.
@@ -170,8 +167,6 @@ fn memory_unit(node: &Node, field: &str, text: &str) -> Diagnostic {
 }
 
 fn with_bytes(number: &str, unit: &str) -> Option<String> {
-    let (_, size) = MEMORY_UNITS.iter().find(|(name, _)| *name == unit)?;
-    let (number_read, _) = Decimal::split(number)?;
-    let bytes = number_read.ok()?.in_units(*size).ok()?;
+    let bytes = memory(&format!("{number}{unit}"))?.ok()?;
     Some(format!("`{number}{unit}` ({} bytes)", grouped(bytes)))
 }

@@ -1,22 +1,17 @@
 //! What happens to instants that passed while no server was up: a word, or a table.
 
-use berth_core::job_spec::{CatchUp, Missed};
+use berth_core::job_spec::CatchUp;
 use serde_json::{Value, json};
 
 use crate::fields::CatchUpFields;
 use crate::reader::Reader;
 use crate::shape::Shape;
+use crate::shape::word::MissedWord;
 use crate::tree::{self, Node};
 
 /// `latest`, or `{ policy: all, window: 7d }`.
 #[derive(Debug)]
 pub(crate) struct CatchUpShape(pub(crate) CatchUp);
-
-/// `latest`, `skip` or `all`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MissedWord(pub(crate) Missed);
-
-const POLICIES: [Missed; 3] = [Missed::Latest, Missed::Skip, Missed::All];
 
 impl Shape for CatchUpShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
@@ -34,15 +29,5 @@ impl Shape for CatchUpShape {
 
     fn schema() -> Value {
         json!({ "oneOf": [MissedWord::schema(), CatchUpFields::schema()] })
-    }
-}
-
-impl Shape for MissedWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &POLICIES.map(|policy| (policy.word(), policy)), &[]).map(MissedWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": POLICIES.map(Missed::word) })
     }
 }

@@ -23,8 +23,7 @@ impl Shape for Causes {
         if items.is_empty() || items.len() > CAUSES_MAX {
             let message = format!("the list has {} causes", items.len());
             let help = format!("name 1 to {CAUSES_MAX} exit codes or words, or leave the field out");
-            reader.note(reader.illegal(node.span, message).help(help));
-            return None;
+            return reader.refuse(reader.illegal(node.span, message).help(help));
         }
         let causes: Vec<At<CauseWord>> = reader.items(node, "a list of causes")?;
         Some(Causes(causes.into_iter().map(|cause| cause.value.0).collect()))
@@ -43,7 +42,7 @@ impl Shape for CauseWord {
             let code = super::number::IntIn::<1, 255>::read(node, reader)?;
             return i32::try_from(code.0).ok().map(|code| CauseWord(Cause::Exit(code)));
         }
-        super::one_of(node, reader, &Cause::WORDS.map(|cause| (cause.word(), cause)), &[]).map(CauseWord)
+        super::word::one_of(node, reader, &Cause::WORDS.map(|cause| (cause.word(), cause))).map(CauseWord)
     }
 
     fn schema() -> Value {

@@ -4,16 +4,12 @@ use serde_json::{Value, json};
 
 use crate::reader::{At, Reader};
 use crate::shape::Shape;
-use crate::shape::template::{self, TemplateText};
+use crate::shape::template::AnyText;
 use crate::tree::{Meaning, Node};
 
 /// The program and its arguments. There is at least one text.
 #[derive(Debug)]
-pub(crate) struct Command(pub(crate) Vec<At<Argument>>);
-
-/// One argument. Unlike other texts, it may be empty.
-#[derive(Debug)]
-pub(crate) struct Argument(pub(crate) TemplateText);
+pub(crate) struct Command(pub(crate) Vec<At<AnyText>>);
 
 impl Shape for Command {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
@@ -26,13 +22,13 @@ impl Shape for Command {
             } else {
                 format!("write a list: [{}]", words.join(", "))
             };
-            reader.note(reader.type_mistake(node, WANTED).why("no shell looks at the command").help(help));
-            return None;
+            return reader
+                .refuse(reader.type_mistake(node, WANTED).why("no shell looks at the command").help(help));
         }
         let arguments = reader.items(node, WANTED)?;
         if matches!(&node.value, crate::tree::Value::List(items) if items.is_empty()) {
-            reader.note(reader.illegal(node.span, "the command is empty: its first item is the program"));
-            return None;
+            return reader
+                .refuse(reader.illegal(node.span, "the command is empty: its first item is the program"));
         }
         Some(Command(arguments))
     }
@@ -40,20 +36,9 @@ impl Shape for Command {
     fn schema() -> Value {
         json!({
             "type": "array",
-            "items": Argument::schema(),
+            "items": AnyText::schema(),
             "minItems": 1,
             "examples": [["sh", "-c", "echo hello"]],
         })
-    }
-}
-
-impl Shape for Argument {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let text = reader.text(node, "a text")?;
-        template::parse(text, node, reader).map(|template| Argument(TemplateText(template)))
-    }
-
-    fn schema() -> Value {
-        json!({ "type": "string" })
     }
 }

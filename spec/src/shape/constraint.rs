@@ -23,8 +23,7 @@ impl Shape for ConstraintText {
             Ok(constraint) => Some(ConstraintText(constraint)),
             Err(why) => {
                 let message = format!("{} is no condition on a node", quote(text));
-                reader.note(reader.illegal(node.span, message).help(why));
-                None
+                reader.refuse(reader.illegal(node.span, message).help(why))
             }
         }
     }

@@ -79,8 +79,7 @@ fn each(node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
             let message = "the values of `count` are plain texts, without variables";
             let help =
                 format!("write the variable where the value is used, or give an output: {OUTPUT_FORM}");
-            reader.note(Diagnostic::new(Code::Variable, span, message).help(help));
-            return None;
+            return reader.refuse(Diagnostic::new(Code::Variable, span, message).help(help));
         };
         texts.push(text);
     }
@@ -98,11 +97,9 @@ fn length_of(template: &Template, node: &Node, reader: &mut Reader<'_>) -> Optio
         if *element != Element::All {
             let message = "`count` is the number of values of an output, not one of its values";
             let help = format!("write \"${{tasks.{task}.outputs.{key}}}\"");
-            reader.note(Diagnostic::new(Code::Variable, node.span, message).help(help));
-            return None;
+            return reader.refuse(Diagnostic::new(Code::Variable, node.span, message).help(help));
         }
     }
     let message = format!("`count` must be a number, a list of values, or exactly one output: {OUTPUT_FORM}");
-    reader.note(Diagnostic::new(Code::Variable, node.span, message));
-    None
+    reader.refuse(Diagnostic::new(Code::Variable, node.span, message))
 }

@@ -12,10 +12,6 @@ use crate::tree::{self, Node};
 #[derive(Debug)]
 pub(crate) struct DeadlineShape(pub(crate) Deadline);
 
-/// `true` or `false`.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Flag(pub(crate) bool);
-
 impl Shape for DeadlineShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if !matches!(node.value, tree::Value::Map(_)) {
@@ -28,15 +24,5 @@ impl Shape for DeadlineShape {
 
     fn schema() -> Value {
         json!({ "oneOf": [Timeout::schema(), DeadlineFields::schema()] })
-    }
-}
-
-impl Shape for Flag {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &[("true", true), ("false", false)], &[]).map(Flag)
-    }
-
-    fn schema() -> Value {
-        json!({ "type": "boolean" })
     }
 }

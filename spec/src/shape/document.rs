@@ -40,8 +40,7 @@ impl Shape for ApiVersion {
             Some(2..) => "use a newer server, or write the spec for `apiVersion: berth/v1`",
             _ => "write `apiVersion: berth/v1`",
         };
-        reader.note(Diagnostic::new(Code::WrongDocument, node.span, message).help(help));
-        None
+        reader.refuse(Diagnostic::new(Code::WrongDocument, node.span, message).help(help))
     }
 
     fn schema() -> Value {
@@ -68,8 +67,7 @@ impl Shape for Kind {
                 Diagnostic::new(Code::WrongDocument, node.span, message).help(help)
             }
         };
-        reader.note(found);
-        None
+        reader.refuse(found)
     }
 
     fn schema() -> Value {

@@ -4,6 +4,8 @@ use berth_core::job_spec::STOP_AFTER_MIN;
 use berth_core::time::Millis;
 use serde_json::{Value, json};
 
+use crate::code::Code;
+use crate::diagnostic::Diagnostic;
 use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
@@ -18,24 +20,17 @@ const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_0
 /// The legal form, as a pattern for JSON schema.
 pub(crate) const PATTERN: &str = "^([0-9]+d)?([0-9]+h)?([0-9]+m)?([0-9]+s)?([0-9]+ms)?$";
 /// What messages say is expected.
-pub(crate) const WANTED: &str = "a span of time with its unit, such as `30s` or `1h30m`";
+const WANTED: &str = "a span of time with its unit, such as `30s` or `1h30m`";
 
 impl<const MIN: u64, const MAX: u64> Shape for DurationIn<MIN, MAX> {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let scalar = reader.scalar(node, WANTED)?;
-        let Some(span) = parse(&scalar.text) else {
-            let message = format!("{} is {}, which is not {WANTED}", quote(reader.field()), node.describe());
-            let help = suggestion(&scalar.text, scalar.meaning());
-            reader.note(reader.illegal(node.span, message).why(UNITS_SAID).help(help));
-            return None;
-        };
+        let span = read(node, reader, Code::IllegalValue)?;
         if (MIN..=MAX).contains(&span.0) {
             return Some(DurationIn(span));
         }
         let (min, max) = (Millis(MIN), Millis(MAX));
         let message = format!("{} is {span}: it must be from {min} to {max}", quote(reader.field()));
-        reader.note(reader.illegal(node.span, message));
-        None
+        reader.refuse(reader.illegal(node.span, message))
     }
 
     fn schema() -> Value {
@@ -50,15 +45,14 @@ pub(crate) struct WithoutContact(pub(crate) Millis);
 impl Shape for WithoutContact {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         const MAX: Millis = Millis(366 * 86_400_000);
-        let DurationIn(span) = DurationIn::<0, { u64::MAX }>::read(node, reader)?;
+        let span = read(node, reader, Code::IllegalValue)?;
         if (STOP_AFTER_MIN..=MAX).contains(&span) {
             return Some(WithoutContact(span));
         }
         let message =
             format!("{} is {span}: it must be from {STOP_AFTER_MIN} to {MAX}", quote(reader.field()));
         let why = "a node is heard of every second and given up after 5s; less would stop tasks of a node in full contact";
-        reader.note(reader.illegal(node.span, message).why(why));
-        None
+        reader.refuse(reader.illegal(node.span, message).why(why))
     }
 
     fn schema() -> Value {
@@ -66,9 +60,16 @@ impl Shape for WithoutContact {
     }
 }
 
-/// The units in words.
-pub(crate) const UNITS_SAID: &str =
-    "the units are d, h, m, s and ms, the largest first, each with a whole number";
+/// Reads any span of time. `code` is that of a text that is none.
+pub(super) fn read(node: &Node, reader: &mut Reader<'_>, code: Code) -> Option<Millis> {
+    let scalar = reader.scalar(node, WANTED)?;
+    parse(&scalar.text).or_else(|| {
+        let message = format!("{} is {}, which is not {WANTED}", quote(reader.field()), node.describe());
+        let why = "the units are d, h, m, s and ms, the largest first, each with a whole number";
+        let help = suggestion(&scalar.text, scalar.meaning());
+        reader.refuse(Diagnostic::new(code, node.span, message).why(why).help(help))
+    })
+}
 
 /// Reads a span of time. Returns `None` if the text is not one.
 pub(crate) fn parse(text: &str) -> Option<Millis> {
@@ -88,7 +89,7 @@ pub(crate) fn parse(text: &str) -> Option<Millis> {
 }
 
 /// Suggests what was probably meant.
-pub(crate) fn suggestion(text: &str, meaning: Meaning) -> String {
+fn suggestion(text: &str, meaning: Meaning) -> String {
     if let Some((first, second)) = text.split_once(':')
         && let (Ok(first), Ok(second)) = (first.parse::<u32>(), second.parse::<u32>())
     {

@@ -24,28 +24,12 @@ const RESERVED: &str = "BERTH_";
 
 impl Shape for Env {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let tree::Value::Map(entries) = &node.value else {
-            let help = "write NAME: value, one a line";
-            reader.note(reader.type_mistake(node, "a map of names and values").help(help));
-            return None;
-        };
-        let mut env = Vec::new();
-        for entry in reader.once_each(entries) {
-            reader.inside(&entry.key, |reader| {
-                check_name(entry, reader);
-                if let Some(value) = EnvValue::read(&entry.value, reader) {
-                    secret::check(entry, &value.0, reader);
-                    let at = At {
-                        value,
-                        span: entry.value.span,
-                        key: entry.key_span,
-                        path: reader.path().to_owned(),
-                    };
-                    env.push((entry.key.clone(), at));
-                }
-            });
-        }
-        Some(Env(env))
+        let wanted = ("a map of names and values", "write NAME: value, one a line");
+        let env = reader.entries(node, wanted, |entry, reader| {
+            check_name(entry, reader);
+            EnvValue::read(&entry.value, reader).inspect(|value| secret::check(entry, &value.0, reader))
+        });
+        env.map(Env)
     }
 
     fn schema() -> Value {
@@ -63,13 +47,12 @@ impl Shape for EnvValue {
             return secret::reference(node, reader).map(EnvValue);
         }
         let Some(scalar) = node.scalar() else {
-            reader.wrong_type(node, "a text or a number");
-            return None;
+            return reader.refuse(reader.type_mistake(node, "a text or a number"));
         };
         if scalar.meaning() == tree::Meaning::Nothing {
-            reader
-                .note(reader.type_mistake(node, "a text or a number").help("for an empty value write \"\""));
-            return None;
+            return reader.refuse(
+                reader.type_mistake(node, "a text or a number").help("for an empty value write \"\""),
+            );
         }
         template::parse(&scalar.text, node, reader).map(EnvValue)
     }

@@ -1,7 +1,6 @@
 //! Files that a task finds in its working directory.
 
 use berth_core::job_spec::{FILES_MAX, FileContent, TaskFile};
-use berth_core::template::Template;
 use serde_json::{Value, json};
 
 use crate::fields::FileFields;
@@ -9,7 +8,7 @@ use crate::quote::quote;
 use crate::reader::Reader;
 use crate::secret;
 use crate::shape::Shape;
-use crate::shape::template;
+use crate::shape::template::AnyText;
 use crate::tree::{self, Node};
 
 /// Paths with what is in the files.
@@ -25,26 +24,20 @@ const HOW: &str =
 
 impl Shape for FileMap {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let tree::Value::Map(entries) = &node.value else {
-            reader.note(reader.type_mistake(node, "a map of paths and what is in the files").help(HOW));
-            return None;
-        };
-        let mut files = Vec::new();
-        for entry in reader.once_each(entries) {
-            reader.inside(&entry.key, |reader| {
+        let files =
+            reader.entries(node, ("a map of paths and what is in the files", HOW), |entry, reader| {
                 if let Some(mistake) = TaskFile::path_mistake(&entry.key) {
                     let message = format!("the path {} {mistake}", quote(&entry.key));
                     reader.note(reader.illegal(entry.key_span, message));
                 }
-                files.extend(file(&entry.key, &entry.value, reader));
-            });
-        }
-        if entries.len() > FILES_MAX {
+                file(&entry.key, &entry.value, reader)
+            })?;
+        if files.len() > FILES_MAX {
             let message = format!("a task can have {FILES_MAX} files at most");
             let help = "an archive has many files, and `--upload` brings a folder along";
             reader.note(reader.illegal(node.span, message).help(help));
         }
-        (files.len() == entries.len()).then_some(FileMap(files))
+        Some(FileMap(files.into_iter().map(|(_, file)| file.value).collect()))
     }
 
     fn schema() -> Value {
@@ -59,7 +52,11 @@ impl Shape for FileMap {
 fn file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
     let path = path.to_owned();
     if !matches!(node.value, tree::Value::Map(_)) {
-        return Some(TaskFile { path, executable: false, content: FileContent::Text(text(node, reader)?) });
+        return Some(TaskFile {
+            path,
+            executable: false,
+            content: FileContent::Text(AnyText::read(node, reader)?.0),
+        });
     }
     let fields = FileFields::read(node, reader)?;
     let (executable, unpack) = (fields.executable.value()?.0, fields.unpack.value()?.0);
@@ -75,36 +72,15 @@ fn file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
         }
         (None, Some(_), None) => {
             let found = reader.illegal(node.span, "a file from elsewhere needs its `checksum`");
-            reader.note(found.help("`sha256sum FILE` prints it: write `checksum: \"sha256:...\"`"));
-            return None;
+            return reader.refuse(found.help("`sha256sum FILE` prints it: write `checksum: \"sha256:...\"`"));
         }
         _ => {
-            reader.note(
+            return reader.refuse(
                 reader.illegal(node.span, "a file has either `text`, or `url` and `checksum`").help(HOW),
             );
-            return None;
         }
     };
     Some(TaskFile { path, executable, content })
-}
-
-/// The text of a file. Unlike other texts it can be empty.
-#[derive(Debug, Clone)]
-pub(crate) struct FileText(pub(crate) Template);
-
-fn text(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
-    let text = reader.text(node, "a text")?;
-    template::parse(text, node, reader)
-}
-
-impl Shape for FileText {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        text(node, reader).map(FileText)
-    }
-
-    fn schema() -> Value {
-        json!({ "type": "string" })
-    }
 }
 
 impl Shape for Checksum {
@@ -115,8 +91,7 @@ impl Shape for Checksum {
             return Some(Checksum(digits));
         }
         let message = format!("{} is not `sha256:` and 64 hexadecimal digits", quote(text));
-        reader.note(reader.illegal(node.span, message).help("`sha256sum FILE` prints them"));
-        None
+        reader.refuse(reader.illegal(node.span, message).help("`sha256sum FILE` prints them"))
     }
 
     fn schema() -> Value {

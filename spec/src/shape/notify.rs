@@ -1,6 +1,6 @@
 //! Who is told about a job.
 
-use berth_core::job_spec::{CHANNELS_MAX, Notify, Occasion};
+use berth_core::job_spec::{CHANNELS_MAX, Notify};
 use serde_json::{Value, json};
 
 use crate::fields::NotifyFields;
@@ -18,10 +18,6 @@ pub(crate) struct NotifyList(pub(crate) Vec<Notify>);
 #[derive(Debug, Clone)]
 struct Channel(Notify);
 
-/// An occasion on which people are told.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct OccasionWord(pub(crate) Occasion);
-
 impl Shape for NotifyList {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let tree::Value::List(_) = &node.value else {
@@ -30,16 +26,15 @@ impl Shape for NotifyList {
         let channels: Vec<At<Channel>> = reader.items(node, "a list of channels")?;
         if channels.len() > CHANNELS_MAX {
             let message = format!("the job names {} channels; {CHANNELS_MAX} are the most", channels.len());
-            reader.note(reader.illegal(node.span, message).help("let one channel reach several people"));
-            return None;
+            return reader
+                .refuse(reader.illegal(node.span, message).help("let one channel reach several people"));
         }
         for (place, channel) in channels.iter().enumerate() {
             let name = &channel.value.0.channel;
             if channels[..place].iter().any(|earlier| earlier.value.0.channel == *name) {
                 let message = format!("the channel {} is named twice", quote(name));
                 let help = "name it once, with all occasions in `on`";
-                reader.note(reader.illegal(channel.span, message).help(help));
-                return None;
+                return reader.refuse(reader.illegal(channel.span, message).help(help));
             }
         }
         Some(NotifyList(channels.into_iter().map(|channel| channel.value.0).collect()))
@@ -61,8 +56,7 @@ impl Shape for Channel {
             node.get("on").filter(|on| matches!(&on.value, tree::Value::List(items) if items.is_empty()))
         {
             let help = "leave `on` out for all occasions, or write `notify: []` to tell nobody";
-            reader.note(reader.illegal(on.span, "`on` names no occasion").help(help));
-            return None;
+            return reader.refuse(reader.illegal(on.span, "`on` names no occasion").help(help));
         }
         let on = fields.on.value().map_or(&[][..], Vec::as_slice).iter().map(|word| word.value.0).collect();
         Some(Channel(Notify { channel: fields.channel.value()?.0.clone(), on }))
@@ -70,16 +64,5 @@ impl Shape for Channel {
 
     fn schema() -> Value {
         json!({ "oneOf": [Name::schema(), NotifyFields::schema()] })
-    }
-}
-
-impl Shape for OccasionWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let words = Occasion::ALL.map(|occasion| (occasion.word(), occasion));
-        super::one_of(node, reader, &words, &[]).map(OccasionWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": Occasion::ALL.map(Occasion::word) })
     }
 }

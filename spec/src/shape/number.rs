@@ -29,8 +29,7 @@ impl<const MIN: u64, const MAX: u64> Shape for IntIn<MIN, MAX> {
             grouped(MIN),
             grouped(MAX)
         );
-        reader.note(reader.illegal(node.span, message));
-        None
+        reader.refuse(reader.illegal(node.span, message))
     }
 
     fn schema() -> Value {
@@ -51,10 +50,9 @@ impl Shape for Factor {
         }
         let message =
             format!("{} is {}: it must be a number from 1 to 100", quote(reader.field()), node.describe());
-        reader.note(
+        reader.refuse(
             reader.illegal(node.span, message).help("for example `2` or `1.5`, with up to three decimals"),
-        );
-        None
+        )
     }
 
     fn schema() -> Value {
@@ -66,8 +64,7 @@ impl Shape for Factor {
 /// Refuses a text that other tools would read as another number.
 pub(crate) fn whole_number(node: &Node, reader: &mut Reader<'_>, wanted: &str) -> Option<Option<u64>> {
     let Some(scalar) = node.scalar() else {
-        reader.wrong_type(node, wanted);
-        return None;
+        return reader.refuse(reader.type_mistake(node, wanted));
     };
     let text = scalar.text.as_str();
     let digits = text.strip_prefix('-').unwrap_or(text);
@@ -94,8 +91,7 @@ pub(crate) fn whole_number(node: &Node, reader: &mut Reader<'_>, wanted: &str) -
     } else {
         mistake
     };
-    reader.note(mistake);
-    None
+    reader.refuse(mistake)
 }
 
 /// Returns the value of a number that is written with separators, an exponent or a prefix.

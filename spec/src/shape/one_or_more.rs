@@ -21,10 +21,9 @@ impl<T: Shape> Shape for OneOrMore<T> {
             return Some(OneOrMore(vec![read(node, reader)?]));
         };
         if items.is_empty() {
-            reader.note(
+            return reader.refuse(
                 reader.illegal(node.span, "the list is empty").help("remove the field, or add a value"),
             );
-            return None;
         }
         let items = items.iter().enumerate();
         let values: Vec<Option<At<T>>> =

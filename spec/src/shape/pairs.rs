@@ -7,7 +7,7 @@ use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
 use crate::shape::template::TemplateText;
-use crate::tree::{self, Node};
+use crate::tree::Node;
 
 /// `{ cust_name: name }`: names without a `=`, in the order of the text.
 #[derive(Debug, Clone)]
@@ -15,24 +15,16 @@ pub(crate) struct Pairs(pub(crate) Vec<(String, Template)>);
 
 impl Shape for Pairs {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let tree::Value::Map(entries) = &node.value else {
-            let help = "write { NAME: VALUE }";
-            reader.note(reader.type_mistake(node, "a map of names and values").help(help));
-            return None;
-        };
-        let mut pairs = Vec::new();
-        for entry in reader.once_each(entries) {
-            reader.inside(&entry.key, |reader| {
-                if entry.key.is_empty() || entry.key.contains('=') {
-                    let message =
-                        format!("{} cannot be a name here: it is empty or has a `=`", quote(&entry.key));
-                    reader.note(reader.illegal(entry.key_span, message));
-                } else if let Some(value) = TemplateText::read(&entry.value, reader) {
-                    pairs.push((entry.key.clone(), value.0));
-                }
-            });
-        }
-        (pairs.len() == entries.len()).then_some(Pairs(pairs))
+        let wanted = ("a map of names and values", "write { NAME: VALUE }");
+        let pairs = reader.entries(node, wanted, |entry, reader| {
+            if entry.key.is_empty() || entry.key.contains('=') {
+                let message =
+                    format!("{} cannot be a name here: it is empty or has a `=`", quote(&entry.key));
+                return reader.refuse(reader.illegal(entry.key_span, message));
+            }
+            TemplateText::read(&entry.value, reader)
+        })?;
+        Some(Pairs(pairs.into_iter().map(|(name, at)| (name, at.value.0)).collect()))
     }
 
     fn schema() -> Value {

@@ -1,13 +1,11 @@
 //! Ports of a container.
 
 use berth_core::job_spec::{PORTS_MAX, Port};
-use berth_core::name::Named;
 use serde_json::{Value, json};
 
-use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::tree::{self, Node};
+use crate::tree::Node;
 
 /// Names with the ports of the container: `http: 80`, or `http: "8080:80"` with the port of the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,30 +16,16 @@ const HOW: &str =
 
 impl Shape for Ports {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let tree::Value::Map(entries) = &node.value else {
-            reader.note(reader.type_mistake(node, "a map of names and ports").help(HOW));
-            return None;
-        };
-        let mut ports = Vec::new();
-        for entry in reader.once_each(entries) {
-            reader.inside(&entry.key, |reader| {
-                if !Named::Ours.fits(&entry.key) {
-                    let message = format!("{} is not a name for a port", quote(&entry.key));
-                    let why = format!("a name has {}", Named::Ours.rule());
-                    reader.note(reader.illegal(entry.key_span, message).why(why));
-                }
-                let text = entry.value.scalar().map(|scalar| scalar.text.as_str());
-                match text.and_then(|text| port(&entry.key, text)) {
-                    Some(port) => ports.push(port),
-                    None => reader.note(reader.illegal(entry.value.span, "this is not a port").help(HOW)),
-                }
-            });
-        }
-        if entries.len() > PORTS_MAX {
+        let ports = reader.entries(node, ("a map of names and ports", HOW), |entry, reader| {
+            super::text::check_key(entry, reader);
+            let found = entry.value.scalar().and_then(|scalar| port(&entry.key, &scalar.text));
+            found.or_else(|| reader.refuse(reader.illegal(entry.value.span, "this is not a port").help(HOW)))
+        })?;
+        if ports.len() > PORTS_MAX {
             let message = format!("a container can have {PORTS_MAX} ports at most");
             reader.note(reader.illegal(node.span, message));
         }
-        (ports.len() == entries.len()).then_some(Ports(ports))
+        Some(Ports(ports.into_iter().map(|(_, port)| port.value).collect()))
     }
 
     fn schema() -> Value {

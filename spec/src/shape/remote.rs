@@ -23,8 +23,7 @@ impl Shape for RemoteShape {
         }
         let remote = remote(&fields)?;
         if let Some(mistake) = remote.mistake() {
-            reader.note(reader.illegal(node.span, mistake));
-            return None;
+            return reader.refuse(reader.illegal(node.span, mistake));
         }
         Some(RemoteShape(remote))
     }

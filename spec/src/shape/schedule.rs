@@ -1,6 +1,6 @@
 //! The values of schedules: periods, instants, expressions and words.
 
-use berth_core::job_spec::{Dst, Overlap, PATTERN_BYTES_MAX};
+use berth_core::job_spec::PATTERN_BYTES_MAX;
 use berth_core::time::{Millis, Timestamp};
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use crate::diagnostic::Diagnostic;
 use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::shape::duration::{self, PATTERN, UNITS_SAID, WANTED};
+use crate::shape::duration::{self, PATTERN};
 use crate::tree::Node;
 
 /// The period of a schedule, from a second to 366 days.
@@ -24,46 +24,19 @@ pub(crate) struct Instant(pub(crate) Timestamp);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expression(pub(crate) String);
 
-/// The form of cron expressions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DialectWord {
-    Unix,
-    Quartz,
-}
-
-/// What happens when clocks are changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DstWord(pub(crate) Dst);
-
-/// What happens to an instant while earlier runs are active.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OverlapWord(pub(crate) Overlap);
-
-const DIALECTS: [(&str, DialectWord); 2] = [("unix", DialectWord::Unix), ("quartz", DialectWord::Quartz)];
-const CLOCK_RULES: [Dst; 2] = [Dst::Vixie, Dst::Literal];
-const OVERLAPS: [Overlap; 5] =
-    [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
-
 const PERIOD_MIN: Millis = Millis::from_secs(1);
 const PERIOD_MAX: Millis = Millis::from_secs(366 * 86_400);
 
 impl Shape for Period {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let scalar = reader.scalar(node, WANTED)?;
-        let Some(period) = duration::parse(&scalar.text) else {
-            let message = format!("{} is {}, which is not {WANTED}", quote(reader.field()), node.describe());
-            let help = duration::suggestion(&scalar.text, scalar.meaning());
-            reader.note(Diagnostic::new(Code::Schedule, node.span, message).why(UNITS_SAID).help(help));
-            return None;
-        };
+        let period = duration::read(node, reader, Code::Schedule)?;
         if (PERIOD_MIN..=PERIOD_MAX).contains(&period) {
             return Some(Period(period));
         }
         let field = quote(reader.field());
         let message = format!("{field} is {period}: a period is from {PERIOD_MIN} to {PERIOD_MAX}");
         reader
-            .note(Diagnostic::new(Code::ScheduleRange, node.span, message).help("for example `every: 10m`"));
-        None
+            .refuse(Diagnostic::new(Code::ScheduleRange, node.span, message).help("for example `every: 10m`"))
     }
 
     fn schema() -> Value {
@@ -93,8 +66,7 @@ impl Shape for Instant {
         };
         let message = format!("{} is {}{wrong}", quote(reader.field()), quote(text));
         let help = help.unwrap_or_else(|| "for example \"2026-12-01T02:00:00Z\"".to_owned());
-        reader.note(Diagnostic::new(code, node.span, message).help(help));
-        None
+        reader.refuse(Diagnostic::new(code, node.span, message).help(help))
     }
 
     fn schema() -> Value {
@@ -111,43 +83,13 @@ impl Shape for Expression {
                 quote(reader.field()),
                 text.len()
             );
-            reader.note(reader.illegal(node.span, message).help("write several shorter ones as a list"));
-            return None;
+            return reader
+                .refuse(reader.illegal(node.span, message).help("write several shorter ones as a list"));
         }
         Some(Expression(text.to_owned()))
     }
 
     fn schema() -> Value {
         json!({ "type": "string", "minLength": 1, "maxLength": PATTERN_BYTES_MAX })
-    }
-}
-
-impl Shape for DialectWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &DIALECTS, &[])
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": DIALECTS.map(|(word, _)| word) })
-    }
-}
-
-impl Shape for DstWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &CLOCK_RULES.map(|rule| (rule.word(), rule)), &[]).map(DstWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": CLOCK_RULES.map(Dst::word) })
-    }
-}
-
-impl Shape for OverlapWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &OVERLAPS.map(|rule| (rule.word(), rule)), &[]).map(OverlapWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": OVERLAPS.map(Overlap::word) })
     }
 }

@@ -28,21 +28,18 @@ impl Shape for TaskList {
                 tree::Value::Map(_) => "begin each task with `- name: ...`",
                 _ => "write at least one task: `- name: ...`",
             };
-            reader.note(reader.type_mistake(node, "a list of tasks").help(help));
-            return None;
+            return reader.refuse(reader.type_mistake(node, "a list of tasks").help(help));
         };
         if items.len() > TASKS_MAX {
             let (given, max) = (grouped(items.len() as u64), grouped(TASKS_MAX as u64));
             let message = format!("the job has {given} tasks; at most {max} can be named");
             let help = "use `count` for tasks that differ only in their input, or split the job";
-            reader.note(Diagnostic::new(Code::TooLarge, node.span, message).help(help));
-            return None;
+            return reader.refuse(Diagnostic::new(Code::TooLarge, node.span, message).help(help));
         }
         if items.is_empty() && !node.truncated {
-            reader.note(
+            return reader.refuse(
                 reader.illegal(node.span, "the job has no tasks").help("write at least one: `- name: ...`"),
             );
-            return None;
         }
         let mut tasks = Vec::new();
         for (place, item) in items.iter().enumerate() {

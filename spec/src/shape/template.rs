@@ -21,8 +21,7 @@ impl Shape for TemplateText {
         let text = reader.text(node, "a text")?;
         if text.is_empty() {
             let message = format!("{} is empty", quote(reader.field()));
-            reader.note(reader.illegal(node.span, message));
-            return None;
+            return reader.refuse(reader.illegal(node.span, message));
         }
         parse(text, node, reader).map(TemplateText)
     }
@@ -51,12 +50,26 @@ impl Shape for ValueText {
     }
 }
 
+/// A text in which `${...}` is replaced, and which may be empty.
+#[derive(Debug)]
+pub(crate) struct AnyText(pub(crate) Template);
+
+impl Shape for AnyText {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let text = reader.text(node, "a text")?;
+        parse(text, node, reader).map(AnyText)
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string" })
+    }
+}
+
 /// Parses a template and notes every variable that does not exist.
 pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
     if let Some(at) = text.find('\0') {
         let message = format!("the text holds a zero byte after {at} bytes, which no program can be given");
-        reader.note(reader.illegal(node.span, message));
-        return None;
+        return reader.refuse(reader.illegal(node.span, message));
     }
     let mut rest = text;
     while !reader.is_full() {
@@ -67,22 +80,16 @@ pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<
                 let span =
                     reader.source.after(node.span, shown.lines().next().unwrap_or("${")).unwrap_or(node.span);
                 let found = Diagnostic::new(Code::Variable, span, "`${` has no closing `}`");
-                reader.note(found.help("close it with `}`; for a literal `${` write `$${`"));
-                return None;
+                return reader.refuse(found.help("close it with `}`; for a literal `${` write `$${`"));
             }
             Err(template::Error::Undefined { at, name }) => {
-                let span = place(reader, node, &name);
+                let span = place_within(reader, node.span, &name);
                 reader.note(undefined(&name, span));
                 rest = &rest[at + name.len() + 1..];
             }
         }
     }
     None
-}
-
-/// Returns the place of a variable within a value.
-pub(crate) fn place(reader: &Reader<'_>, node: &Node, name: &str) -> Span {
-    place_within(reader, node.span, name)
 }
 
 /// Returns the place of a variable within a span.

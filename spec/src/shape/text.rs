@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::tree::{Meaning, Node};
+use crate::tree::{Entry, Meaning, Node};
 
 /// The name of a tenant, job or task: lower-case letters, digits, `-` and `_`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +25,7 @@ impl Shape for Name {
         let why = format!("a name has {}", Named::Ours.rule());
         let message = format!("{} is not a legal name", quote(text));
         let help = legal_name(text).map(|name| format!("for example {}", quote(&name)));
-        reader.note(reader.illegal(node.span, message).why(why).maybe_help(help));
-        None
+        reader.refuse(reader.illegal(node.span, message).why(why).maybe_help(help))
     }
 
     fn schema() -> Value {
@@ -54,4 +53,13 @@ fn legal_name(text: &str) -> Option<String> {
     let joined: String = lower.chars().map(|c| if plain(c) { c } else { '-' }).collect();
     let name = joined.trim_matches(['-', '_']);
     Named::Ours.fits(name).then(|| name.to_owned())
+}
+
+/// Notes a key that cannot be a name.
+pub(super) fn check_key(entry: &Entry, reader: &mut Reader<'_>) {
+    if !Named::Ours.fits(&entry.key) {
+        let message = format!("{} is not a legal name", quote(&entry.key));
+        reader
+            .note(reader.illegal(entry.key_span, message).why(format!("a name has {}", Named::Ours.rule())));
+    }
 }

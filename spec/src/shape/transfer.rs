@@ -2,9 +2,10 @@
 
 use berth_core::job_spec::Transfer;
 use berth_core::template::Template;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::fields::TransferFields;
+use crate::object::Object;
 use crate::quote::quote;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
@@ -25,74 +26,11 @@ impl Shape for Place {
         };
         let Some(mistake) = mistake else { return Some(Place(place)) };
         let message = format!("{} {mistake}", quote(&place.to_string()));
-        reader.note(reader.illegal(node.span, message));
-        None
+        reader.refuse(reader.illegal(node.span, message))
     }
 
     fn schema() -> Value {
         TemplateText::schema()
-    }
-}
-
-/// `changed` or `never`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OverwriteWord(pub(crate) &'static str);
-
-/// `listed`, `read_back` or `none`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct VerifyWord(pub(crate) &'static str);
-
-/// `replace`, `append` or `merge`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RowsWord(pub(crate) &'static str);
-
-const ROWS: [&str; 3] = ["replace", "append", "merge"];
-const OVERWRITE: [&str; 2] = ["changed", "never"];
-const VERIFY: [&str; 3] = ["listed", "read_back", "none"];
-
-impl Shape for OverwriteWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &OVERWRITE.map(|word| (word, word)), &[]).map(OverwriteWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": OVERWRITE })
-    }
-}
-
-impl Shape for RowsWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &ROWS.map(|word| (word, word)), &[]).map(RowsWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": ROWS })
-    }
-}
-
-/// `unpack` or `pack`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ArchiveWord(pub(crate) &'static str);
-
-const ARCHIVE: [&str; 2] = ["unpack", "pack"];
-
-impl Shape for ArchiveWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &ARCHIVE.map(|word| (word, word)), &[]).map(ArchiveWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": ARCHIVE })
-    }
-}
-
-impl Shape for VerifyWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        super::one_of(node, reader, &VERIFY.map(|word| (word, word)), &[]).map(VerifyWord)
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": VERIFY })
     }
 }
 
@@ -117,12 +55,12 @@ pub(crate) fn transfer(fields: &TransferFields) -> Option<Transfer> {
     ] {
         number.iter().for_each(|number| add(name, Template::literal(number.to_string())));
     }
-    for (name, word, usual) in [
-        ("overwrite", fields.overwrite.value()?.0, OVERWRITE[0]),
-        ("rows", fields.rows.value()?.0, ROWS[0]),
-        ("verify", fields.verify.value()?.0, VERIFY[0]),
+    for (name, word) in [
+        ("overwrite", fields.overwrite.value()?.0),
+        ("rows", fields.rows.value()?.0),
+        ("verify", fields.verify.value()?.0),
     ] {
-        if word != usual {
+        if Some(word) != TransferFields::LAYOUT.field(name)?.default {
             add(name, Template::literal(word));
         }
     }

@@ -33,8 +33,7 @@ impl Shape for VolumeShape {
         let (rest, read_only) = text.strip_suffix(":ro").map_or((text.as_str(), false), |rest| (rest, true));
         let Some((name, path)) = rest.split_once(':') else {
             let message = format!("{} says not where the task sees the volume", quote(&text));
-            reader.note(reader.illegal(node.span, message).help(HOW));
-            return None;
+            return reader.refuse(reader.illegal(node.span, message).help(HOW));
         };
         if !berth_core::name::Named::Ours.fits(name) {
             let message = format!("{} is not the name of a volume", quote(name));
@@ -43,8 +42,7 @@ impl Shape for VolumeShape {
             } else {
                 HOW
             };
-            reader.note(reader.illegal(node.span, message).help(help));
-            return None;
+            return reader.refuse(reader.illegal(node.span, message).help(help));
         }
         let path = checked(path, node, reader)?;
         Some(VolumeShape(VolumeUse { name: name.to_owned(), path, read_only }))
@@ -69,8 +67,7 @@ impl Shape for VolumePath {
 fn checked(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<String> {
     let Some(mistake) = VolumeUse::path_mistake(path) else { return Some(path.to_owned()) };
     let message = format!("the path {} {mistake}", quote(path));
-    reader.note(reader.illegal(node.span, message).help(HOW));
-    None
+    reader.refuse(reader.illegal(node.span, message).help(HOW))
 }
 
 /// The volumes of one task.
@@ -82,10 +79,9 @@ impl Shape for VolumeList {
         let items = reader.items::<VolumeShape>(node, "a list of volumes")?;
         let volumes: Vec<VolumeUse> = items.into_iter().map(|item| item.value.0).collect();
         if let Some(mistake) = VolumeUse::list_mistake(&volumes) {
-            reader.note(
+            return reader.refuse(
                 reader.illegal(node.span, mistake).help("leave one of them out, or choose another path"),
             );
-            return None;
         }
         Some(VolumeList(volumes))
     }

@@ -17,14 +17,6 @@ use crate::tree::{self, Node};
 #[derive(Debug, Clone)]
 pub(crate) struct ConditionShape(pub(crate) Condition);
 
-/// What comes after a timeout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnTimeoutWord {
-    Fail,
-    Run,
-    Skip,
-}
-
 impl Shape for ConditionShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if !matches!(node.value, tree::Value::Map(_)) {
@@ -46,8 +38,8 @@ impl Shape for ConditionShape {
                 return None;
             }
             let words = ConditionKind::ALL.map(|kind| quote(kind.word())).join(", ");
-            reader.note(reader.illegal(node.span, format!("a condition has exactly one of {words}")));
-            return None;
+            return reader
+                .refuse(reader.illegal(node.span, format!("a condition has exactly one of {words}")));
         };
         let ms = |span: Millis| span.0.to_string();
         let settings = [
@@ -74,29 +66,15 @@ fn checked(
 ) -> Option<ConditionShape> {
     if let Some(mistake) = kind.mistake(&subject) {
         let message = format!("{} {mistake}", quote(&subject.to_string()));
-        reader.note(reader.illegal(node.span, message));
-        return None;
+        return reader.refuse(reader.illegal(node.span, message));
     }
     if let Some((name, _)) =
         settings.iter().find(|(name, _)| (name == "status") != (kind == ConditionKind::Http))
     {
         let message = format!("{} means nothing for {}", quote(name), quote(kind.word()));
-        reader.note(reader.illegal(node.span, message));
-        return None;
+        return reader.refuse(reader.illegal(node.span, message));
     }
     Some(ConditionShape(Condition { kind, subject, settings }))
-}
-
-impl Shape for OnTimeoutWord {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let words =
-            [("fail", OnTimeoutWord::Fail), ("run", OnTimeoutWord::Run), ("skip", OnTimeoutWord::Skip)];
-        super::one_of(node, reader, &words, &[])
-    }
-
-    fn schema() -> Value {
-        json!({ "enum": ["fail", "run", "skip"] })
-    }
 }
 
 /// One condition, a list of them, or a table with `for` and how long to wait.
@@ -109,24 +87,16 @@ impl Shape for WaitShape {
             return wait(&WaitFields::read(node, reader)?).map(WaitShape);
         }
         let conditions = match &node.value {
+            tree::Value::List(items) if items.is_empty() || items.len() > CONDITIONS_MAX => {
+                let message = format!("there are from 1 to {CONDITIONS_MAX} conditions");
+                return reader.refuse(reader.illegal(node.span, message));
+            }
             tree::Value::List(_) => {
                 let conditions = reader.items::<ConditionShape>(node, "a list of conditions")?;
                 conditions.into_iter().map(|condition| condition.value.0).collect()
             }
             _ => vec![ConditionShape::read(node, reader)?.0],
         };
-        let wanted = match &node.value {
-            tree::Value::List(items) => items.len(),
-            _ => 1,
-        };
-        if wanted == 0 || wanted > CONDITIONS_MAX {
-            let message = format!("there are from 1 to {CONDITIONS_MAX} conditions");
-            reader.note(reader.illegal(node.span, message));
-        }
-        // A wrong one has been noted already.
-        if conditions.len() != wanted || wanted == 0 || wanted > CONDITIONS_MAX {
-            return None;
-        }
         let (runs_anyway, skips) = (false, false);
         Some(WaitShape(Wait { conditions, every: EVERY, timeout: None, runs_anyway, skips }))
     }
@@ -146,7 +116,7 @@ fn wait(fields: &WaitFields) -> Option<Wait> {
         conditions: fields.conditions.value()?.0.iter().map(|condition| condition.value.0.clone()).collect(),
         every: *every,
         timeout: fields.timeout.value().map(|timeout| timeout.0),
-        runs_anyway: *fields.on_timeout.value()? == OnTimeoutWord::Run,
-        skips: *fields.on_timeout.value()? == OnTimeoutWord::Skip,
+        runs_anyway: fields.on_timeout.value()?.0 == "run",
+        skips: fields.on_timeout.value()?.0 == "skip",
     })
 }
