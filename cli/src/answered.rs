@@ -32,7 +32,7 @@ pub(crate) fn remember(server: &str) {
     let _ = fs::write(path, server);
 }
 
-fn is_same(one: &str, other: &str) -> bool {
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
     let plain = |server: &str| server.trim_start_matches("http://").trim_end_matches('/').to_owned();
     plain(one) == plain(other)
 }

@@ -8,7 +8,7 @@ use crate::verb::{
     notify, operator, progress, run, schedule, secret, server, tenant, token, top, transfer, volume,
 };
 
-/// Berth allots places to work: a multi-tenant cluster scheduler.
+/// Berth runs the jobs of many tenants on the machines of a cluster
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 100, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
@@ -18,7 +18,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 ok, 1 other, 2 usage, 3 invalid spec, 4 not found, 5 auth, 6 quota or conflict, \
+const EXIT_CODES: &str = "Exit codes: 0 ok, 1 other, 2 usage, 3 invalid spec, 4 not found, 5 not allowed, 6 quota or conflict, \
 7 unavailable, 8 timed out, 10 plan has changes, 20 the awaited run failed, 130 interrupted while waiting (the run goes on).\n\n\
 Examples:\n  berth job run job.yaml --wait        submit a spec and follow it\n  berth run list --state failed        what failed\n  \
 berth logs nightly -f                output of the latest run of a job\n  berth explain tasks.retry            what a field means\n\n\
@@ -29,14 +29,10 @@ Complete commands, names and ids in bash: source <(COMPLETE=bash berth)";
 pub(crate) enum Command {
     /// Run a server and an agent in this process, on a temporary directory
     Dev(dev::Dev),
-    /// Run a server
-    Server(server::Server),
-    /// Run an agent on this node
-    Agent(agent::Agent),
     /// Check, register, run and stop jobs
     #[command(subcommand)]
     Job(job::Job),
-    /// Look at runs, wait for them, cancel them, repeat them
+    /// List, show, follow, cancel and repeat runs
     #[command(subcommand)]
     Run(run::Run),
     /// Show what tasks wrote
@@ -45,62 +41,63 @@ pub(crate) enum Command {
     Exec(exec::Exec),
     /// Watch what running tasks use
     Top(top::Top),
-    /// Copy files between this machine and stores, without a server
-    Cp(cp::Cp),
-    /// Ask about the copies of a job without copying
-    #[command(subcommand)]
-    Transfer(transfer::Transfer),
-    /// Say how copies reach stores
-    #[command(subcommand)]
-    Connection(connection::Connection),
-    /// In a task: say how far it is
+    /// Say how far a task is, from within it
     Progress(progress::Progress),
-    /// Look at nodes, drain them, remove them
-    #[command(subcommand)]
-    Node(node::Node),
-    /// See whether people were told about jobs, send it again, try a channel
+    /// List notices, send them again, and test channels
     #[command(subcommand)]
     Notify(notify::Notify),
-    /// Look at tenants, add and change them
-    #[command(subcommand)]
-    Tenant(tenant::Tenant),
-    /// Keep passwords and keys for tasks
-    #[command(subcommand)]
-    Secret(secret::Secret),
-    /// Give people and programs access, take it back
-    #[command(subcommand)]
-    Token(token::Token),
-    /// Keep a token, so that commands show it
-    Login(login::Login),
-    /// Show who the servers take you for
-    Whoami,
-    /// Keep several clusters apart
-    #[command(subcommand)]
-    Context(context::ContextCommand),
-    /// Look at volumes, delete them
-    #[command(subcommand)]
-    Volume(volume::Volume),
-    /// Show who has done what
-    Audit(audit::Audit),
-    /// Look after the cluster's servers
-    #[command(subcommand)]
-    Operator(operator::Operator),
     /// Say what a field of a spec or the code of an error means
     Explain(explain::Explain),
     /// Print the JSON schema of specs, with which editors complete and check them
     Schema,
-    /// Try out schedules
+    /// Preview schedules
     #[command(subcommand)]
     Schedule(schedule::Schedule),
-    /// Make job specs of what other schedulers have
+    /// Make specs from a crontab
     #[command(subcommand)]
     Import(import::Import),
+    /// Copy files between this machine and stores, without a server
+    Cp(cp::Cp),
+    /// Plan and verify copies, and list the files of a store
+    #[command(subcommand)]
+    Transfer(transfer::Transfer),
+    /// Set, list, test and delete connections to stores
+    #[command(subcommand)]
+    Connection(connection::Connection),
+    /// Set, list and delete the secrets of tasks
+    #[command(subcommand)]
+    Secret(secret::Secret),
+    /// List and delete volumes
+    #[command(subcommand)]
+    Volume(volume::Volume),
+    /// Save a token for later commands
+    Login(login::Login),
+    /// Show your name and role
+    Whoami,
+    /// Add clusters, and switch between them
+    #[command(subcommand)]
+    Context(context::ContextCommand),
+    /// Create, list and revoke tokens
+    #[command(subcommand)]
+    Token(token::Token),
+    /// Show who has done what
+    Audit(audit::Audit),
+    /// List, show, add and change tenants
+    #[command(subcommand)]
+    Tenant(tenant::Tenant),
+    /// List, show, drain and remove nodes
+    #[command(subcommand)]
+    Node(node::Node),
+    /// Look after the cluster's servers
+    #[command(subcommand)]
+    Operator(operator::Operator),
+    /// Run a server
+    Server(server::Server),
+    /// Run an agent on this node
+    Agent(agent::Agent),
     /// Show the configuration of the daemons
     #[command(subcommand)]
     Config(config::Config),
-    /// Show the version of this program; `--version` does, too
-    #[command(hide = true)]
-    Version,
 }
 
 /// The words of a command as a shell sees them.
@@ -132,5 +129,11 @@ mod tests {
                 panic!("{command}: {error}");
             }
         }
+    }
+
+    #[test]
+    fn the_name_of_a_connection_is_no_path() {
+        assert!(Cli::try_parse_from(words("berth connection delete --local lake")).is_ok());
+        assert!(Cli::try_parse_from(words("berth connection delete --local ../contexts.toml")).is_err());
     }
 }

@@ -26,7 +26,6 @@ pub(crate) const USUAL: &str = "default";
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Contexts {
     /// The context that commands use if they name none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<String>,
     #[serde(rename = "context")]
     pub(crate) all: BTreeMap<String, Context>,
@@ -37,10 +36,8 @@ pub(crate) struct Contexts {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Context {
     pub(crate) servers: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
     /// The only tenant that the token sees.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tenant: Option<String>,
 }
 
@@ -71,6 +68,12 @@ pub(crate) fn usual_tenant() -> &'static str {
 /// The tenant and the name in `TENANT/NAME`. If `name` has no tenant, `tenant` is used.
 pub(crate) fn parts<'a>(name: &'a str, tenant: &'a str) -> (&'a str, &'a str) {
     name.split_once('/').unwrap_or((tenant, name))
+}
+
+/// The tenant and the job to which `--tenant` and `--job` limit a list.
+pub(crate) fn scope(tenant: Option<&str>, job: Option<&str>) -> (Option<String>, Option<String>) {
+    let (owner, job) = job.map(|job| parts(job, tenant.unwrap_or(usual_tenant()))).unzip();
+    (owner.or(tenant).map(str::to_owned), job.map(str::to_owned))
 }
 
 /// The names of all contexts, for shells.

@@ -1,7 +1,12 @@
-//! `berth-transfer`, the program that copies.
+//! `berth-transfer`, the program that copies, and the connections that it gets from this user.
 
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 
+use berth_core::job_spec::STORES;
+use berth_tls::write_private_file;
+
+use crate::contexts;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -16,4 +21,30 @@ pub(crate) fn needed() -> Result<PathBuf, Failure> {
         Failure::new(Exit::NotFound, None, "the program berth-transfer is not beside this one")
             .help("cargo build --release -p berth-transfer")
     })
+}
+
+/// Where this user's own connections are, each in a file.
+pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
+    let none =
+        || Failure::new(Exit::Other, None, "there is no home directory to keep connections in: set HOME");
+    Ok(contexts::path().ok_or_else(none)?.with_file_name("connections"))
+}
+
+/// Copies this user's connections that these places name into a directory.
+pub(crate) fn lend(places: &[&str], dir: &Path) -> Result<(), Failure> {
+    let addresses = places.iter().filter_map(|place| place.split_once("://"));
+    let in_stores = addresses.filter(|(scheme, _)| STORES.contains(scheme));
+    let names = in_stores.filter_map(|(_, rest)| rest.split('/').next());
+    names.filter(|name| !name.is_empty()).try_for_each(|name| lend_one(name, dir))
+}
+
+pub(crate) fn lend_one(name: &str, dir: &Path) -> Result<(), Failure> {
+    let missing = |_| {
+        let message = format!("you have no connection `{name}` on this machine");
+        let help = format!("berth connection set {name} --local --account ACCOUNT");
+        Failure::new(Exit::NotFound, None, message).help(help)
+    };
+    let text = fs::read(local_dir()?.join(name)).map_err(missing)?;
+    write_private_file(&dir.join(format!("{name}.connection")), &text)?;
+    Ok(())
 }

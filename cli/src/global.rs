@@ -31,7 +31,7 @@ pub(crate) struct Global {
     output: Format,
     /// How long one request may take, over all servers and repetitions [default: 15s, or 2s if no server listens]
     #[arg(long, help_heading = HEADING, global = true, value_name = "TIME")]
-    timeout: Option<Span>,
+    pub(crate) timeout: Option<Span>,
 }
 
 impl Global {
@@ -47,11 +47,6 @@ impl Global {
     /// The token of `BERTH_TOKEN`.
     pub(crate) fn token(&self) -> Option<String> {
         std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty())
-    }
-
-    /// How long one request may take; `None` if the command line does not say.
-    pub(crate) fn timeout(&self) -> Option<Span> {
-        self.timeout
     }
 
     pub(crate) fn output(&self) -> Output {

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde_json::Value;
 
+use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// The form of what is printed.
@@ -23,26 +24,23 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints data, as a table or text or as one JSON document.
+    /// Prints data, as a table or text or as one JSON document. For most verbs this is their successful end.
     pub(crate) fn data(
         self,
         table: impl FnOnce() -> String,
         json: impl FnOnce() -> Value,
-    ) -> Result<(), Failure> {
+    ) -> Result<Exit, Failure> {
         let text = match self.format {
             Format::Table => table(),
             Format::Json => format!("{:#}\n", json()),
         };
-        let mut stdout = io::stdout().lock();
-        stdout.write_all(text.as_bytes())?;
-        Ok(stdout.flush()?)
+        self.raw(text.as_bytes())?;
+        Ok(Exit::Ok)
     }
 
     /// Prints one of many JSON documents, in one line.
     pub(crate) fn json_line(self, json: &Value) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
-        writeln!(stdout, "{json}")?;
-        Ok(stdout.flush()?)
+        self.raw(format!("{json}\n").as_bytes())
     }
 
     /// Writes bytes to stdout as they are.
@@ -81,24 +79,19 @@ impl Output {
             Format::Table => failure.render(color()),
             Format::Json => format!("{:#}\n", failure.to_json()),
         };
-        complain(&text);
+        to_stderr(&text);
     }
 }
 
 /// Prints a message to stderr. Ignores errors, because there is no other place for it.
 pub(crate) fn say(text: &str) {
-    complain(&format!("{text}\n"));
-}
-
-/// Asks a question on stderr, without a new line.
-pub(crate) fn prompt(text: &str) {
-    complain(text);
+    to_stderr(&format!("{text}\n"));
 }
 
 /// Prints a warning to stderr.
 pub(crate) fn warn(text: &str) {
     let (yellow, reset) = if color() { ("\x1b[1;33m", "\x1b[0m") } else { ("", "") };
-    complain(&format!("{yellow}warning{reset}: {text}\n"));
+    to_stderr(&format!("{yellow}warning{reset}: {text}\n"));
 }
 
 /// Whether to use colours on stderr.
@@ -115,6 +108,7 @@ fn wants_colors() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-fn complain(text: &str) {
+/// Writes to stderr, without a new line.
+pub(crate) fn to_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(text.as_bytes());
 }

@@ -7,23 +7,17 @@ use crate::args::{Cli, Command};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::verb::{explain, login, version};
+use crate::verb::{explain, login};
 
 /// Runs the command of the command line.
 pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
     let session = Session::new(&cli.global);
     let serves = matches!(cli.command, Command::Dev(_) | Command::Server(_) | Command::Agent(_));
     let mut command = pin!(perform(cli, &session));
-    if !serves {
-        tokio::select! {
-            result = &mut command => {
-                session.remember_who_answered();
-                return result;
-            }
-            () = session.tell_of_silence() => {}
-        }
-    }
-    let result = command.await;
+    let result = tokio::select! {
+        result = &mut command => result,
+        () = session.tell_of_silence(), if !serves => command.await,
+    };
     session.remember_who_answered();
     result
 }
@@ -68,6 +62,5 @@ async fn perform(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Connection(connection) => Box::pin(connection.run(session)).await,
         Command::Import(import) => import.run(session),
         Command::Config(config) => config.run(session),
-        Command::Version => version::run(session),
     }
 }

@@ -12,6 +12,7 @@ use futures_util::{Stream, StreamExt};
 
 use crate::failure::Failure;
 use crate::output::say;
+use crate::view::progress::{Milestones, SAID_MAX};
 use crate::view::{progress as bars, run as view};
 use crate::{units, words};
 
@@ -31,8 +32,6 @@ const STEPS_MAX: usize = 15;
 /// How often tasks are asked how far they are. While none of them says it, the pause becomes longer.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 const ASK_RARELY: Duration = Duration::from_secs(30);
-/// The most tasks whose progress is drawn.
-const SAID_MAX: usize = 8;
 
 /// How the following of a run ended.
 #[derive(Debug)]
@@ -57,13 +56,7 @@ pub(crate) async fn follow(
     let mut progress = pin!(progress(client, run.clone()));
     let mut views = client.follow(run, painter.refresh());
     let mut tick = tokio::time::interval(TICK);
-    let deadline = async {
-        match limit {
-            Some(limit) => tokio::time::sleep(limit).await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::pin!(deadline);
+    let mut deadline = pin!(tokio::time::sleep(limit.unwrap_or(Duration::MAX)));
     let mut last: Option<RunView> = None;
     loop {
         tokio::select! {
@@ -76,9 +69,7 @@ pub(crate) async fn follow(
                 None => break,
             },
             Some(said) = progress.next(), if !quiet => painter.said = said,
-            _ = tick.tick(), if last.is_some() => {
-                if let Some(view) = &last { painter.redraw(view, units::now_ms()); }
-            }
+            _ = tick.tick() => last.iter().for_each(|view| painter.show(view, units::now_ms())),
             _ = tokio::signal::ctrl_c() => return Ok(Followed::Interrupted),
             () = &mut deadline => return Ok(Followed::TimedOut),
         }
@@ -158,11 +149,6 @@ impl Painter {
             }
         }
     }
-
-    /// Call this when time has passed but the view is the same.
-    fn redraw(&mut self, run: &RunView, now_ms: u64) {
-        self.show(run, now_ms);
-    }
 }
 
 /// Replaces the last drawing. Ignores errors, because without a terminal there is nothing to show.
@@ -177,7 +163,7 @@ fn draw(drawn: &mut usize, run: &RunView, said: &[TaskUsage], now_ms: u64) {
 
 /// The lines for a terminal of this size.
 fn screen(run: &RunView, said: &[TaskUsage], now_ms: u64, width: usize, height: usize) -> Vec<String> {
-    let id: String = run.id.chars().take(12).collect();
+    let id = words::short(&run.id);
     let head =
         format!("run {id} of {}/{}: {}, {}", run.tenant, run.job, words::run(run), view::took(run, now_ms));
     let said = bars::lines(said, SAID_MAX.min(height / 3));
@@ -207,39 +193,6 @@ struct Teller {
     /// Since when each step waits, in milliseconds since the epoch.
     waiting: BTreeMap<String, u64>,
     milestones: Milestones,
-}
-
-/// The progress of a task is told again after this time, in milliseconds, or with the next tenth.
-const SAY_EVERY_MS: u64 = 60_000;
-
-/// Tells the progress of tasks in lines that stay.
-#[derive(Debug, Default)]
-pub(crate) struct Milestones {
-    /// What each task said when its progress was told last: the tenth that it had reached, and when.
-    said: BTreeMap<(String, u32), (Option<u64>, u64)>,
-}
-
-impl Milestones {
-    /// A line for each task that has come so much further that people want to know.
-    pub(crate) fn lines(&mut self, tasks: &[TaskUsage], now_ms: u64) -> Vec<String> {
-        let mut told = Vec::new();
-        for task in tasks {
-            let Some(said) = &task.progress else { continue };
-            let tenth =
-                said.total.filter(|total| *total > 0).map(|total| said.done.saturating_mul(10) / total);
-            let key = (task.task.clone(), task.index);
-            let is_news = self
-                .said
-                .get(&key)
-                .is_none_or(|(before, at)| *before != tenth || now_ms >= at + SAY_EVERY_MS);
-            if is_news {
-                self.said.insert(key, (tenth, now_ms));
-                told.push(task.clone());
-            }
-        }
-        let time = units::time_of_day(now_ms);
-        bars::lines(&told, SAID_MAX).iter().map(|line| format!("{time} {line}")).collect()
-    }
 }
 
 impl Teller {
@@ -277,17 +230,9 @@ fn line(step: &StepView, now_ms: u64) -> String {
             counts.push(format!("{n} {word}"));
         }
     }
-    // Relative times would make every line a new one.
-    let mut step = step.clone();
-    if let Some(wait) = &mut step.wait {
-        wait.at_ms = None;
-    }
-    let why = match step.silence.take() {
-        Some(silence) => format!("node {} is silent", silence.node),
-        None => view::why(&step, now_ms),
-    };
+    let why = view::why_without_times(step);
     let why = if why.is_empty() { why } else { format!(" ({why})") };
-    berth_spec::escape(&format!("{}: {}, {}{why}", step.name, view::step_state(&step), counts.join(", ")))
+    berth_spec::escape(&format!("{}: {}, {}{why}", step.name, view::step_state(step), counts.join(", ")))
 }
 
 #[cfg(test)]

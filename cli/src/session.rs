@@ -1,4 +1,4 @@
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_client::{Client, Config};
@@ -20,17 +20,17 @@ const REFUSALS: Duration = Duration::from_millis(1_900);
 const DEADLINE: Duration = Duration::from_secs(15);
 
 /// The form of the output, and the way to the cluster.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) output: Output,
     global: Global,
     /// All of a command's requests go over the same connections.
-    client: Arc<OnceLock<Client>>,
+    client: OnceLock<Client>,
 }
 
 impl Session {
     pub(crate) fn new(global: &Global) -> Session {
-        Session { output: global.output(), global: global.clone(), client: Arc::default() }
+        Session { output: global.output(), global: global.clone(), client: OnceLock::new() }
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
@@ -68,7 +68,7 @@ impl Session {
                 },
             },
         };
-        let timeout = self.global.timeout().map(Span::get);
+        let timeout = self.global.timeout.map(Span::get);
         let deadline = timeout.unwrap_or(DEADLINE);
         let config = Config::new(answered::first(servers)).deadline(deadline);
         let token = self.global.token().or(token);

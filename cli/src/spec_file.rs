@@ -98,23 +98,15 @@ fn parse(text: &[u8], name: &str) -> Result<Parsed, Failure> {
     }
 }
 
-/// The cluster's errors and warnings about a spec, with their places in the text.
-pub(crate) fn located(parsed: &Parsed, violations: &[Violation]) -> Vec<Diagnostic> {
-    violations
-        .iter()
-        .map(|violation| {
-            let code = violation.code.parse().unwrap_or(Code::IllegalValue);
-            let path = path_in_text(parsed, &violation.path);
-            let mut found = parsed.diagnostic_at(code, &path, violation.message.clone());
-            found.severity = if violation.warning { Severity::Warning } else { Severity::Error };
-            found.maybe_help(violation.help.clone())
-        })
-        .collect()
-}
-
 /// The cluster's errors and warnings, together with the warnings from reading the text.
 pub(crate) fn report(parsed: Parsed, violations: &[Violation]) -> Report {
-    let added = located(&parsed, violations);
+    let locate = |violation: &Violation| {
+        let code = violation.code.parse().unwrap_or(Code::IllegalValue);
+        let found = parsed.diagnostic_at(code, &path_in_text(&parsed, &violation.path), &violation.message);
+        let severity = if violation.warning { Severity::Warning } else { Severity::Error };
+        Diagnostic { severity, ..found.maybe_help(violation.help.clone()) }
+    };
+    let added: Vec<Diagnostic> = violations.iter().map(locate).collect();
     parsed.report(added)
 }
 
@@ -158,7 +150,7 @@ tasks:
             help: None,
             warning: false,
         };
-        let found = located(&parsed, &[violation]);
+        let found = report(parsed, &[violation]).diagnostics;
         assert_eq!((found[0].span.line, found[0].code.as_str()), (9, "E402"));
     }
 

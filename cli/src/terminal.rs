@@ -6,45 +6,28 @@ use std::os::fd::AsFd;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
 use crate::failure::Failure;
-use crate::output::{prompt, say};
+use crate::output::{say, to_stderr};
 
-/// Passes every key on as it is, until this value is dropped.
+/// Another mode of the terminal, until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Raw(Termios);
+pub(crate) struct Mode(Termios);
 
-impl Raw {
-    pub(crate) fn enter() -> io::Result<Raw> {
-        let terminal = io::stdin();
-        let before = tcgetattr(terminal.as_fd())?;
-        let mut raw = before.clone();
-        cfmakeraw(&mut raw);
-        tcsetattr(terminal.as_fd(), SetArg::TCSANOW, &raw)?;
-        Ok(Raw(before))
+impl Mode {
+    /// Passes every key on as it is.
+    pub(crate) fn raw() -> io::Result<Mode> {
+        Mode::enter(cfmakeraw)
+    }
+
+    fn enter(change: fn(&mut Termios)) -> io::Result<Mode> {
+        let before = tcgetattr(io::stdin().as_fd())?;
+        let mut changed = before.clone();
+        change(&mut changed);
+        tcsetattr(io::stdin().as_fd(), SetArg::TCSANOW, &changed)?;
+        Ok(Mode(before))
     }
 }
 
-impl Drop for Raw {
-    fn drop(&mut self) {
-        let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.0);
-    }
-}
-
-/// Does not show what is typed, until this value is dropped.
-#[derive(Debug)]
-pub(crate) struct Unseen(Termios);
-
-impl Unseen {
-    pub(crate) fn enter() -> io::Result<Unseen> {
-        let terminal = io::stdin();
-        let before = tcgetattr(terminal.as_fd())?;
-        let mut unseen = before.clone();
-        unseen.local_flags.remove(LocalFlags::ECHO);
-        tcsetattr(terminal.as_fd(), SetArg::TCSANOW, &unseen)?;
-        Ok(Unseen(before))
-    }
-}
-
-impl Drop for Unseen {
+impl Drop for Mode {
     fn drop(&mut self) {
         let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.0);
     }
@@ -52,8 +35,8 @@ impl Drop for Unseen {
 
 /// Asks for a line that nobody sees.
 pub(crate) fn ask_unseen(question: &str) -> Result<String, Failure> {
-    prompt(question);
-    let _unseen = Unseen::enter()?;
+    to_stderr(question);
+    let _unseen = Mode::enter(|mode| mode.local_flags.remove(LocalFlags::ECHO))?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     say("");

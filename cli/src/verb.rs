@@ -26,5 +26,4 @@ pub(crate) mod tenant;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod transfer;
-pub(crate) mod version;
 pub(crate) mod volume;

@@ -6,5 +6,6 @@ pub(crate) mod notice;
 pub(crate) mod operator;
 pub(crate) mod progress;
 pub(crate) mod run;
+pub(crate) mod task;
 pub(crate) mod tenant;
 pub(crate) mod usage;

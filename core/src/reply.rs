@@ -84,7 +84,7 @@ pub enum Refusal {
     #[error("the node takes no work: {0}")]
     NodeClosed(String),
     #[error(
-        "node `{node}` still has {attempts} attempts; wait until they end (`berth node drain {node} --stop-after 1m --wait` stops them), or \
+        "node `{node}` still has {attempts} attempts; wait until they end (`berth node drain {node} --deadline 1m --wait` stops them), or \
          remove the node with `--dead` if its machine is gone"
     )]
     NodeBusy { node: String, attempts: u64 },

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::progress::{self, Followed};
 use crate::session::Session;
 use crate::verb::logs::Printer;
+use crate::verb::run::exit_of;
 use crate::words::{self, short};
 
 /// The most tasks whose output is shown.
@@ -44,10 +45,7 @@ pub(crate) async fn ask(
             printer = printer.behind(&words::task(&task.name, task.index, task.array));
         }
         let query = LogQuery { index: task.index, ..LogQuery::of(run.as_str(), &task.name) };
-        let mut pieces = client.logs(query);
-        while let Some(piece) = pieces.next().await {
-            printer.piece(&piece?)?;
-        }
+        printer.print(client, query).await?;
     }
     // What it said was shown, so nobody needs it any more. If it stays, it does no harm.
     if tasks.iter().any(|task| !task.attempts.is_empty()) {
@@ -55,6 +53,5 @@ pub(crate) async fn ask(
     } else {
         session.output.say(&format!("it never began: berth run show {}", short(&run)));
     }
-    let is_good = ended.reason.as_ref().is_some_and(|reason| words::reason_word(reason) == "succeeded");
-    Ok(if is_good { Exit::Ok } else { Exit::RunFailed })
+    Ok(exit_of(&ended))
 }

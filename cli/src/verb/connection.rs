@@ -1,17 +1,13 @@
 //! `berth connection set | list | test | delete`: how copies reach stores. For the servers a connection is a secret, so its key is
 //! encrypted, and nobody is shown it.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use berth_client::Error;
-use berth_client::api::SecretView;
-use berth_core::job_spec::{CONNECTIONS, STORES};
+use berth_core::job_spec::CONNECTIONS;
 use berth_core::name::Named;
 use berth_spec::escape;
 use berth_tls::write_private_file;
@@ -19,14 +15,19 @@ use clap::{Subcommand, ValueEnum};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
-use crate::contexts::{self, usual_tenant};
+use crate::contexts::usual_tenant;
+use crate::copier::{lend_one, local_dir};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::table::Table;
 use crate::verb::aside;
 use crate::verb::secret::ask;
-use crate::{complete, copier, units};
+use crate::{complete, copier};
+
+use known::Known;
+
+mod known;
 
 /// How long a test waits for a node that comes to it.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
@@ -39,6 +40,7 @@ pub(crate) enum Connection {
         after_help = "In place of an account's key it takes a shared access signature, a text with `sig=`."
     )]
     Set {
+        #[arg(value_parser = legal)]
         name: String,
         /// Which protocol the store speaks [default: az]
         #[arg(long, value_enum)]
@@ -68,14 +70,14 @@ pub(crate) enum Connection {
         /// With the network of the node, for a store on the same machine; as `network: host` in a spec
         #[arg(long, conflicts_with = "local")]
         host_network: bool,
-        #[arg(add = ArgValueCandidates::new(complete::connections))]
+        #[arg(value_parser = legal, add = ArgValueCandidates::new(complete::connections))]
         name: String,
         #[command(flatten)]
         owner: Owner,
     },
     /// Delete a connection; copies that need it no longer start
     Delete {
-        #[arg(add = ArgValueCandidates::new(complete::connections))]
+        #[arg(value_parser = legal, add = ArgValueCandidates::new(complete::connections))]
         name: String,
         /// Also if jobs use it
         #[arg(long)]
@@ -114,77 +116,11 @@ pub(crate) struct Owner {
     local: bool,
 }
 
-/// Where this user's own connections are, each in a file.
-pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
-    let none =
-        || Failure::new(Exit::Other, None, "there is no home directory to keep connections in: set HOME");
-    Ok(contexts::path().ok_or_else(none)?.with_file_name("connections"))
-}
-
-/// What is known of a connection beside its key.
-struct Place {
-    name: String,
-    /// Such as `kind` and `endpoint`.
-    settings: BTreeMap<String, String>,
-    /// Of a tenant's connection: when it was changed, and by whom.
-    changed: Option<(u64, String)>,
-}
-
-impl Place {
-    fn row(&self) -> [String; 6] {
-        let setting = |name: &str| self.settings.get(name).cloned().unwrap_or_default();
-        let (at, by) = self.changed.clone().map(|(at, by)| (units::instant(at), by)).unwrap_or_default();
-        [self.name.clone(), setting("kind"), setting("account"), setting("endpoint"), at, by]
-    }
-
-    fn to_json(&self) -> Value {
-        let mut value = json!({ "name": self.name, "settings": self.settings });
-        if let Some((at, by)) = &self.changed {
-            (value["changed_ms"], value["by"]) = (json!(at), json!(by));
-        }
-        value
-    }
-}
-
-/// The connections of this user, by name.
-fn local() -> Result<Vec<Place>, Failure> {
-    let entries = match fs::read_dir(local_dir()?) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let read = |name: String| {
-        let text = fs::read_to_string(local_dir()?.join(&name))?;
-        let lines = text.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once('='));
-        let settings = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Ok(Place { name, settings, changed: None })
-    };
-    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut places = names.map(read).collect::<Result<Vec<Place>, Failure>>()?;
-    places.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(places)
-}
-
-/// The connections of a tenant, by name.
-async fn of_tenant(session: &Session, tenant: &str) -> Result<Vec<Place>, Failure> {
-    let secrets = session.client()?.secrets(tenant).await?;
-    let place = |secret: SecretView| {
-        let name = secret.name.strip_prefix(CONNECTIONS)?.to_owned();
-        Some(Place { name, settings: secret.settings, changed: Some((secret.changed_ms, secret.by)) })
-    };
-    Ok(secrets.into_iter().filter_map(place).collect())
-}
-
 impl Connection {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
             Connection::Set { name, kind, account, region, host_key, endpoint, owner } => {
-                if !Named::Ours.fits(&name) {
-                    return Err(Failure::usage(format!(
-                        "the name of a connection has {}",
-                        Named::Ours.rule()
-                    )));
-                }
-                let places = if owner.local { local()? } else { of_tenant(session, &owner.tenant).await? };
+                let places = known::all(session, &owner).await?;
                 let known = places.into_iter().find(|place| place.name == name);
                 let mut settings = known.map(|known| known.settings).unwrap_or_default();
                 let kind = kind.and_then(|kind| Some(kind.to_possible_value()?.get_name().to_owned()));
@@ -226,7 +162,7 @@ impl Connection {
                 session.output.say(&format!("try it: berth connection test {}{local}", escape(&name)));
             }
             Connection::List { owner } => {
-                let places = if owner.local { local()? } else { of_tenant(session, &owner.tenant).await? };
+                let places = known::all(session, &owner).await?;
                 let table = || {
                     let mut table =
                         Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY"]);
@@ -234,7 +170,7 @@ impl Connection {
                     table.render()
                 };
                 let json =
-                    || json!({ "connections": places.iter().map(Place::to_json).collect::<Vec<Value>>() });
+                    || json!({ "connections": places.iter().map(Known::to_json).collect::<Vec<Value>>() });
                 session.output.data(table, json)?;
             }
             Connection::Test { name, host_network, owner } => {
@@ -261,6 +197,11 @@ impl Connection {
     }
 }
 
+fn legal(name: &str) -> Result<String, String> {
+    let rule = || format!("the name of a connection has {}", Named::Ours.rule());
+    Named::Ours.fits(name).then(|| name.to_owned()).ok_or_else(rule)
+}
+
 fn unknown(name: &str, tenant: &str) -> Failure {
     let text = format!("tenant {tenant} has no connection `{name}`");
     Failure::new(Exit::NotFound, None, text).help("berth connection list")
@@ -268,9 +209,6 @@ fn unknown(name: &str, tenant: &str) -> Failure {
 
 /// Asks a store whether it lets us in.
 async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) -> Result<Exit, Failure> {
-    if !Named::Ours.fits(name) {
-        return Err(Failure::usage(format!("the name of a connection has {}", Named::Ours.rule())));
-    }
     let ended = if owner.local {
         let dir = tempfile::Builder::new().prefix("berth-test-").tempdir()?;
         lend_one(name, dir.path())?;
@@ -278,7 +216,7 @@ async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) 
         let ended = Command::new(copier::needed()?).arg(dir.path()).status()?;
         if ended.success() { Exit::Ok } else { Exit::Unavailable }
     } else {
-        if !of_tenant(session, &owner.tenant).await?.iter().any(|place| place.name == name) {
+        if !known::all(session, owner).await?.iter().any(|place| place.name == name) {
             return Err(unknown(name, &owner.tenant));
         }
         let network = if host_network { "    network: host\n" } else { "" };
@@ -296,28 +234,4 @@ async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) 
         session.output.data(|| text, || json!({ "name": name, "works": true }))?;
     }
     Ok(ended)
-}
-
-/// Copies this user's connections that these places name into a directory.
-pub(crate) fn lend(places: &[&str], dir: &Path) -> Result<(), Failure> {
-    let names: BTreeMap<&str, ()> = places
-        .iter()
-        .filter_map(|place| {
-            let (_, rest) = place.split_once("://").filter(|(scheme, _)| STORES.contains(scheme))?;
-            Some((rest.split('/').next()?, ()))
-        })
-        .filter(|(name, ())| !name.is_empty())
-        .collect();
-    names.into_keys().try_for_each(|name| lend_one(name, dir))
-}
-
-fn lend_one(name: &str, dir: &Path) -> Result<(), Failure> {
-    let missing = |_| {
-        let message = format!("you have no connection `{name}` on this machine");
-        let help = format!("berth connection set {name} --local --account ACCOUNT");
-        Failure::new(Exit::NotFound, None, message).help(help)
-    };
-    let text = fs::read(local_dir()?.join(name)).map_err(missing)?;
-    write_private_file(&dir.join(format!("{name}.connection")), &text)?;
-    Ok(())
 }

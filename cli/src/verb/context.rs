@@ -24,7 +24,6 @@ pub(crate) enum ContextCommand {
     /// List the contexts
     List,
     /// Delete a context and its token
-    #[command(alias = "remove")]
     Delete {
         #[arg(add = ArgValueCandidates::new(contexts::names))]
         name: String,
@@ -37,8 +36,7 @@ impl ContextCommand {
         let (name, done) = match self {
             ContextCommand::List => {
                 let json = || json!({ "contexts": list(&contexts) });
-                session.output.data(|| table(&contexts), json)?;
-                return Ok(Exit::Ok);
+                return session.output.data(|| table(&contexts), json);
             }
             ContextCommand::Add { name } => {
                 if !session.names_servers() {
@@ -79,8 +77,7 @@ impl ContextCommand {
         contexts.save()?;
         let is_current = contexts.current.as_ref() == Some(&name);
         let text = format!("{}: {done}\n", berth_spec::escape(&name));
-        session.output.data(|| text, || json!({ "context": name, "current": is_current }))?;
-        Ok(Exit::Ok)
+        session.output.data(|| text, || json!({ "context": name, "current": is_current }))
     }
 }
 

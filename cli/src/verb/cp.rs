@@ -16,7 +16,6 @@ use tempfile::TempDir;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::verb::connection;
 use crate::verb::operator::memory;
 use crate::{copier, view};
 
@@ -69,7 +68,7 @@ pub(crate) struct Cp {
     /// Make a new folder below TO for each copy, and keep so many
     #[arg(long, value_name = "N")]
     generations: Option<u64>,
-    /// Take such a backup back: the latest one, or that of a time such as 2026-01-31
+    /// Restore such a backup: the latest one, or that of a time such as 2026-01-31
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "latest")]
     restore: Option<String>,
     /// Copy at most so much in a second, such as 10Mi
@@ -91,33 +90,27 @@ pub(crate) struct Cp {
 
 impl Cp {
     fn order(&self) -> String {
-        let lines = |name: &'static str, values: &[String]| -> Vec<(&'static str, String)> {
-            values.iter().map(|value| (name, value.clone())).collect()
-        };
-        let mut order = vec![("from", self.from.clone()), ("to", self.to.clone())];
-        order.extend(lines("include", &self.include));
-        order.extend(lines("exclude", &self.exclude));
-        order.extend(self.no_overwrite.then(|| ("overwrite", "never".to_owned())));
-        order.extend(self.no_verify.then(|| ("verify", "none".to_owned())));
-        order.extend(self.unpack.then(|| ("archive", "unpack".to_owned())));
-        order.extend(self.pack.then(|| ("archive", "pack".to_owned())));
-        order.extend(self.id.iter().map(|id| ("id", id.clone())));
-        let texts = [("query", &self.query), ("restore", &self.restore)];
-        order.extend(texts.into_iter().filter_map(|(name, text)| Some((name, text.clone()?))));
-        let numbers =
-            [("bad_rows", self.bad_rows), ("generations", self.generations), ("max_rate", self.max_rate)];
-        order.extend(numbers.into_iter().filter_map(|(name, number)| Some((name, number?.to_string()))));
-        for (name, word, is_wanted) in [
-            ("rows", "append", self.append),
-            ("rows", "merge", self.merge),
-            ("only", "plan", self.plan),
-            ("only", "verify", self.verify),
-            ("verify", "read_back", self.read_back),
-        ] {
-            order.extend(is_wanted.then(|| (name, word.to_owned())));
-        }
-        order.extend(self.mirror.map(|percent| ("mirror", percent.to_string())));
-        order.into_iter().map(|(name, value)| line(name, &value)).collect()
+        let word = |is_wanted: bool, word: &str| is_wanted.then(|| word.to_owned());
+        let number = |number: Option<u64>| number.map(|number| number.to_string());
+        let settings = [
+            ("overwrite", word(self.no_overwrite, "never")),
+            ("verify", word(self.no_verify, "none").or(word(self.read_back, "read_back"))),
+            ("archive", word(self.unpack, "unpack").or(word(self.pack, "pack"))),
+            ("rows", word(self.append, "append").or(word(self.merge, "merge"))),
+            ("only", word(self.plan, "plan").or(word(self.verify, "verify"))),
+            ("id", self.id.clone()),
+            ("query", self.query.clone()),
+            ("restore", self.restore.clone()),
+            ("bad_rows", number(self.bad_rows)),
+            ("generations", number(self.generations)),
+            ("max_rate", number(self.max_rate)),
+            ("mirror", number(self.mirror.map(u64::from))),
+        ];
+        let mut order = line("from", &self.from) + &line("to", &self.to);
+        order.extend(self.include.iter().map(|pattern| line("include", pattern)));
+        order.extend(self.exclude.iter().map(|pattern| line("exclude", pattern)));
+        order.extend(settings.into_iter().filter_map(|(name, value)| Some(line(name, &value?))));
+        order
     }
 
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
@@ -163,14 +156,14 @@ fn said(ended: ExitStatus) -> Result<Exit, Failure> {
 fn order_dir(order: &str, places: &[&str]) -> Result<TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix("berth-cp-").tempdir()?;
     write_private_file(&dir.path().join("order"), order.as_bytes())?;
-    connection::lend(places, dir.path())?;
+    copier::lend(places, dir.path())?;
     Ok(dir)
 }
 
 /// The program with such an order, as one that a person has started.
 fn with_order(dir: &TempDir) -> Result<Command, Failure> {
     let mut program = Command::new(copier::needed()?);
-    program.arg(dir.path()).env("BERTH_CP", "1").env_remove("BERTH_OUTPUT");
+    program.arg(dir.path()).arg("--delete-order").env_remove("BERTH_OUTPUT");
     // In a task, several copies would be taken for the same one.
     program.env_remove("BERTH_RUN_ID");
     Ok(program)

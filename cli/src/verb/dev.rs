@@ -10,7 +10,6 @@ use berth_client::{Client, Config, Error, LogQuery, LogStream};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use clap::Args;
-use futures_util::StreamExt;
 
 use crate::daemons::{self, StartedAgent, StartedServer, TasksOfAgent};
 use crate::exit::Exit;
@@ -42,19 +41,12 @@ pub(crate) struct Dev {
     /// The socket for your commands; by default the one where they look for it
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Where messages to people go; the file has secrets, so only you may read it
+    /// Where notices go; the file has secrets, so only you may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<PathBuf>,
     /// What is logged to stderr, such as info or berth_agent=debug
     #[arg(long, default_value = "warn", value_name = "FILTER")]
     log: String,
-}
-
-/// The directory and the control group of this process. Both are removed at the end.
-#[derive(Debug, Clone, Copy)]
-struct Ground<'a> {
-    dir: &'a Path,
-    cgroup: &'a str,
 }
 
 impl Dev {
@@ -72,7 +64,7 @@ impl Dev {
         let cgroup = daemons::cgroup_of_this_process();
         shutdown::on_signals(&tasks)?;
         let result = tokio::select! {
-            result = Box::pin(self.live(session, Ground { dir: dir.path(), cgroup: &cgroup }, tenant, &tasks, &agents)) => result,
+            result = Box::pin(self.live(session, dir.path(), &cgroup, tenant, &tasks, &agents)) => result,
             () = tasks.stopping() => Err(self.stopped(&tasks)),
         };
         // The agent stops its tasks and waits for their ends. Only then may their directory be removed.
@@ -91,12 +83,13 @@ impl Dev {
     async fn live(
         &self,
         session: &Session,
-        place: Ground<'_>,
+        dir: &Path,
+        cgroup: &str,
         tenant: Option<String>,
         tasks: &Tasks,
         agents: &Tasks,
     ) -> Result<Exit, Failure> {
-        let config = self.server(place.dir);
+        let config = self.server(dir);
         let socket = local::address(&config.socket);
         let server = daemons::start_server(&config, tasks).await?;
         // Where tasks can have no sandboxes and networks of their own, they run all the same.
@@ -106,7 +99,7 @@ impl Dev {
             no_sandbox: true,
             ..config::Policy::default()
         };
-        let agent = agent(place.dir, place.cgroup, socket.clone());
+        let agent = agent(dir, cgroup, socket.clone());
         let agent = daemons::start_agent((&agent, &policy), TasksOfAgent::EndWithIt, agents).await?;
         agent
             .missing
@@ -114,15 +107,17 @@ impl Dev {
             .for_each(|missing| session.output.warn(&format!("less isolation here: {missing}")));
         let client = Client::connect(Config::new([socket]))?;
         until_ready(&client, &agent.name).await?;
-        let tenant = tenant.unwrap_or_else(|| "default".to_owned());
-        ensure_tenant(&client, tenant).await?;
+        let name = tenant.unwrap_or_else(|| "default".to_owned());
+        if client.tenant(&name).await.is_err() {
+            client.apply_tenant(TenantSpec { name, weight: 1, ..TenantSpec::default() }).await?;
+        }
         client.set_stop_after(SLEEP_MAX).await?;
         match &self.run {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
                 let found =
                     session.config().is_ok_and(|found| found.endpoints == [local::address(&config.socket)]);
-                greet(server, (&config.socket, found), &agent, place.dir);
+                greet(server, (&config.socket, found), &agent, dir);
                 tasks.stopping().await;
                 Err(self.stopped(tasks))
             }
@@ -190,8 +185,7 @@ async fn until_ready(client: &Client, node: &str) -> Result<(), Failure> {
     loop {
         let waited = match client.node(node).await {
             Ok(view) if view.state() == NodeState::Ready => return Ok(()),
-            Ok(_) => "the agent has not registered".to_owned(),
-            Err(Error::NotFound { .. }) => "the agent has not registered".to_owned(),
+            Ok(_) | Err(Error::NotFound { .. }) => "the agent has not registered".to_owned(),
             Err(error) if error.is_safe_to_repeat() => error.to_string(),
             Err(error) => return Err(error.into()),
         };
@@ -204,18 +198,6 @@ async fn until_ready(client: &Client, node: &str) -> Result<(), Failure> {
             .help("try again with --log info"));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Adds the job's tenant if it is missing, because a new cluster has no tenants.
-async fn ensure_tenant(client: &Client, tenant: String) -> Result<(), Failure> {
-    match client.tenant(&tenant).await {
-        Ok(_) => Ok(()),
-        Err(Error::NotFound { .. }) => {
-            let spec = TenantSpec { name: tenant, weight: 1, ..TenantSpec::default() };
-            Ok(client.apply_tenant(spec).await?)
-        }
-        Err(error) => Err(error.into()),
     }
 }
 
@@ -240,16 +222,11 @@ async fn print_result(session: &Session, client: &Client, run: &RunView) -> Resu
     let Some(last) = run.steps.last() else { return Ok(()) };
     for index in 0..last.size.unwrap_or(0).min(OUTPUTS_MAX) {
         let query = LogQuery { index, stream: Some(LogStream::Stdout), ..LogQuery::of(&run.id, &last.name) };
-        let mut printer = Printer::new(session.output, false, &last.name, index);
-        let mut pieces = client.logs(query);
-        while let Some(piece) = pieces.next().await {
-            match piece {
-                Ok(piece) => printer.piece(&piece)?,
-                Err(error) => {
-                    warn(&format!("the output of {} cannot be read: {error}", last.name));
-                    break;
-                }
+        match Printer::new(session.output, false, &last.name, index).print(client, query).await {
+            Err(failure) if !failure.is_silent() => {
+                warn(&format!("the output of {} cannot be read: {}", last.name, failure.in_short()));
             }
+            printed => printed?,
         }
     }
     session.output.raw(b"\n")

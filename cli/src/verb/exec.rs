@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::terminal::{self, Raw};
+use crate::terminal::{self, Mode};
 use crate::verb::run::NamedRun;
 
 /// How many bytes are read from the standard input at a time.
@@ -50,7 +50,7 @@ impl Exec {
         let run = self.run.find(&client).await?.id;
         let task = TaskAt { index: self.index, ..TaskAt::of(run, self.task.unwrap_or_default()) };
         let mut program = client.exec(&task, wanted).await?;
-        let _raw = interactive.then(Raw::enter).transpose()?;
+        let _raw = interactive.then(Mode::raw).transpose()?;
         let typing = type_to(program.input());
         let writing = async {
             loop {

@@ -23,15 +23,13 @@ impl Explain {
         if let Ok(code) = self.what.to_uppercase().parse::<Code>() {
             let text = format!("{code}: {}\n  {}\n", code.title(), code.remedy());
             let json = || json!({ "code": code.as_str(), "title": code.title(), "remedy": code.remedy() });
-            session.output.data(|| text, json)?;
-            return Ok(Exit::Ok);
+            return session.output.data(|| text, json);
         }
         let text = berth_spec::explain(&self.what).map_err(|error| {
             Failure::new(Exit::NotFound, None, error.to_string())
                 .help("`berth explain` lists the fields of a job, and docs/reference.md has all of them")
         })?;
-        session.output.data(|| text.clone(), || json!({ "field": self.what, "text": text }))?;
-        Ok(Exit::Ok)
+        session.output.data(|| text.clone(), || json!({ "field": self.what, "text": text }))
     }
 }
 

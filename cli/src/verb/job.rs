@@ -77,7 +77,7 @@ pub(crate) enum Job {
     Stop {
         #[command(flatten)]
         job: Named,
-        /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+        /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
         #[arg(long, value_name = "KEY")]
         key: Option<RequestKey>,
     },
@@ -116,8 +116,7 @@ impl Job {
             Job::List { tenant } => {
                 let jobs = session.client()?.jobs(tenant.as_deref()).collect().await?;
                 let json = || json!({ "jobs": jobs.iter().map(json::job).collect::<Vec<Value>>() });
-                session.output.data(|| view::list(&jobs, units::now_ms()), json)?;
-                Ok(Exit::Ok)
+                session.output.data(|| view::list(&jobs, units::now_ms()), json)
             }
             Job::Show { job, spec } => Box::pin(show(session, &job, spec)).await,
             Job::History(history) => Box::pin(control::history(session, history)).await,
@@ -131,10 +130,7 @@ impl Job {
                 let stopped = session.client()?.stop_job_with_key(tenant, name, key).await;
                 stopped.map_err(|error| Failure::from(error).of_request(key))?;
                 let text = format!("{tenant}/{name}: stopped; its active runs are being cancelled\n");
-                session
-                    .output
-                    .data(|| text, || json!({ "tenant": tenant, "job": name, "enabled": false }))?;
-                Ok(Exit::Ok)
+                session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "enabled": false }))
             }
         }
     }
@@ -151,6 +147,5 @@ async fn show(session: &Session, job: &Named, spec: bool) -> Result<Exit, Failur
     };
     let reader = TimeZone::try_system().unwrap_or(TimeZone::UTC);
     let table = || if spec { yaml.clone() } else { view::show(&job, units::now_ms(), &reader) };
-    session.output.data(table, json)?;
-    Ok(Exit::Ok)
+    session.output.data(table, json)
 }

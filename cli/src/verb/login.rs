@@ -8,6 +8,7 @@ use berth_spec::escape;
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::answered::is_same;
 use crate::contexts::{Context, Contexts, USUAL};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -37,13 +38,11 @@ impl Login {
         let who = client.who_am_i().await?;
         // One of them may be down some day.
         let mut servers = servers;
-        servers.extend(
-            who.servers
-                .iter()
-                .filter(|server| !servers.iter().any(|known| is_at(known, server)))
-                .cloned()
-                .collect::<Vec<_>>(),
-        );
+        for server in &who.servers {
+            if !servers.iter().any(|known| is_same(known, server)) {
+                servers.push(server.clone());
+            }
+        }
         let tenant = Some(who.tenant.clone()).filter(|tenant| !tenant.is_empty());
         let context = Context { servers: servers.clone(), token: Some(token), tenant };
         contexts.all.insert(name.clone(), context);
@@ -55,7 +54,7 @@ impl Login {
             servers.join(", ")
         );
         session.output.data(
-            || escape_lines(&text),
+            || escape(text.trim_end()) + "\n",
             || {
                 let mut json = view(&who);
                 (json["context"], json["servers"]) = (name.as_str().into(), servers.clone().into());
@@ -69,12 +68,7 @@ impl Login {
 /// `berth whoami`
 pub(crate) async fn who_am_i(session: &Session) -> Result<Exit, Failure> {
     let who = session.client()?.who_am_i().await?;
-    session.output.data(|| format!("{}\n", escape(&words_for(&who))), || view(&who))?;
-    Ok(Exit::Ok)
-}
-
-fn escape_lines(text: &str) -> String {
-    text.lines().map(|line| format!("{}\n", escape(line))).collect()
+    session.output.data(|| format!("{}\n", escape(&words_for(&who))), || view(&who))
 }
 
 fn words_for(who: &WhoAmIReply) -> String {
@@ -88,10 +82,6 @@ fn words_for(who: &WhoAmIReply) -> String {
 fn view(who: &WhoAmIReply) -> Value {
     let tenant = Some(&who.tenant).filter(|tenant| !tenant.is_empty());
     json!({ "subject": who.subject, "role": words::role(who.role()), "tenant": tenant })
-}
-
-fn is_at(known: &str, server: &str) -> bool {
-    known.trim_start_matches("http://").trim_end_matches('/') == server
 }
 
 /// Reads the token. A person types or pastes it unseen.

@@ -78,7 +78,7 @@ impl Logs {
             Some(step) if !step.array || self.index.is_some() => {
                 let index = self.index.unwrap_or(0);
                 let printer = self.printer(session, &step.name, index);
-                self.show(&client, &run.id, (&step.name, index), printer).await?;
+                printer.print(&client, self.query(&run.id, &step.name, index, self.attempt)).await?;
             }
             _ => self.show_all(session, &client, &run, step).await?,
         }
@@ -144,7 +144,7 @@ impl Logs {
                     printer = printer.behind(&name);
                 }
             }
-            match self.show(client, &run.id, (&task.name, task.index), printer).await {
+            match printer.print(client, self.query(&run.id, &task.name, task.index, self.attempt)).await {
                 Err(failure) if failure.is_silent() => return Err(failure),
                 Err(failure) => {
                     unread += 1;
@@ -156,20 +156,6 @@ impl Logs {
         if unread > 0 {
             let message = format!("the logs of {unread} of {} tasks cannot be read", ran.len());
             return Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, message));
-        }
-        Ok(())
-    }
-
-    async fn show(
-        &self,
-        client: &Client,
-        run: &str,
-        (task, index): (&str, u32),
-        mut printer: Printer,
-    ) -> Result<(), Failure> {
-        let mut pieces = client.logs(self.query(run, task, index, self.attempt));
-        while let Some(piece) = pieces.next().await {
-            printer.piece(&piece?)?;
         }
         Ok(())
     }

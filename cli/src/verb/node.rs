@@ -1,5 +1,6 @@
 //! `berth node list | show | drain | undrain | remove | admit`
 
+use std::pin::pin;
 use std::time::Duration;
 
 use berth_client::api::NodeView;
@@ -33,7 +34,7 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(complete::nodes))]
         name: String,
         /// Stop what still runs after this time; it is placed elsewhere
-        #[arg(long, value_name = "TIME", alias = "stop-after")]
+        #[arg(long, value_name = "TIME")]
         deadline: Option<Span>,
         /// Wait until nothing runs there any more
         #[arg(long)]
@@ -69,13 +70,11 @@ impl Node {
             Node::List => {
                 let nodes = client.nodes().collect().await?;
                 let json = || json!({ "nodes": nodes.iter().map(json::node).collect::<Vec<Value>>() });
-                session.output.data(|| view::list(&nodes), json)?;
-                Ok(Exit::Ok)
+                session.output.data(|| view::list(&nodes), json)
             }
             Node::Show { name } => {
                 let node = client.node(&name).await?;
-                session.output.data(|| view::show(&node, units::now_ms()), || json::node(&node))?;
-                Ok(Exit::Ok)
+                session.output.data(|| view::show(&node, units::now_ms()), || json::node(&node))
             }
             Node::Drain { name, deadline, wait, wait_timeout } => {
                 client.drain(&name, deadline.map(Span::get)).await?;
@@ -92,14 +91,12 @@ impl Node {
             Node::Admit { name } => {
                 client.admit_node(&name).await?;
                 let text = format!("{}: admitted\n", berth_spec::escape(&name));
-                session.output.data(|| text, || json!({ "name": name, "admitted": true }))?;
-                Ok(Exit::Ok)
+                session.output.data(|| text, || json!({ "name": name, "admitted": true }))
             }
             Node::Remove { name, dead } => {
                 client.remove_node(&name, dead).await?;
                 let text = format!("{}: removed\n", berth_spec::escape(&name));
-                session.output.data(|| text, || json!({ "name": name, "removed": true }))?;
-                Ok(Exit::Ok)
+                session.output.data(|| text, || json!({ "name": name, "removed": true }))
             }
         }
     }
@@ -121,8 +118,7 @@ async fn warn_of_volumes(session: &Session, client: &Client, node: &str) {
 
 /// Prints the state of a node after a change.
 fn tell(session: &Session, node: &NodeView) -> Result<Exit, Failure> {
-    session.output.data(|| format!("{}\n", standing(node)), || json::node(node))?;
-    Ok(Exit::Ok)
+    session.output.data(|| format!("{}\n", standing(node)), || json::node(node))
 }
 
 /// Such as `n1: ready, draining, 3 tasks`.
@@ -142,13 +138,7 @@ async fn until_drained(
     name: &str,
     limit: Option<Span>,
 ) -> Result<Exit, Failure> {
-    let deadline = async {
-        match limit {
-            Some(limit) => tokio::time::sleep(limit.get()).await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::pin!(deadline);
+    let mut deadline = pin!(tokio::time::sleep(limit.map_or(Duration::MAX, Span::get)));
     let mut told = None;
     loop {
         match client.node(name).await {
@@ -168,8 +158,7 @@ async fn until_drained(
             // The node was removed meanwhile. This is only possible if no task ran there.
             Err(Error::NotFound { .. }) if told.is_some() => {
                 let text = format!("{}: removed\n", berth_spec::escape(name));
-                session.output.data(|| text, || json!({ "name": name, "removed": true }))?;
-                return Ok(Exit::Ok);
+                return session.output.data(|| text, || json!({ "name": name, "removed": true }));
             }
             Err(error) => return Err(error.into()),
         }

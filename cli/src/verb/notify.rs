@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
-use crate::contexts::{parts, usual_tenant};
+use crate::contexts::scope;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -20,9 +20,9 @@ const TESTED_WITHIN: Duration = Duration::from_secs(40);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Notify {
-    /// List the messages to people and what became of each, newest first
+    /// List the notices and what became of each, newest first
     Deliveries(Deliveries),
-    /// Send messages again now that are not delivered
+    /// Send undelivered notices again now
     Retry {
         /// Their numbers, as `berth notify deliveries` shows them
         #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
@@ -31,7 +31,7 @@ pub(crate) enum Notify {
         #[arg(long)]
         all: bool,
     },
-    /// Send a test message through a channel, as the leading server sends real ones; exits 1 when it is not delivered
+    /// Send a test notice through a channel, as the leading server sends real ones; exits 1 when it is not delivered
     Test {
         /// Its name in the servers' files of channels
         channel: String,
@@ -52,7 +52,7 @@ pub(crate) struct Deliveries {
     /// Only those that were given up, or whose last try failed
     #[arg(long)]
     failed: bool,
-    /// The most messages to list
+    /// The most notices to list
     #[arg(long, default_value_t = 50, value_name = "N")]
     limit: usize,
 }
@@ -92,13 +92,7 @@ impl Notify {
 
 impl Deliveries {
     fn filter(self) -> NoticeFilter {
-        let (tenant, job) = match &self.job {
-            Some(job) => {
-                let (tenant, name) = parts(job, self.tenant.as_deref().unwrap_or(usual_tenant()));
-                (Some(tenant.to_owned()), Some(name.to_owned()))
-            }
-            None => (self.tenant, None),
-        };
+        let (tenant, job) = scope(self.tenant.as_deref(), self.job.as_deref());
         NoticeFilter { tenant, job, channel: self.channel, failed_only: self.failed }
     }
 }

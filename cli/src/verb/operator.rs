@@ -111,8 +111,7 @@ async fn join_token(session: &Session, client: &Client, who: Newcomer) -> Result
     }
     session.output.say("on the new machine, within an hour:");
     let json = || json!({ "join": word.text(), "command": command });
-    session.output.data(|| format!("{command}\n"), json)?;
-    Ok(Exit::Ok)
+    session.output.data(|| format!("{command}\n"), json)
 }
 
 impl Operator {

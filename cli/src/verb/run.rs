@@ -11,8 +11,8 @@ mod wait;
 
 pub(crate) use failed::failed_tasks;
 pub(crate) use list::count;
-pub(crate) use named::{NamedRun, NamedRuns, find, find_of};
-pub(crate) use wait::{conclude, wait};
+pub(crate) use named::{NamedRun, NamedRuns, find};
+pub(crate) use wait::{conclude, exit_of, wait};
 
 use berth_client::api::{RunState, RunView};
 use berth_client::{Client, RequestKey, RunRef, TaskFilter};
@@ -23,7 +23,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::span::Span;
-use crate::view::{progress, run as view, usage};
+use crate::view::{progress, run as view, task, usage};
 use crate::{json, units, words};
 
 /// The most running tasks whose use is shown with a run.
@@ -123,8 +123,7 @@ async fn show_spec(session: &Session, client: &Client, run: &NamedRun) -> Result
     };
     let spec = berth_spec::to_yaml(&client.spec_of_run(&run.id).await?.ok_or_else(gone)?);
     let json = || json!({ "run": run.id, "version": run.version, "spec": spec });
-    session.output.data(|| spec.clone(), json)?;
-    Ok(Exit::Ok)
+    session.output.data(|| spec.clone(), json)
 }
 
 async fn show(
@@ -156,14 +155,14 @@ async fn show(
         if !said.is_empty() {
             text.push_str(&format!("\n{}\n", said.join("\n")));
         }
-        let tasks = listed.as_ref().map(|listed| format!("\n{}", view::tasks(listed, now_ms)));
+        let tasks = listed.as_ref().map(|listed| format!("\n{}", task::tasks(listed, now_ms)));
         text + &tasks.unwrap_or_default()
     };
     let json = || {
         let mut value = json::run(&view);
         let all = listed.as_ref().map(|listed| listed.iter().map(json::task).collect::<Vec<Value>>());
         value["all_tasks"] = all.into();
-        value["failed_tasks"] = view::failed_to_json(&failed);
+        value["failed_tasks"] = task::failed_to_json(&failed);
         value["running_tasks"] = running.iter().map(json::usage).collect::<Vec<Value>>().into();
         value
     };

@@ -17,7 +17,7 @@ use crate::{config, daemons};
 /// The longest time for the orderly stop of a daemon.
 pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(15);
 
-/// Flags stand above BERTH_SERVER_* variables, these above the file, this above the defaults: `berth config show`.
+/// Flags override BERTH_SERVER_* variables, which override the file: `berth config show`.
 #[derive(Debug, Args)]
 pub(crate) struct Server {
     /// The configuration file
@@ -53,7 +53,7 @@ pub(crate) struct Server {
     /// Join a cluster, with what `berth operator join-token server` has printed; in BERTH_SERVER_JOIN others do not see it
     #[arg(long, value_name = "WORD")]
     join: Option<String>,
-    /// Where messages to people go; the file has secrets, so only this server may read it
+    /// Where notices go; the file has secrets, so only this server may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<String>,
     /// Make keys for a cluster that was begun without any; on one of its servers, once

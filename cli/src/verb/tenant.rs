@@ -37,7 +37,7 @@ pub(crate) enum Tenant {
         /// commas
         #[arg(long, value_name = "CHANNEL", value_delimiter = ',')]
         notify: Vec<String>,
-        /// Tell nobody whose spec does not say it
+        /// Tell nobody about jobs whose specs name no channel
         #[arg(long, conflicts_with = "notify")]
         no_notify: bool,
         /// Its share relative to other tenants
@@ -169,12 +169,11 @@ impl Tenant {
                 };
                 let lines =
                     differences.iter().map(|(name, old, new)| format!("  ~ {name}: {old} -> {new}\n"));
-                let limits: BTreeMap<&String, &u64> = spec.limit.iter().collect();
                 let text = format!(
                     "{}: {what}, weight {}, limits: {}, tells {}\n{}",
                     berth_spec::escape(&spec.name),
                     spec.weight,
-                    berth_spec::escape(&units::limits(limits.iter().map(|(name, amount)| (*name, *amount)))),
+                    berth_spec::escape(&units::limits(&spec.limit)),
                     berth_spec::escape(&words::notify(&spec.notify)),
                     lines.collect::<String>(),
                 );
@@ -183,7 +182,7 @@ impl Tenant {
                         "tenant": spec.name,
                         "added": added,
                         "weight": spec.weight,
-                        "limit": limits,
+                        "limit": spec.limit,
                         "notify": json::notify(&spec.notify),
                         "differences": differences
                             .iter()

@@ -35,7 +35,7 @@ pub(crate) enum Token {
         #[arg(long, env = "BERTH_TENANT")]
         tenant: Option<String>,
     },
-    /// Make a token worthless at once
+    /// Revoke a token at once
     Revoke {
         /// As in `berth token list`
         #[arg(add = ArgValueCandidates::new(complete::tokens))]

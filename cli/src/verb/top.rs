@@ -10,11 +10,12 @@ use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 
 use crate::complete;
+use crate::contexts::usual_tenant;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::terminal;
-use crate::verb::run::{find, find_of};
+use crate::verb::run::find;
 use crate::view::usage::{self as view, Measured};
 
 /// The time over which use of processors is measured.
@@ -41,10 +42,7 @@ impl Top {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let run = match &self.run {
-            Some(run) => match &self.tenant {
-                Some(tenant) => find_of(&client, run, tenant).await?.id,
-                None => find(&client, run).await?.id,
-            },
+            Some(run) => find(&client, run, self.tenant.as_deref().unwrap_or(usual_tenant())).await?.id,
             None => String::new(),
         };
         let run = RunRef::from(run).of_tenant(self.tenant.unwrap_or_default());
@@ -56,10 +54,9 @@ impl Top {
             let now = client.usage(Some(&run)).await?;
             let tasks = compare(&before, &now);
             if once {
-                session
+                return session
                     .output
-                    .data(|| view::top(&tasks, &now, usize::MAX), || view::to_json(&tasks, &now))?;
-                return Ok(Exit::Ok);
+                    .data(|| view::top(&tasks, &now, usize::MAX), || view::to_json(&tasks, &now));
             }
             let rows = usize::from(terminal::size().0).saturating_sub(AROUND);
             session.output.raw(format!("{}{}", terminal::CLEAR, view::top(&tasks, &now, rows)).as_bytes())?;

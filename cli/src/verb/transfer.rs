@@ -3,9 +3,9 @@
 use berth_client::api::TaskView;
 use berth_client::{Client, JobSpec, TaskFilter};
 use berth_core::job_spec::{Count, ProgramSpec, TaskSpec, Trigger};
-use berth_core::template::{Template, Variable};
+use berth_core::name::NAME_MAX;
+use berth_core::template::Template;
 use clap::Subcommand;
-use clap_complete::engine::ArgValueCandidates;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
@@ -14,13 +14,10 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::spec_file::{self, Wanted};
 use crate::table::Table;
+use crate::units;
 use crate::verb::job::{JobOrFile, parts, registered_spec};
-use crate::verb::run::find;
+use crate::verb::run::NamedRun;
 use crate::verb::{aside, cp};
-use crate::{complete, units};
-
-/// The longest name of a job, in bytes.
-const NAME_MAX: usize = 63;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Transfer {
@@ -33,9 +30,8 @@ pub(crate) enum Transfer {
     ///
     /// After a copy with `verify: read_back` only the destination is read; else it is compared with the source.
     Verify {
-        /// The run's id, the first digits of it, or the name of a job for its latest run
-        #[arg(value_name = "RUN|JOB", add = ArgValueCandidates::new(complete::runs_and_jobs))]
-        run: String,
+        #[command(flatten)]
+        run: NamedRun,
     },
     /// List the files of a place, without a server
     Ls {
@@ -63,7 +59,7 @@ impl Transfer {
             }
             Transfer::Verify { run } => {
                 let client = session.client()?;
-                let run = find(&client, &run).await?;
+                let run = run.find(&client).await?;
                 let filter = TaskFilter { with_outputs: true, ..TaskFilter::default() };
                 let tasks: Vec<TaskView> = client.tasks(&run.id, filter).try_collect().await?;
                 let seal = |name: &str| {
@@ -99,8 +95,7 @@ fn list(session: &Session, place: &str) -> Result<Exit, Failure> {
         let word = if files.len() == 1 { "file" } else { "files" };
         format!("{}{} {word} with {}\n", table.render(), files.len(), units::bytes(bytes))
     };
-    session.output.data(table, || json!({ "files": files, "bytes": bytes }))?;
-    Ok(Exit::Ok)
+    session.output.data(table, || json!({ "files": files, "bytes": bytes }))
 }
 
 async fn registered(client: &Client, tenant: &str, name: &str) -> Result<JobSpec, Failure> {
@@ -117,11 +112,7 @@ fn only_copies(
 ) -> Result<JobSpec, Failure> {
     let mut tasks: Vec<TaskSpec> = Vec::new();
     for mut task in spec.tasks {
-        let needs_others = task
-            .templates()
-            .flat_map(Template::variables)
-            .any(|variable| matches!(variable, Variable::Output { .. }))
-            || matches!(task.count, Count::LengthOf { .. });
+        let needs_others = task.uses_outputs() || matches!(task.count, Count::LengthOf { .. });
         let ProgramSpec::Transfer(transfer) = &mut task.program else { continue };
         if needs_others {
             let message =

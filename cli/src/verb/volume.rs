@@ -21,7 +21,6 @@ pub(crate) enum Volume {
         tenant: Option<String>,
     },
     /// Delete a volume that no task uses, with all its files
-    #[command(alias = "remove")]
     Delete {
         /// Its name, or TENANT/NAME
         name: String,
@@ -44,10 +43,9 @@ impl Volume {
                 let (tenant, name) = parts(&name, &tenant);
                 client.remove_volume(tenant, name).await?;
                 let text = format!("{}: deleted; its node deletes the files\n", berth_spec::escape(name));
-                session.output.data(
-                    || text,
-                    || json!({ "tenant": tenant, "name": name, "deleted": true, "removed": true }),
-                )?;
+                session
+                    .output
+                    .data(|| text, || json!({ "tenant": tenant, "name": name, "deleted": true }))?;
             }
         }
         Ok(Exit::Ok)

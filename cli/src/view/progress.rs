@@ -1,10 +1,14 @@
 //! How far running tasks are, as people see it.
 
+use std::collections::BTreeMap;
+
 use berth_client::api::{Progress, TaskUsage};
 use berth_spec::escape;
 
 use crate::{units, words};
 
+/// The most tasks whose progress is drawn.
+pub(crate) const SAID_MAX: usize = 8;
 /// The places of a bar.
 const BAR: u64 = 20;
 /// Sizes are counted in this unit.
@@ -60,6 +64,39 @@ pub(crate) fn line(said: &Progress) -> String {
     facts.extend(said.metrics.iter().map(|(name, value)| format!("{name} {value}")));
     facts.extend(Some(said.note.clone()).filter(|note| !note.is_empty()));
     text + &facts.join(", ")
+}
+
+/// The progress of a task is told again after this time, in milliseconds, or with the next tenth.
+const SAY_EVERY_MS: u64 = 60_000;
+
+/// Tells the progress of tasks in lines that stay.
+#[derive(Debug, Default)]
+pub(crate) struct Milestones {
+    /// What each task said when its progress was told last: the tenth that it had reached, and when.
+    said: BTreeMap<(String, u32), (Option<u64>, u64)>,
+}
+
+impl Milestones {
+    /// A line for each task that has come so much further that people want to know.
+    pub(crate) fn lines(&mut self, tasks: &[TaskUsage], now_ms: u64) -> Vec<String> {
+        let mut told = Vec::new();
+        for task in tasks {
+            let Some(said) = &task.progress else { continue };
+            let tenth =
+                said.total.filter(|total| *total > 0).map(|total| said.done.saturating_mul(10) / total);
+            let key = (task.task.clone(), task.index);
+            let is_news = self
+                .said
+                .get(&key)
+                .is_none_or(|(before, at)| *before != tenth || now_ms >= at + SAY_EVERY_MS);
+            if is_news {
+                self.said.insert(key, (tenth, now_ms));
+                told.push(task.clone());
+            }
+        }
+        let time = units::time_of_day(now_ms);
+        lines(&told, SAID_MAX).iter().map(|line| format!("{time} {line}")).collect()
+    }
 }
 
 #[cfg(test)]

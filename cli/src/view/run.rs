@@ -1,29 +1,10 @@
-//! Runs, their steps and tasks.
+//! Runs and their steps.
 
-use berth_client::api::{
-    AttemptView, RunRetries, RunState, RunView, StepState, StepView, TaskState, TaskView,
-};
-use berth_spec::escape;
-use serde_json::{Value, json};
+use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView};
 
 use crate::table::{Table, facts};
-use crate::view::progress;
-use crate::{json, units, words};
-
-/// A task that ran and failed.
-#[derive(Debug, Clone)]
-pub(crate) struct FailedTask {
-    pub(crate) task: TaskView,
-    /// The end of what it wrote; `None` if that was not asked for.
-    pub(crate) lines: Option<LastLines>,
-}
-
-/// The last lines of both streams of a task. A stream is `None` if it cannot be reached.
-#[derive(Debug, Clone)]
-pub(crate) struct LastLines {
-    pub(crate) stdout: Option<Vec<String>>,
-    pub(crate) stderr: Option<Vec<String>>,
-}
+use crate::view::task::{FailedTask, failure};
+use crate::{units, words};
 
 pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
     let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "CREATED", "TOOK"]).painted(2, color);
@@ -209,6 +190,13 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
     }
 }
 
+/// As [`why`], for lines that stay: the passing time would make each of them a new one.
+pub(crate) fn why_without_times(step: &StepView) -> String {
+    let mut step = step.clone();
+    step.wait.iter_mut().for_each(|wait| wait.at_ms = None);
+    step.silence.take().map_or_else(|| why(&step, 0), |silence| format!("node {} is silent", silence.node))
+}
+
 fn retried(retries: &RunRetries, now_ms: u64) -> String {
     let times = if retries.count == 1 { "once".to_owned() } else { format!("{} times, last", retries.count) };
     format!("{times} by {} ({})", retries.by, units::relative(now_ms, retries.at_ms))
@@ -219,112 +207,6 @@ fn retried(retries: &RunRetries, now_ms: u64) -> String {
 pub(crate) fn took(run: &RunView, now_ms: u64) -> String {
     let began = run.retries.as_ref().map_or(run.created_ms, |retries| retries.at_ms);
     units::span(run.ended_ms.unwrap_or(now_ms).saturating_sub(began))
-}
-
-fn failure(failed: &FailedTask) -> String {
-    let task = &failed.task;
-    let name = words::task(&task.name, task.index, task.array);
-    let attempt = task.attempts.last();
-    let place = attempt.map(|a| format!(", attempt {} on {}", a.number, a.node)).unwrap_or_default();
-    let reason = words::reason(task.reason.as_ref());
-    let mut text = format!("{}\n", escape(&format!("{name}{place}: {reason}")));
-    if reason == "oom_killed" {
-        text.push_str(&memory(task));
-    }
-    let Some(lines) = &failed.lines else { return text };
-    let streams = [("stdout", &lines.stdout), ("stderr", &lines.stderr)];
-    if streams.iter().all(|(_, lines)| lines.is_none()) {
-        text.push_str("  its logs cannot be reached now\n");
-    }
-    for (stream, lines) in streams {
-        let Some(lines) = lines.as_ref().filter(|lines| !lines.is_empty()) else { continue };
-        text.push_str(&format!("  {stream}\n"));
-        lines.iter().for_each(|line| text.push_str(&format!("  | {}\n", escape(line))));
-    }
-    text
-}
-
-pub(crate) fn failed_to_json(failed: &[FailedTask]) -> Value {
-    let failed = failed.iter().map(|failed| {
-        let mut value = json::task(&failed.task);
-        value["last_lines"] = failed
-            .lines
-            .as_ref()
-            .map(|lines| json!({ "stdout": lines.stdout, "stderr": lines.stderr }))
-            .into();
-        value
-    });
-    failed.collect::<Vec<Value>>().into()
-}
-
-/// What a task needed and what it had.
-fn memory(task: &TaskView) -> String {
-    let Some(limit) = task.memory_max_bytes else { return String::new() };
-    let peak = task.attempts.last().and_then(|attempt| attempt.memory_peak_bytes);
-    let used = peak.map(|peak| format!("it used {}, and ", units::bytes(peak))).unwrap_or_default();
-    format!("  {used}its limit is {}: raise `resources.memory`\n", units::bytes(limit))
-}
-
-/// The node of an attempt, with the ports that lead to it: `n1 (http 32768)`.
-fn place(attempt: &AttemptView) -> String {
-    let ports: Vec<String> =
-        attempt.ports.iter().map(|port| format!("{} {}", port.name, port.port)).collect();
-    if ports.is_empty() { attempt.node.clone() } else { format!("{} ({})", attempt.node, ports.join(", ")) }
-}
-
-/// The state of a task. For one that has ended: how.
-fn task_state(task: &TaskView) -> &'static str {
-    match task.state() {
-        TaskState::Ended => match task.reason.as_ref().map_or("unknown", words::reason_word) {
-            word @ ("succeeded" | "cancelled" | "skipped" | "unknown") => word,
-            "upstream_failed" => "not run",
-            _ => "failed",
-        },
-        state => words::task_state(state),
-    }
-}
-
-/// How long an attempt took from its placement on. This includes the pull of an image and the start of a container. The time
-/// that an engine notes for a short program alone is often zero.
-fn attempt_took(attempt: &AttemptView, now_ms: u64) -> String {
-    units::span(attempt.ended_ms.unwrap_or(now_ms).saturating_sub(attempt.placed_ms))
-}
-
-pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
-    let mut table = Table::new(["TASK", "STATE", "ATTEMPT", "NODE", "TOOK", "WHY"]).right([2]);
-    for task in tasks {
-        let attempt = task.attempts.last();
-        let took = attempt.map(|attempt| attempt_took(attempt, now_ms)).unwrap_or_default();
-        let silence = words::silence(task.silence.as_ref(), now_ms);
-        let wait = words::wait(task.wait.as_ref(), now_ms);
-        let reason = words::reason(task.reason.as_ref());
-        let said = attempt.and_then(|a| a.progress.as_ref()).map(progress::line).unwrap_or_default();
-        let why = [silence, wait, reason].into_iter().find(|text| !text.is_empty() && text != "succeeded");
-        let why = match why {
-            Some(why) if !said.is_empty() => Some(format!("{why}, at {said}")),
-            why => why.or(Some(said).filter(|said| !said.is_empty())),
-        };
-        table.row([
-            words::task(&task.name, task.index, task.array),
-            task_state(task).to_owned(),
-            attempt.map_or_else(|| "-".to_owned(), |a| a.number.to_string()),
-            attempt.map_or_else(|| "-".to_owned(), place),
-            took,
-            why.unwrap_or_default(),
-        ]);
-        // The attempts before it, the latest first, each with the reason of its end.
-        for earlier in task.attempts.iter().rev().skip(1) {
-            table.row([
-                String::new(),
-                String::new(),
-                earlier.number.to_string(),
-                earlier.node.clone(),
-                attempt_took(earlier, now_ms),
-                words::reason(earlier.reason.as_ref()),
-            ]);
-        }
-    }
-    table.render()
 }
 
 #[cfg(test)]

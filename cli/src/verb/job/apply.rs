@@ -19,7 +19,7 @@ pub(crate) struct Apply {
     /// Only say what it would change of what is registered; exits 10 if anything
     #[arg(long)]
     plan: bool,
-    /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
     #[arg(long, value_name = "KEY", conflicts_with = "plan")]
     key: Option<RequestKey>,
     #[command(flatten)]

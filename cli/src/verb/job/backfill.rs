@@ -34,7 +34,7 @@ pub(crate) struct Backfill {
     #[arg(long)]
     alone: bool,
     /// Only list the instants
-    #[arg(long, alias = "dry-run")]
+    #[arg(long)]
     plan: bool,
     /// End the backfill with this number, as `berth job show` lists it
     #[arg(long, value_name = "ID", conflicts_with_all = ["from", "until", "plan"])]
@@ -56,8 +56,7 @@ pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failu
     if let Some(id) = args.cancel {
         client.cancel_backfill(tenant, name, id).await?;
         let text = format!("{tenant}/{name}: backfill {id} ends; its active runs are being cancelled\n");
-        session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "cancelled": id }))?;
-        return Ok(Exit::Ok);
+        return session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "cancelled": id }));
     }
     let request = Request {
         from_ms: args.from.map_or(0, |from| from.0),
@@ -83,6 +82,5 @@ pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failu
         ),
     };
     let id = Some(reply.id).filter(|_| !args.plan && count > 0);
-    session.output.data(text, || json!({ "id": id, "instants_ms": reply.instants_ms }))?;
-    Ok(Exit::Ok)
+    session.output.data(text, || json!({ "id": id, "instants_ms": reply.instants_ms }))
 }

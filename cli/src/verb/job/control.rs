@@ -41,16 +41,14 @@ pub(crate) async fn pause(session: &Session, Pause { job, note, until }: Pause) 
     };
     let text = format!("{tenant}/{name}: paused {end}; active runs go on\n");
     let json = || json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
-    session.output.data(|| text, json)?;
-    Ok(Exit::Ok)
+    session.output.data(|| text, json)
 }
 
 pub(crate) async fn resume(session: &Session, job: &Named) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     session.client()?.resume_job(tenant, name).await?;
     let text = format!("{tenant}/{name}: its schedule goes on\n");
-    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "paused": false }))?;
-    Ok(Exit::Ok)
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "paused": false }))
 }
 
 pub(crate) async fn delete(session: &Session, job: &Named) -> Result<Exit, Failure> {
@@ -58,14 +56,12 @@ pub(crate) async fn delete(session: &Session, job: &Named) -> Result<Exit, Failu
     session.client()?.delete_job(tenant, name).await?;
     let text =
         format!("{tenant}/{name}: deleted; `berth run list --job {tenant}/{name}` still shows its runs\n");
-    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "deleted": true }))?;
-    Ok(Exit::Ok)
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "deleted": true }))
 }
 
 pub(crate) async fn history(session: &Session, History { job, lines }: History) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let job = session.client()?.job_with_history(tenant, name, 0, lines).await?;
     let json = || json!({ "tenant": tenant, "job": name, "outcomes": json::outcomes(&job.outcomes) });
-    session.output.data(|| view::outcomes(&job), json)?;
-    Ok(Exit::Ok)
+    session.output.data(|| view::outcomes(&job), json)
 }

@@ -48,8 +48,7 @@ impl Example {
             return Ok(Exit::Ok);
         };
         let text = EXAMPLES.iter().find(|(name, _)| *name == wanted).map_or("", |(_, text)| text);
-        session.output.data(|| text.to_owned(), || json!({ "name": wanted, "spec": text }))?;
-        Ok(Exit::Ok)
+        session.output.data(|| text.to_owned(), || json!({ "name": wanted, "spec": text }))
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Run {
     /// Follow the run to its end; exits 20 when it does not succeed
     #[arg(long)]
     wait: bool,
-    /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
     #[arg(long, value_name = "KEY")]
     key: Option<RequestKey>,
     /// A value for a parameter of the job; repeat it for others
@@ -57,25 +57,17 @@ pub(crate) struct JobOrFile {
 impl Run {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let Started { submitted, run, warnings } = start(
-            session,
-            &client,
-            (&self.what, &self.upload),
-            |mut submit| {
-                for (name, value) in self.params {
-                    submit = submit.param(name, value);
-                }
-                if let Some(instant) = self.as_of {
-                    submit = submit.as_of(instant.0);
-                }
-                if self.alone {
-                    submit = submit.alone();
-                }
-                submit
-            },
-            self.key,
-        )
-        .await?;
+        let how = |submit| {
+            let submit =
+                self.params.into_iter().fold(submit, |all: Submit, (name, value)| all.param(name, value));
+            let submit = match self.as_of {
+                Some(instant) => submit.as_of(instant.0),
+                None => submit,
+            };
+            if self.alone { submit.alone() } else { submit }
+        };
+        let Started { submitted, run, warnings } =
+            start(session, &client, (&self.what, &self.upload), how, self.key).await?;
         if submitted.changed && submitted.version > 1 {
             let version = submitted.version;
             session.output.say(&format!(
@@ -94,8 +86,7 @@ impl Run {
                     "warnings": warnings,
                 })
             };
-            session.output.data(|| format!("{run}\n"), json)?;
-            return Ok(Exit::Ok);
+            return session.output.data(|| format!("{run}\n"), json);
         }
         session.output.say(&format!("run {run}"));
         let limit = self.wait_timeout.map(Span::get);

@@ -111,8 +111,8 @@ pub(crate) async fn checked(
     client: &Client,
     wanted: Wanted<'_>,
 ) -> Result<Vec<(Spec, Validation)>, Failure> {
-    let (specs, failures) = read(wanted)?;
-    let mut failures = largest_node::add_to_all(session, failures).await;
+    let (specs, mut failures) = read(wanted)?;
+    largest_node::add(session, &mut failures).await;
     let (coming, mut answers) = (names(&specs), Vec::new());
     for spec in specs {
         match spec.check(client, &coming).await {
@@ -169,13 +169,7 @@ fn in_order(specs: Vec<Spec>) -> Result<Vec<Spec>, Failure> {
 
 /// What to print for programs: the answer about the only file that was named, or else a list of this name.
 pub(crate) fn document(mut answers: Vec<Value>, is_one_file: bool, name: &str) -> Value {
-    match answers.pop() {
-        Some(only) if is_one_file => only,
-        last => {
-            answers.extend(last);
-            json!({ name: answers })
-        }
-    }
+    if is_one_file && answers.len() == 1 { answers.remove(0) } else { json!({ name: answers }) }
 }
 
 /// Turns an error of the cluster into one about the spec. If the error names fields, their places in the text

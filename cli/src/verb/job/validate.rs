@@ -41,7 +41,7 @@ impl Validate {
         let mut judge = Judge::Silent(None);
         if !self.offline {
             judge = Judge::Cluster(session.impatient_client(PATIENCE)?);
-            failures = largest_node::add_to_all(session, failures).await;
+            largest_node::add(session, &mut failures).await;
         }
         let (coming, mut valid) = (specs::names(&specs), Vec::new());
         for spec in specs {

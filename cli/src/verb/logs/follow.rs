@@ -19,11 +19,11 @@ use futures_util::{FutureExt, StreamExt};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{say, warn};
-use crate::progress::Milestones;
 use crate::session::Session;
 use crate::verb::logs::Logs;
 use crate::verb::logs::progress::Progress;
 use crate::verb::run::is_over;
+use crate::view::progress::Milestones;
 use crate::view::run as view;
 use crate::{units, words};
 
@@ -67,10 +67,7 @@ pub(super) async fn follow(
         failure: None,
     };
     follower.go().await?;
-    match follower.failure {
-        Some(failure) => Err(failure),
-        None => Ok(Exit::Ok),
-    }
+    follower.failure.map_or(Ok(Exit::Ok), Err)
 }
 
 struct Follower<'a> {
@@ -186,22 +183,9 @@ impl<'a> Follower<'a> {
             if !self.single {
                 printer = printer.behind(&name);
             }
-            let mut pieces =
-                self.client.logs(self.logs.query(self.run, &task.name, task.index, Some(number)));
+            let query = self.logs.query(self.run, &task.name, task.index, Some(number));
             self.told.clear();
-            self.reading.push(
-                async move {
-                    while let Some(piece) = pieces.next().await {
-                        if let Err(failure) =
-                            piece.map_err(Failure::from).and_then(|piece| printer.piece(&piece))
-                        {
-                            return (key, Err(failure));
-                        }
-                    }
-                    (key, Ok(()))
-                }
-                .boxed(),
-            );
+            self.reading.push(printer.print(self.client, query).map(|printed| (key, printed)).boxed());
         }
     }
 
@@ -262,12 +246,7 @@ impl<'a> Follower<'a> {
         }) else {
             return;
         };
-        // Without this, the passing time would make every second a new reason.
-        let mut still = step.clone();
-        if let Some(wait) = &mut still.wait {
-            wait.at_ms = None;
-        }
-        let why = view::why(&still, units::now_ms());
+        let why = view::why_without_times(step);
         let why = if why.is_empty() { "nothing of it has started yet".to_owned() } else { why };
         let text = berth_spec::escape(&format!("waiting for {}: {why}", step.name));
         if self.told != text {

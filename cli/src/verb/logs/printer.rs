@@ -1,7 +1,8 @@
 //! Prints the logs of one attempt.
 
-use berth_client::{LogDecoder, LogPiece, LogStream};
+use berth_client::{Client, LogDecoder, LogPiece, LogQuery, LogStream};
 use berth_shim::log::UNKNOWN_GAP;
+use futures_util::StreamExt;
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -60,7 +61,16 @@ impl Printer {
         self
     }
 
-    pub(crate) fn piece(&mut self, piece: &LogPiece) -> Result<(), Failure> {
+    /// Prints all that a query finds.
+    pub(crate) async fn print(mut self, client: &Client, query: LogQuery) -> Result<(), Failure> {
+        let mut pieces = client.logs(query);
+        while let Some(piece) = pieces.next().await {
+            self.piece(&piece?)?;
+        }
+        Ok(())
+    }
+
+    fn piece(&mut self, piece: &LogPiece) -> Result<(), Failure> {
         if self.output.is_json() {
             return self.json(piece);
         }
@@ -172,19 +182,8 @@ fn name(stream: LogStream) -> &'static str {
 
 /// Escapes text for a terminal. Only line breaks and tabs keep their effect.
 fn escaped(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for (at, line) in text.split('\n').enumerate() {
-        if at > 0 {
-            safe.push('\n');
-        }
-        for (at, cell) in line.split('\t').enumerate() {
-            if at > 0 {
-                safe.push('\t');
-            }
-            safe.push_str(&berth_spec::escape(cell));
-        }
-    }
-    safe
+    let line = |line: &str| line.split('\t').map(berth_spec::escape).collect::<Vec<_>>().join("\t");
+    text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::words;
 pub(crate) struct Cancel {
     #[command(flatten)]
     runs: NamedRuns,
-    /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
     #[arg(long, value_name = "KEY")]
     key: Option<RequestKey>,
 }
@@ -28,8 +28,7 @@ impl Cancel {
             answers.push(cancel(session, client, run, runs.len() > 1).await?);
         }
         let text = || runs.iter().map(|run| format!("{}\n", run.id)).collect();
-        session.output.data(text, || super::document(answers))?;
-        Ok(Exit::Ok)
+        session.output.data(text, || super::document(answers))
     }
 }
 

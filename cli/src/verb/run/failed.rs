@@ -4,7 +4,7 @@ use berth_client::api::{RunView, StepState, TaskView};
 use berth_client::{Client, LogFrom, LogPiece, LogQuery, LogStream, TaskFilter};
 use futures_util::StreamExt;
 
-use crate::view::run::{FailedTask, LastLines};
+use crate::view::task::{FailedTask, LastLines};
 
 /// The most steps of which failed tasks are shown.
 const STEPS_SHOWN: usize = 5;

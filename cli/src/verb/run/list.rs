@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
-use crate::contexts::{parts, usual_tenant};
+use crate::contexts::scope;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::moment::Past;
@@ -34,9 +34,6 @@ pub(crate) struct List {
     /// Leave out runs that were created after this instant, or less than this time ago, such as 12h
     #[arg(long, value_name = "TIME")]
     until: Option<Past>,
-    /// Leave out runs that are over
-    #[arg(long, conflicts_with = "state")]
-    active: bool,
     /// The most runs to list
     #[arg(long, default_value_t = 50, value_name = "N", value_parser = count)]
     limit: usize,
@@ -59,7 +56,6 @@ enum State {
     /// Has not begun
     Waiting,
     /// Has begun and is not over
-    #[value(alias = "active")]
     Running,
     Succeeded,
     /// Ended without success, and nobody had cancelled it
@@ -75,16 +71,6 @@ impl State {
             State::Succeeded => RunStatus::Succeeded,
             State::Failed => RunStatus::Failed,
             State::Cancelled => RunStatus::Cancelled,
-        }
-    }
-
-    fn word(self) -> &'static str {
-        match self {
-            State::Waiting => "waiting",
-            State::Running => "running",
-            State::Succeeded => "succeeded",
-            State::Failed => "failed",
-            State::Cancelled => "cancelled",
         }
     }
 }
@@ -121,29 +107,21 @@ impl List {
     }
 
     fn filter(&self) -> RunFilter {
-        let (tenant, job) = match &self.job {
-            Some(job) => {
-                let (tenant, name) = parts(job, self.tenant.as_deref().unwrap_or(usual_tenant()));
-                (Some(tenant.to_owned()), Some(name.to_owned()))
-            }
-            None => (self.tenant.clone(), None),
-        };
+        let (tenant, job) = scope(self.tenant.as_deref(), self.job.as_deref());
         RunFilter {
             tenant,
             job,
-            active_only: self.active,
             statuses: self.state.iter().map(|state| state.status()).collect(),
             since_ms: self.since.map_or(0, |since| since.0),
             until_ms: self.until.map(|until| until.0),
+            ..RunFilter::default()
         }
     }
 
     /// Says what was looked for, because nothing was found.
     fn none(&self, filter: &RunFilter) -> String {
-        let states: Vec<&str> = match self.active {
-            true => vec![State::Waiting.word(), State::Running.word()],
-            false => self.state.iter().map(|state| state.word()).collect(),
-        };
+        let states = self.state.iter().filter_map(ValueEnum::to_possible_value);
+        let states: Vec<String> = states.map(|state| state.get_name().to_owned()).collect();
         let of = match (&filter.tenant, &filter.job) {
             (Some(tenant), Some(job)) => format!(" of job {tenant}/{job}"),
             (Some(tenant), None) => format!(" of tenant {tenant}"),
@@ -180,7 +158,7 @@ mod tests {
             text,
             "there is no failed or cancelled run of job acme/nightly since 2026-07-31T12:00:00Z"
         );
-        let list = parsed("list --active --tenant acme");
+        let list = parsed("list --state waiting,running --tenant acme");
         assert_eq!(list.none(&list.filter()), "there is no waiting or running run of tenant acme");
     }
 }

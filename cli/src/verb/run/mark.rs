@@ -21,7 +21,7 @@ pub(crate) struct Mark {
     /// Why, for other people
     #[arg(long, value_name = "TEXT")]
     note: String,
-    /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
     #[arg(long, value_name = "KEY")]
     key: Option<RequestKey>,
 }
@@ -46,7 +46,6 @@ impl Mark {
             End::Failed => "repeat it with all that comes after it: berth run retry",
         };
         session.output.say(&format!("{next} {}", words::short(&id)));
-        session.output.data(|| format!("{id}\n"), || json!({ "run": id }))?;
-        Ok(Exit::Ok)
+        session.output.data(|| format!("{id}\n"), || json!({ "run": id }))
     }
 }

@@ -41,7 +41,7 @@ struct Owner {
 
 impl NamedRun {
     pub(crate) async fn find(&self, client: &Client) -> Result<RunView, Failure> {
-        find_of(client, &self.run, &self.owner.tenant).await
+        find(client, &self.run, &self.owner.tenant).await
     }
 }
 
@@ -50,7 +50,7 @@ impl NamedRuns {
     pub(crate) async fn find(&self, client: &Client) -> Result<Vec<RunView>, Failure> {
         let mut found: Vec<RunView> = Vec::new();
         for run in &self.runs {
-            let run = find_of(client, run, &self.owner.tenant).await?;
+            let run = find(client, run, &self.owner.tenant).await?;
             if found.iter().all(|known| known.id != run.id) {
                 found.push(run);
             }
@@ -59,14 +59,8 @@ impl NamedRuns {
     }
 }
 
-/// The run that a person means. A job without its tenant is of the usual one.
-pub(crate) async fn find(client: &Client, what: &str) -> Result<RunView, Failure> {
-    let usual = std::env::var("BERTH_TENANT").unwrap_or_else(|_| usual_tenant().to_owned());
-    find_of(client, what, &usual).await
-}
-
-/// The same, with the tenant of a job that is given without one.
-pub(crate) async fn find_of(client: &Client, what: &str, tenant: &str) -> Result<RunView, Failure> {
+/// The run that a person means. `tenant` is that of a job that is given without one.
+pub(crate) async fn find(client: &Client, what: &str, tenant: &str) -> Result<RunView, Failure> {
     let not_found = if what.parse::<IdPrefix>().is_ok() {
         match client.run(what).await {
             Err(error @ Error::NotFound { .. }) => Some(error),

@@ -17,22 +17,19 @@ use crate::words;
 pub(crate) struct Retry {
     #[command(flatten)]
     runs: NamedRuns,
-    /// What is done anyway. Older scripts have it
-    #[arg(long, conflicts_with = "from", hide = true)]
-    failed: bool,
     /// Also repeat this task and all that comes after it, even if they succeeded; may be given several times
     #[arg(long, value_name = "TASK")]
     from: Vec<String>,
     /// Go on with the newest version of the job instead of the run's own
     #[arg(long)]
     current: bool,
-    /// When it has succeeded, repeat the runs of other jobs that stand on it, too
+    /// When it has succeeded, repeat the runs of other jobs that follow it, too
     #[arg(long)]
     downstream: bool,
     /// Follow the runs to their end; exits 20 when one does not succeed
     #[arg(long)]
     wait: bool,
-    /// The key of an earlier request whose outcome is not known (E504): the same one, applied once at most
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
     #[arg(long, value_name = "KEY")]
     key: Option<RequestKey>,
     /// With --wait: exit 8 after this time; the runs go on
@@ -67,8 +64,7 @@ impl Retry {
         if !self.wait {
             let text = || ids.iter().map(|id| format!("{id}\n")).collect();
             let documents = ids.iter().map(|id| json!({ "run": id })).collect();
-            session.output.data(text, || super::document(documents))?;
-            return Ok(Exit::Ok);
+            return session.output.data(text, || super::document(documents));
         }
         let until = self.wait_timeout.map(|limit| Instant::now() + limit.get());
         let mut worst = Exit::Ok;

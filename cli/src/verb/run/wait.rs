@@ -60,12 +60,16 @@ pub(crate) async fn conclude(
     let failed = failed_tasks(client, view).await;
     let json = || {
         let mut value = json::run(view);
-        value["failed_tasks"] = view::run::failed_to_json(&failed);
+        value["failed_tasks"] = view::task::failed_to_json(&failed);
         value["warnings"] = warnings.into();
         value
     };
     session.output.data(|| view::run::show(view, &failed, units::now_ms()), json)?;
     offer_retry(session, view);
-    let succeeded = view.reason.as_ref().is_some_and(|reason| words::reason_word(reason) == "succeeded");
-    Ok(if succeeded { Exit::Ok } else { Exit::RunFailed })
+    Ok(exit_of(view))
+}
+
+pub(crate) fn exit_of(run: &RunView) -> Exit {
+    let succeeded = run.reason.as_ref().is_some_and(|reason| words::reason_word(reason) == "succeeded");
+    if succeeded { Exit::Ok } else { Exit::RunFailed }
 }

@@ -1,8 +1,10 @@
+use berth_client::api::TaskView;
 use berth_client::api::{
     AttemptState, AttemptView, EndReason, Silence, TaskState, WaitReason, end_reason, wait_reason,
 };
 
 use super::*;
+use crate::view::task::{LastLines, tasks};
 
 const NOW: u64 = 1_785_499_439_000;
 
