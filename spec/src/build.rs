@@ -2,7 +2,7 @@
 
 use berth_core::job_spec::{
     After, Cause, Container, Count, FakeProgram, Handling, JobSpec, Join, Missed, Overlap, Param,
-    ProgramSpec, Retry, Rights, Schedule, TaskSpec,
+    ProgramSpec, Retry, Schedule, TaskSpec,
 };
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_core::template::Template;
@@ -10,15 +10,12 @@ use berth_core::template::Template;
 use crate::check::Graph;
 use crate::conditions::{Conditional, expand, little};
 use crate::fields::{
-    DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, RightsFields,
-    ScheduleFields, TaskFields,
+    DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields, TaskFields,
 };
 use crate::reader::Slot;
 use crate::shape::cause::Causes;
 use crate::shape::command::Command;
 use crate::shape::count::CountShape;
-use crate::shape::one_or_more::OneOrMore;
-use crate::shape::text::FreeText;
 use crate::shape::transfer::transfer;
 
 /// Returns the job, or `None` if a field is missing or wrong. The reader has noted that mistake already.
@@ -147,22 +144,7 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, places: &[u16]) -> Option
         one_per_node: fields.distinct.value().is_some_and(|what| what.0 == "node"),
         cpu_max: fields.resources.value()?.cpu_max.value().map(|cpu| cpu.0),
         disk_max: fields.resources.value()?.disk_max.value().map(|disk| disk.0),
-        rights: rights(fields.rights.value()?)?,
-    })
-}
-
-/// What a task may do beyond the usual.
-pub(crate) fn rights(fields: &RightsFields) -> Option<Rights> {
-    let texts = |slot: &Slot<OneOrMore<FreeText>>| {
-        let texts = slot.value().map_or(&[][..], |texts| &texts.0);
-        texts.iter().map(|text| text.value.0.clone()).collect()
-    };
-    Some(Rights {
-        user: fields.user.value().and_then(|user| u32::try_from(user.0).ok()),
-        capabilities: texts(&fields.capabilities),
-        devices: texts(&fields.devices),
-        all_system_calls: fields.all_system_calls.value()?.0,
-        privileged: fields.privileged.value()?.0,
+        rights: fields.rights.value()?.rights()?,
     })
 }
 

@@ -31,7 +31,6 @@ mod yaml;
 
 mod object;
 mod reader;
-mod secret;
 mod shape;
 
 mod fields;

@@ -14,10 +14,10 @@ use berth_core::resources::{CPU, MEMORY};
 use berth_core::template::Template;
 use berth_core::time::Millis;
 
+use crate::quote::quoted;
 use crate::shape::document::API_VERSION;
 
 pub use schedule::schedule_fields;
-pub(crate) use value::quoted;
 pub use value::{bytes, milli};
 use value::{list, plain_or_quoted, template, texts};
 

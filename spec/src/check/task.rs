@@ -3,7 +3,6 @@
 use berth_core::job_spec::{ExecutorKind, TaskFile, Trigger};
 use berth_core::template::Variable;
 
-use crate::build;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::fields::{ResourceFields, RetryFields, TaskFields};
@@ -123,7 +122,7 @@ fn kind(task: &TaskFields) -> Option<ExecutorKind> {
 fn fits_executor(task: &TaskFields, reader: &mut Reader<'_>) {
     let Some(kind) = kind(task) else { return };
     let files = task.files.good().and_then(|at| Some(at.with(TaskFile::list_mistake(&at.value.0, kind)?)));
-    let rights = task.rights.good().and_then(|at| Some(at.with(build::rights(&at.value)?.mistake_of(kind)?)));
+    let rights = task.rights.good().and_then(|at| Some(at.with(at.value.rights()?.mistake_of(kind)?)));
     for at in files.into_iter().chain(rights) {
         reader.note(at.mistake(Code::IllegalValue, &at.value));
     }

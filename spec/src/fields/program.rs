@@ -1,7 +1,10 @@
 //! The tables of programs and containers, and of what they are given.
 
+use berth_core::job_spec::Rights;
+
 use super::DAY;
 use crate::object::object;
+use crate::reader::Slot;
 use crate::shape::amount::Memory;
 use crate::shape::command::Command;
 use crate::shape::duration::DurationIn;
@@ -72,6 +75,22 @@ object! {
         optional all_system_calls: Flag = "false", aka "seccomp";
         /// Whether a container is not kept from anything.
         optional privileged: Flag = "false";
+    }
+}
+
+impl RightsFields {
+    pub(crate) fn rights(&self) -> Option<Rights> {
+        let texts = |slot: &Slot<OneOrMore<FreeText>>| {
+            let texts = slot.value().map_or(&[][..], |texts| &texts.0);
+            texts.iter().map(|text| text.value.0.clone()).collect()
+        };
+        Some(Rights {
+            user: self.user.value().and_then(|user| u32::try_from(user.0).ok()),
+            capabilities: texts(&self.capabilities),
+            devices: texts(&self.devices),
+            all_system_calls: self.all_system_calls.value()?.0,
+            privileged: self.privileged.value()?.0,
+        })
     }
 }
 

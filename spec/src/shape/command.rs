@@ -15,10 +15,10 @@ impl Shape for Command {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         const WANTED: &str = "a list of texts";
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.meaning() != Meaning::Nothing) {
-            let words: Vec<String> = scalar.text.split_whitespace().map(crate::write::quoted).collect();
+            let words: Vec<String> = scalar.text.split_whitespace().map(crate::quote::quoted).collect();
             let has_shell = scalar.text.contains(['|', '>', '<', '&', ';', '$', '*', '"', '\'', '`', '\n']);
             let help = if has_shell {
-                format!("for a shell: [\"/bin/sh\", \"-c\", {}]", crate::write::quoted(&scalar.text))
+                format!("for a shell: [\"/bin/sh\", \"-c\", {}]", crate::quote::quoted(&scalar.text))
             } else {
                 format!("write a list: [{}]", words.join(", "))
             };

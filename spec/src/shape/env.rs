@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use crate::fields::SecretFields;
 use crate::quote::quote;
 use crate::reader::{At, Reader};
-use crate::secret;
 use crate::shape::Shape;
+use crate::shape::secret;
 use crate::shape::template;
 use crate::tree::{self, Node};
 

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use crate::fields::FileFields;
 use crate::quote::quote;
 use crate::reader::Reader;
-use crate::secret;
 use crate::shape::Shape;
+use crate::shape::secret;
 use crate::shape::template::AnyText;
 use crate::tree::{self, Node};
 

@@ -1,10 +1,8 @@
 //! Single values in the form of specs.
 
-use std::fmt::Write;
-
 use berth_core::template::Template;
 
-use crate::quote::is_unsafe;
+use crate::quote::quoted;
 use crate::shape::amount::MEMORY_UNITS;
 
 /// Formats an amount of memory in the largest unit that gives a whole number.
@@ -34,26 +32,6 @@ pub(super) fn template(template: &Template) -> String {
 
 pub(super) fn plain_or_quoted(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_lowercase() || c == '_') { word.to_owned() } else { quoted(word) }
-}
-
-/// Puts a text in double quotes, in a form that YAML and JSON both read.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        let _ = match c {
-            '"' | '\\' => write!(quoted, "\\{c}"),
-            '\n' => write!(quoted, "\\n"),
-            '\t' => write!(quoted, "\\t"),
-            '\r' => write!(quoted, "\\r"),
-            c if is_unsafe(c) || matches!(c, '\u{fffe}' | '\u{ffff}') => {
-                write!(quoted, "\\u{:04x}", u32::from(c))
-            }
-            c => write!(quoted, "{c}"),
-        };
-    }
-    quoted.push('"');
-    quoted
 }
 
 /// A field with a list of texts, unless there are none.
