@@ -1,18 +1,21 @@
 //! The tables of programs and containers, and of what they are given.
 
+use berth_core::job_spec::Rights;
+
 use super::DAY;
 use crate::object::object;
+use crate::reader::Slot;
 use crate::shape::amount::Memory;
 use crate::shape::command::Command;
-use crate::shape::deadline::Flag;
 use crate::shape::duration::DurationIn;
-use crate::shape::file::{Checksum, FileText};
+use crate::shape::file::Checksum;
 use crate::shape::number::IntIn;
 use crate::shape::one_or_more::OneOrMore;
 use crate::shape::ports::Ports;
-use crate::shape::template::TemplateText;
+use crate::shape::template::{AnyText, TemplateText};
 use crate::shape::text::{FreeText, Name};
 use crate::shape::volume::VolumePath;
+use crate::shape::word::Flag;
 
 object! {
     /// A program of the node.
@@ -77,6 +80,22 @@ object! {
     }
 }
 
+impl RightsFields {
+    pub(crate) fn rights(&self) -> Option<Rights> {
+        let texts = |slot: &Slot<OneOrMore<FreeText>>| {
+            let texts = slot.value().map_or(&[][..], |texts| &texts.0);
+            texts.iter().map(|text| text.value.0.clone()).collect()
+        };
+        Some(Rights {
+            user: self.user.value().and_then(|user| u32::try_from(user.0).ok()),
+            capabilities: texts(&self.capabilities),
+            devices: texts(&self.devices),
+            all_system_calls: self.all_system_calls.value()?.0,
+            privileged: self.privileged.value()?.0,
+        })
+    }
+}
+
 object! {
     /// A volume, and where a task sees it.
     VolumeFields, "volume" {
@@ -93,7 +112,7 @@ object! {
     /// A file that a task finds in its working directory: `text`, or `url` and `checksum`.
     FileFields, "file" {
         /// What is in it. Variables are replaced.
-        optional text: FileText, aka "content", aka "data";
+        optional text: AnyText, aka "content", aka "data";
         /// The name of a secret that is in it.
         optional secret: FreeText;
         /// Where the node fetches it, with `http` or `https`.
