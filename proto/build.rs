@@ -3,6 +3,21 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
+/// Messages whose JSON form is their fields as they are.
+const PLAIN_JSON: &[&str] = &[
+    "BackfillView",
+    "DeedView",
+    "DrainView",
+    "KeepView",
+    "RunRetries",
+    "Silence",
+    "TaskMark",
+    "TroubleView",
+    "Usage",
+    "UserIds",
+    "VolumeView",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new("proto");
     let mut files = Vec::new();
@@ -14,6 +29,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Ordered maps: equal messages have to be equal bytes.
     let mut config = tonic_prost_build::Config::default();
     config.btree_map(["."]);
+    for message in PLAIN_JSON {
+        config.type_attribute(format!(".berth.v1.{message}"), "#[derive(serde::Serialize)]");
+    }
     let target = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
     fs::write(target, prost::Message::encode_to_vec(&descriptors))?;
     tonic_prost_build::configure().bytes(".").compile_fds_with_config(descriptors, config)?;

@@ -3,7 +3,7 @@
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{BackfillReply, BackfillRequest, CancelBackfillRequest};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
@@ -26,7 +26,7 @@ pub struct Backfill {
 }
 
 impl Client {
-    /// Begins a backfill, or with `dry_run` only finds its instants. The reply has the id of the backfill, which
+    /// Begins a backfill, or with `plan` only finds its instants. The reply has the id of the backfill, which
     /// is 0 if there is nothing to do.
     ///
     /// # Errors
@@ -36,7 +36,7 @@ impl Client {
         tenant: &str,
         job: &str,
         backfill: Backfill,
-        dry_run: bool,
+        plan: bool,
     ) -> Result<BackfillReply, Error> {
         let key = RequestKey::random();
         let request = BackfillRequest {
@@ -47,15 +47,11 @@ impl Client {
             mode: backfill.mode.into(),
             newest_first: backfill.newest_first,
             max_parallel: backfill.max_parallel,
-            dry_run,
+            plan,
             alone: backfill.alone,
             key: key.wire(),
         };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { JobsClient::new(channel).backfill(request).await }
-        })
-        .await
+        self.write(key, call!(JobsClient::backfill, request)).await
     }
 
     /// Ends a backfill: starts no more of its runs, and cancels the active ones.
@@ -66,11 +62,6 @@ impl Client {
         let key = RequestKey::random();
         let (tenant, job) = (tenant.to_owned(), job.to_owned());
         let request = CancelBackfillRequest { tenant, job, id, key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { JobsClient::new(channel).cancel_backfill(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(JobsClient::cancel_backfill, request)).await.map(drop)
     }
 }

@@ -14,7 +14,21 @@ use crate::pool::Pool;
 use crate::round::{GivenUp, Options, Passed, Round};
 use crate::status::{Elsewhere, Verdict, judge};
 
+/// Makes the function that sends a copy of a request over a connection: `call!(JobsClient::stop, request)`.
+macro_rules! call {
+    ($service:ident::$method:ident, $request:expr) => {
+        |connection| {
+            let request = Clone::clone(&$request);
+            async move { $service::new(connection).$method(request).await }
+        }
+    };
+}
+pub(crate) use call;
+
 /// A connection to a cluster. Cheap to clone; clones share their connections.
+///
+/// Every read can fail with [`Error::Unreachable`], [`Error::NoLeader`], [`Error::Overloaded`], [`Error::Token`] or
+/// [`Error::Denied`], and every write also with [`Error::OutcomeUnknown`] or [`Error::Full`].
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), berth_client::Error> {
@@ -130,13 +144,7 @@ impl Client {
                     return Ok((reply.into_inner(), endpoint));
                 }
                 Ok(Err(status)) => judge(&status),
-                Err(_) => Verdict::Elsewhere(Elsewhere {
-                    answer: format!("no answer within {} ms", time.as_millis()),
-                    leader: None,
-                    no_leader: false,
-                    maybe_applied: true,
-                    refused: false,
-                }),
+                Err(_) => Verdict::unanswered(format!("no answer within {} ms", time.as_millis()), true),
             };
             asking.go_on(verdict).await?;
         }

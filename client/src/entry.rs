@@ -4,7 +4,7 @@ use berth_proto::v1::entry_client::EntryClient;
 use berth_proto::v1::{JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
 use berth_tls::{Letter, OwnKey};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
@@ -25,12 +25,7 @@ impl Client {
     /// Those of every read; also [`Error::Conflict`] if the cluster has no keys.
     pub async fn join_node(&self, node: &str, key: &OwnKey) -> Result<(Letter, Vec<String>), Error> {
         let request = JoinNodeRequest { node: node.to_owned(), public_key: key.public().to_vec().into() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { EntryClient::new(channel).join_node(request).await }
-            })
-            .await?;
+        let reply = self.read(call!(EntryClient::join_node, request)).await?;
         let letter = Letter {
             authority: reply.authority.to_vec(),
             certificate: reply.certificate.to_vec(),
@@ -56,12 +51,7 @@ impl Client {
             public_key: key.public().to_vec().into(),
             member_id: member.unwrap_or_default(),
         };
-        let reply = self
-            .write(RequestKey::random(), |channel| {
-                let request = request.clone();
-                async move { EntryClient::new(channel).join_server(request).await }
-            })
-            .await?;
+        let reply = self.write(RequestKey::random(), call!(EntryClient::join_server, request)).await?;
         let letter = Letter {
             authority: reply.authority.to_vec(),
             certificate: reply.certificate.to_vec(),
@@ -77,9 +67,7 @@ impl Client {
     /// # Errors
     /// Those of every read; also [`Error::Denied`].
     pub async fn server_keys(&self) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        let reply = self
-            .read(|channel| async move { EntryClient::new(channel).server_keys(ServerKeysRequest {}).await })
-            .await?;
+        let reply = self.read(call!(EntryClient::server_keys, ServerKeysRequest {})).await?;
         Ok((reply.authority_key.to_vec(), reply.secrets_key.to_vec()))
     }
 }

@@ -9,7 +9,7 @@ use berth_core::upload::{self, Bytes, PART_BYTES_MAX, UPLOAD_BYTES_MAX, UPLOAD_D
 use berth_proto::v1::UploadRequest;
 use berth_proto::v1::jobs_client::JobsClient;
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
@@ -115,11 +115,7 @@ impl Client {
                 part,
                 data: data.to_vec().into(),
             };
-            self.write(key, |channel| {
-                let request = request.clone();
-                async move { JobsClient::new(channel).upload(request).await }
-            })
-            .await?;
+            self.write(key, call!(JobsClient::upload, request)).await?;
         }
         Ok(name)
     }

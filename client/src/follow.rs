@@ -20,7 +20,6 @@ use crate::watch::{RunWatch, WatchFilter, Watched};
 /// How often [`Client::wait`] asks for the run. Between these requests, the watch reports changes.
 const WAIT_REFRESH: Duration = Duration::from_secs(5);
 
-/// The result of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunResult {
     pub run: RunView,

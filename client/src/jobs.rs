@@ -1,17 +1,18 @@
-//! Submits, validates, stops and reads jobs.
+//! Submits, stops and reads jobs.
 
 use berth_core::job_spec::JobSpec;
 use berth_proto::convert;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{
     DeleteJobRequest, GetJobRequest, JobView, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest,
-    SubmitRequest, ValidateRequest,
+    SubmitRequest,
 };
 
-use crate::client::Client;
-use crate::error::{Error, Violation};
+use crate::client::{Client, call};
+use crate::error::Error;
 use crate::key::RequestKey;
 use crate::pages::Pages;
+use crate::validation::too_large;
 
 /// The number of decisions about due instants that come with a job.
 const OUTCOMES_SHOWN: u32 = 20;
@@ -52,15 +53,6 @@ pub struct Submitted {
     pub run: Option<String>,
     /// The index of the command in the log.
     pub index: u64,
-}
-
-/// The result of checking a spec.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Validation {
-    /// All errors and warnings. A spec without errors would be accepted.
-    pub violations: Vec<Violation>,
-    /// Whether the spec differs from the registered one.
-    pub changes: bool,
 }
 
 impl Submit {
@@ -116,19 +108,6 @@ impl Submit {
     }
 }
 
-/// Checks the size of a spec without a server. Returns the mistake if the cluster would not store the spec;
-/// `None` if the size is allowed.
-pub fn too_large(spec: &JobSpec) -> Option<Violation> {
-    let error = convert::job_spec::check_size(spec).err()?;
-    Some(Violation {
-        path: String::new(),
-        code: error.code().to_string(),
-        message: error.to_string(),
-        help: Some(error.help().to_owned()),
-        warning: false,
-    })
-}
-
 impl Client {
     /// Registers a job, starts a run of it, or both at once.
     ///
@@ -150,31 +129,9 @@ impl Client {
             as_of_ms: submit.as_of_ms,
             alone: submit.alone,
         };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { JobsClient::new(channel).submit(request).await }
-            })
-            .await?;
+        let reply = self.write(key, call!(JobsClient::submit, request)).await?;
         let run = (!reply.run.is_empty()).then_some(reply.run);
         Ok(Submitted { version: reply.version, changed: reply.changed, run, index: reply.index })
-    }
-
-    /// Checks a spec as [`Client::submit`] does, but changes nothing.
-    ///
-    /// # Errors
-    /// Those of every read.
-    pub async fn validate(&self, spec: &JobSpec) -> Result<Validation, Error> {
-        let request =
-            ValidateRequest { spec: Some(convert::job_spec::to_proto(spec)), stale_ok: self.stale_ok() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { JobsClient::new(channel).validate(request).await }
-            })
-            .await?;
-        let violations = reply.violations.into_iter().map(Violation::from).collect();
-        Ok(Validation { violations, changes: reply.changes })
     }
 
     /// Disables a job's schedule and cancels its active runs. The job can be submitted again.
@@ -191,12 +148,7 @@ impl Client {
     /// Those of [`Client::stop_job`].
     pub async fn stop_job_with_key(&self, tenant: &str, job: &str, key: RequestKey) -> Result<(), Error> {
         let request = StopJobRequest { tenant: tenant.to_owned(), job: job.to_owned(), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { JobsClient::new(channel).stop(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(JobsClient::stop, request)).await.map(drop)
     }
 
     /// Suspends a job's schedule. Active runs go on. Without `until`, somebody has to resume the job.
@@ -226,12 +178,7 @@ impl Client {
         let key = RequestKey::random();
         let (tenant, job) = (tenant.to_owned(), job.to_owned());
         let request = PauseJobRequest { tenant, job, pause, key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { JobsClient::new(channel).pause(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(JobsClient::pause, request)).await.map(drop)
     }
 
     /// Deletes a job that has no active runs. Its past runs stay for as long as those of other jobs.
@@ -241,12 +188,7 @@ impl Client {
     pub async fn delete_job(&self, tenant: &str, job: &str) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = DeleteJobRequest { tenant: tenant.to_owned(), job: job.to_owned(), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { JobsClient::new(channel).delete(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(JobsClient::delete, request)).await.map(drop)
     }
 
     /// A job with its spec, its latest `runs` runs (at most 100), and the decisions about its latest due
@@ -277,34 +219,16 @@ impl Client {
             outcomes,
             stale_ok: self.stale_ok(),
         };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { JobsClient::new(channel).get(request).await }
-            })
-            .await?;
+        let reply = self.read(call!(JobsClient::get, request)).await?;
         reply.job.ok_or(Error::Malformed { what: "the job" })
     }
 
     /// The jobs of a tenant, or of all tenants that the caller sees, ordered by tenant and name.
     pub fn jobs(&self, tenant: Option<&str>) -> Pages<JobView> {
-        let client = self.clone();
-        let tenant = tenant.unwrap_or_default().to_owned();
-        Pages::new(move |page_token| {
-            let client = client.clone();
-            let request = ListJobsRequest {
-                tenant: tenant.clone(),
-                page_size: 0,
-                page_token,
-                stale_ok: client.stale_ok(),
-            };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { JobsClient::new(channel).list(request).await }
-                };
-                client.read(ask).await.map(|reply| (reply.jobs, reply.next_page_token))
-            }
+        Pages::new(self, tenant.unwrap_or_default().to_owned(), |client, tenant, page_token| async move {
+            let request = ListJobsRequest { tenant, page_size: 0, page_token, stale_ok: client.stale_ok() };
+            let reply = client.read(call!(JobsClient::list, request)).await?;
+            Ok((reply.jobs, reply.next_page_token))
         })
     }
 }

@@ -57,6 +57,7 @@ mod run_ref;
 
 mod backfill;
 mod entry;
+mod validation;
 mod jobs;
 mod nodes;
 mod notices;
@@ -83,17 +84,18 @@ pub use entry::JoinedServer;
 pub use error::{Error, Missing, Refusal, Tried, Violation};
 pub use folder::Folder;
 pub use follow::{Followed, RunResult};
-pub use jobs::{Submit, Submitted, Validation, too_large};
+pub use jobs::{Submit, Submitted};
 pub use key::{NotAKey, RequestKey};
 pub use log_text::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogPiece, LogQuery, LogStream, Logs};
 pub use notices::NoticeFilter;
-pub use operator::{AddedMember, KeepDetails};
+pub use operator::{AddedMember, KeepChange};
 pub use pages::Pages;
 pub use run_ref::RunRef;
 pub use runs::{Retry, RunFilter, TaskFilter};
 pub use text::{parse_spec, with_spec_dir};
 pub use tokens::Access;
+pub use validation::{Validation, too_large};
 pub use visits::{Exec, FileDepth, FilePiece, Files, Program, ProgramInput, ProgramOutput, TaskAt};
 pub use watch::{RunWatch, WatchFilter, Watched};
 

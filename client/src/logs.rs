@@ -15,7 +15,7 @@ use berth_proto::v1::{LogChunk, LogStream as WireStream, ReadLogsRequest};
 use futures_util::stream::{BoxStream, Stream, StreamExt, select};
 use tonic::Streaming;
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::watch::Outage;
@@ -133,9 +133,7 @@ impl Reading {
     async fn open(&mut self) -> Result<&mut (Streaming<LogChunk>, Arc<Endpoint>), Error> {
         let began = tokio::time::Instant::now();
         while self.open.is_none() {
-            let request = &self.request;
-            let ask = |channel| async move { LogsClient::new(channel).read(request.clone()).await };
-            match self.client.ask(None, ask).await {
+            match self.client.ask(None, call!(LogsClient::read, self.request)).await {
                 Ok(open) => self.open = Some(open),
                 // Retry, because the agent that stores the logs may be restarting.
                 Err(Error::LogsUnavailable(_))

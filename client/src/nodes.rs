@@ -8,7 +8,7 @@ use berth_proto::v1::{
     UndrainNodeRequest,
 };
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 use crate::pages::Pages;
@@ -20,28 +20,16 @@ impl Client {
     /// Those of every read; also [`Error::NotFound`].
     pub async fn node(&self, name: &str) -> Result<NodeView, Error> {
         let request = GetNodeRequest { name: name.to_owned(), stale_ok: self.stale_ok() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { NodesClient::new(channel).get(request).await }
-            })
-            .await?;
+        let reply = self.read(call!(NodesClient::get, request)).await?;
         reply.node.ok_or(Error::Malformed { what: "the node" })
     }
 
     /// The nodes, ordered by name.
     pub fn nodes(&self) -> Pages<NodeView> {
-        let client = self.clone();
-        Pages::new(move |page_token| {
-            let client = client.clone();
+        Pages::new(self, (), |client, (), page_token| async move {
             let request = ListNodesRequest { page_size: 0, page_token, stale_ok: client.stale_ok() };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { NodesClient::new(channel).list(request).await }
-                };
-                client.read(ask).await.map(|reply| (reply.nodes, reply.next_page_token))
-            }
+            let reply = client.read(call!(NodesClient::list, request)).await?;
+            Ok((reply.nodes, reply.next_page_token))
         })
     }
 
@@ -54,12 +42,7 @@ impl Client {
         let key = RequestKey::random();
         let stop_after_ms = stop_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let request = DrainNodeRequest { name: name.to_owned(), stop_after_ms, key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { NodesClient::new(channel).drain(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(NodesClient::drain, request)).await.map(drop)
     }
 
     /// Allows new work on a node again.
@@ -69,12 +52,7 @@ impl Client {
     pub async fn undrain(&self, name: &str) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = UndrainNodeRequest { name: name.to_owned(), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { NodesClient::new(channel).undrain(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(NodesClient::undrain, request)).await.map(drop)
     }
 
     /// Removes a node that is lost or drained and runs no tasks. With `dead`, removes a node whose machine is
@@ -87,12 +65,7 @@ impl Client {
     pub async fn remove_node(&self, name: &str, dead: bool) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = RemoveNodeRequest { name: name.to_owned(), key: key.wire(), dead };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { NodesClient::new(channel).remove(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(NodesClient::remove, request)).await.map(drop)
     }
 
     /// Allows the agent of a removed node to register again.
@@ -102,11 +75,6 @@ impl Client {
     pub async fn admit_node(&self, name: &str) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = AdmitNodeRequest { name: name.to_owned(), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { NodesClient::new(channel).admit(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(NodesClient::admit, request)).await.map(drop)
     }
 }

@@ -8,7 +8,7 @@ use berth_proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 use crate::pages::Pages;
@@ -29,25 +29,18 @@ pub struct NoticeFilter {
 impl Client {
     /// The messages to people that the cluster still knows, newest first.
     pub fn notices(&self, filter: NoticeFilter) -> Pages<NoticeView> {
-        let client = self.clone();
-        Pages::new(move |page_token| {
-            let client = client.clone();
+        Pages::new(self, filter, |client, filter, page_token| async move {
             let request = ListNoticesRequest {
-                tenant: filter.tenant.clone().unwrap_or_default(),
-                job: filter.job.clone().unwrap_or_default(),
-                channel: filter.channel.clone().unwrap_or_default(),
+                tenant: filter.tenant.unwrap_or_default(),
+                job: filter.job.unwrap_or_default(),
+                channel: filter.channel.unwrap_or_default(),
                 failed_only: filter.failed_only,
                 page_size: 0,
                 page_token,
                 stale_ok: client.stale_ok(),
             };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { NoticesClient::new(channel).list(request).await }
-                };
-                client.read(ask).await.map(|reply| (reply.notices, reply.next_page_token))
-            }
+            let reply = client.read(call!(NoticesClient::list, request)).await?;
+            Ok((reply.notices, reply.next_page_token))
         })
     }
 
@@ -57,8 +50,7 @@ impl Client {
     /// Those of every read; also [`Error::NotFound`].
     pub async fn notice(&self, id: u64) -> Result<NoticeView, Error> {
         let request = GetNoticeRequest { id, stale_ok: self.stale_ok() };
-        let reply =
-            self.read(|channel| async move { NoticesClient::new(channel).get(request).await }).await?;
+        let reply = self.read(call!(NoticesClient::get, request)).await?;
         reply.notice.ok_or(Error::Malformed { what: "the message" })
     }
 
@@ -71,39 +63,22 @@ impl Client {
     }
 
     /// Sends all messages again now that are not delivered, and returns their ids.
-    ///
-    /// # Errors
-    /// Those of every write.
     pub async fn retry_all_notices(&self) -> Result<Vec<u64>, Error> {
         self.retry_notices_of(RetryNoticesRequest { ids: Vec::new(), all: true }).await
     }
 
     async fn retry_notices_of(&self, request: RetryNoticesRequest) -> Result<Vec<u64>, Error> {
         // Safe to repeat without a key, because receivers drop what they have already.
-        let reply = self
-            .write(RequestKey::random(), |channel| {
-                let request = request.clone();
-                async move { NoticesClient::new(channel).retry(request).await }
-            })
-            .await?;
-        Ok(reply.ids)
+        Ok(self.write(RequestKey::random(), call!(NoticesClient::retry, request)).await?.ids)
     }
 
     /// Sends a test through a channel of the servers, and waits up to `patience` for what becomes of it. Its state
     /// is [`NoticeState::Waiting`] if that took longer.
-    ///
-    /// # Errors
-    /// Those of every write.
     pub async fn test_channel(&self, name: &str, patience: Duration) -> Result<NoticeView, Error> {
         let deadline = Instant::now() + patience;
         let key = RequestKey::random();
         let request = TestChannelRequest { channel: name.to_owned(), key: key.wire() };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { NoticesClient::new(channel).test(request).await }
-            })
-            .await?;
+        let reply = self.write(key, call!(NoticesClient::test, request)).await?;
         loop {
             let notice = self.notice(reply.id).await?;
             if notice.state() != NoticeState::Waiting || Instant::now() >= deadline {

@@ -8,7 +8,7 @@ use berth_proto::v1::{
     SetKeepRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest, UserIds,
 };
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::{Error, Tried};
 use crate::key::RequestKey;
 use crate::status::{Verdict, judge};
@@ -23,7 +23,7 @@ pub struct AddedMember {
 
 /// How much is kept of runs that are over, beside a summary: steps, tasks, attempts, outputs and parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct KeepDetails {
+pub struct KeepChange {
     /// How long runs that succeeded keep them; at least a minute.
     pub succeeded: Option<Duration>,
     /// How long runs that did not succeed keep them; at least a minute.
@@ -34,13 +34,9 @@ pub struct KeepDetails {
 
 impl Client {
     /// The members of the cluster.
-    ///
-    /// # Errors
-    /// Those of every read.
     pub async fn members(&self) -> Result<Vec<MemberView>, Error> {
         let request = MembersRequest { stale_ok: self.stale_ok() };
-        let reply =
-            self.read(|channel| async move { OperatorClient::new(channel).members(request).await }).await?;
+        let reply = self.read(call!(OperatorClient::members, request)).await?;
         Ok(reply.members)
     }
 
@@ -53,12 +49,7 @@ impl Client {
         // Safe to repeat without a key, because the same address gets the same id.
         let key = RequestKey::random();
         let request = AddMemberRequest { address: address.to_owned() };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { OperatorClient::new(channel).add_member(request).await }
-            })
-            .await?;
+        let reply = self.write(key, call!(OperatorClient::add_member, request)).await?;
         Ok(AddedMember { id: reply.id, cluster_id: reply.cluster_id })
     }
 
@@ -70,9 +61,7 @@ impl Client {
     pub async fn remove_member(&self, id: u64) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = RemoveMemberRequest { id };
-        self.write(key, |channel| async move { OperatorClient::new(channel).remove_member(request).await })
-            .await
-            .map(drop)
+        self.write(key, call!(OperatorClient::remove_member, request)).await.map(drop)
     }
 
     /// Lets nobody in any more without a certificate or token. With `force` also if agents would lose contact.
@@ -82,53 +71,29 @@ impl Client {
     pub async fn close(&self, force: bool) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = CloseRequest { key: key.wire(), force };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { OperatorClient::new(channel).close(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(OperatorClient::close, request)).await.map(drop)
     }
 
     /// Announces a planned outage that begins now and lasts for `span`. `None` ends the outage. During the
     /// outage, tasks continue without contact to the servers.
-    ///
-    /// # Errors
-    /// Those of every write.
     pub async fn hold(&self, span: Option<Duration>) -> Result<(), Error> {
         let key = RequestKey::random();
         let span_ms = span.map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
         let request = HoldRequest { span_ms, key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { OperatorClient::new(channel).hold(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(OperatorClient::hold, request)).await.map(drop)
     }
 
     /// Sets how long tasks may continue without contact to the servers, if their specs do not say it. In
     /// whole seconds, at least 5. Applies to tasks that are placed from now on.
-    ///
-    /// # Errors
-    /// Those of every write.
     pub async fn set_stop_after(&self, span: Duration) -> Result<(), Error> {
         let key = RequestKey::random();
         let seconds = u32::try_from(span.as_secs()).unwrap_or(u32::MAX);
         let request = SetStopAfterRequest { seconds, key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { OperatorClient::new(channel).set_stop_after(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(OperatorClient::set_stop_after, request)).await.map(drop)
     }
 
     /// Sets how much is kept of runs that are over. What is `None` stays as it is.
-    ///
-    /// # Errors
-    /// Those of every write.
-    pub async fn set_keep(&self, keep: KeepDetails) -> Result<(), Error> {
+    pub async fn set_keep(&self, keep: KeepChange) -> Result<(), Error> {
         let key = RequestKey::random();
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         let request = SetKeepRequest {
@@ -137,12 +102,7 @@ impl Client {
             bytes: keep.bytes,
             key: key.wire(),
         };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { OperatorClient::new(channel).set_keep(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(OperatorClient::set_keep, request)).await.map(drop)
     }
 
     /// Sets the range from which runs get their user ids, for runs that are made from now on.
@@ -152,12 +112,7 @@ impl Client {
     pub async fn set_user_ids(&self, first: u32, count: u32) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = SetUserIdsRequest { ids: Some(UserIds { first, count }), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { OperatorClient::new(channel).set_user_ids(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(OperatorClient::set_user_ids, request)).await.map(drop)
     }
 
     /// Asks each configured server once for its status. Returns the answers or errors in the order of the

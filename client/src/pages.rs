@@ -1,12 +1,12 @@
 //! Lists that are fetched in pages.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 
+use crate::client::Client;
 use crate::error::Error;
 
 /// The items of a list. Each page is fetched when it is needed. The stream ends after its first error.
@@ -16,30 +16,23 @@ pub struct Pages<T>(BoxStream<'static, Result<T, Error>>);
 pub(crate) type Page<T> = (Vec<T>, String);
 
 impl<T: Send + 'static> Pages<T> {
-    /// Fetches pages with `fetch`, whose argument is the token of the page.
-    pub(crate) fn new<F, A>(fetch: F) -> Pages<T>
+    /// Fetches pages with `fetch`, which gets the client, the filter and the token of the page.
+    pub(crate) fn new<Q, F, A>(client: &Client, filter: Q, fetch: F) -> Pages<T>
     where
-        F: Fn(String) -> A + Send + 'static,
+        Q: Clone + Send + 'static,
+        F: Fn(Client, Q, String) -> A + Send + 'static,
         A: Future<Output = Result<Page<T>, Error>> + Send + 'static,
     {
-        struct State<T, F> {
-            fetch: F,
-            items: VecDeque<T>,
-            token: Option<String>,
-        }
-        let state = State { fetch, items: VecDeque::new(), token: Some(String::new()) };
-        let items = futures_util::stream::try_unfold(state, |mut state| async move {
-            loop {
-                if let Some(item) = state.items.pop_front() {
-                    return Ok(Some((item, state)));
-                }
-                let Some(token) = state.token.take() else { return Ok(None) };
-                let (items, next) = (state.fetch)(token).await?;
-                state.items = items.into();
-                state.token = (!next.is_empty()).then_some(next);
+        let client = client.clone();
+        let pages = stream::try_unfold(Some(String::new()), move |token| {
+            let page = token.map(|token| fetch(client.clone(), filter.clone(), token));
+            async move {
+                let Some(page) = page else { return Ok::<_, Error>(None) };
+                let (items, next) = page.await?;
+                Ok(Some((stream::iter(items).map(Ok), (!next.is_empty()).then_some(next))))
             }
         });
-        Pages(items.boxed())
+        Pages(pages.try_flatten().boxed())
     }
 
     /// Fetches all items.

@@ -1,4 +1,4 @@
-//! Reads, cancels and repeats runs, and reads their tasks.
+//! Reads, cancels and retries runs, and reads their tasks.
 
 use berth_core::job_spec::JobSpec;
 use berth_proto::convert::job_spec;
@@ -8,7 +8,7 @@ use berth_proto::v1::{
     RunStatus, RunView, TaskState, TaskView,
 };
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 use crate::pages::Pages;
@@ -34,8 +34,8 @@ pub struct RunFilter {
 /// Selects tasks of a run for a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TaskFilter {
-    /// Only tasks of the step with this name.
-    pub step: Option<String>,
+    /// Only the task with this name in the spec, with all its indexes.
+    pub task: Option<String>,
     /// Only the task with this index in each step.
     pub index: Option<u32>,
     /// Only tasks in one of these states; empty for all tasks.
@@ -78,23 +78,16 @@ impl Client {
 
     async fn get_run(&self, RunRef { run, tenant }: RunRef, with_spec: bool) -> Result<RunView, Error> {
         let request = GetRunRequest { run, tenant, stale_ok: self.stale_ok(), with_spec };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { RunsClient::new(channel).get(request).await }
-            })
-            .await?;
+        let reply = self.read(call!(RunsClient::get, request)).await?;
         reply.run.ok_or(Error::Malformed { what: "the run" })
     }
 
     /// Runs without their steps, newest first.
     pub fn runs(&self, filter: RunFilter) -> Pages<RunView> {
-        let client = self.clone();
-        Pages::new(move |page_token| {
-            let client = client.clone();
+        Pages::new(self, filter, |client, filter, page_token| async move {
             let request = ListRunsRequest {
-                tenant: filter.tenant.clone().unwrap_or_default(),
-                job: filter.job.clone().unwrap_or_default(),
+                tenant: filter.tenant.unwrap_or_default(),
+                job: filter.job.unwrap_or_default(),
                 active_only: filter.active_only,
                 page_size: 0,
                 page_token,
@@ -103,42 +96,33 @@ impl Client {
                 since_ms: filter.since_ms,
                 until_ms: filter.until_ms.unwrap_or(0),
             };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { RunsClient::new(channel).list(request).await }
-                };
-                client.read(ask).await.map(|reply| (reply.runs, reply.next_page_token))
-            }
+            let reply = client.read(call!(RunsClient::list, request)).await?;
+            Ok((reply.runs, reply.next_page_token))
         })
     }
 
     /// The tasks of a run, ordered by step and index.
     pub fn tasks(&self, run: impl Into<RunRef>, filter: TaskFilter) -> Pages<TaskView> {
-        let client = self.clone();
-        let RunRef { run, tenant } = run.into();
-        Pages::new(move |page_token| {
-            let client = client.clone();
-            let request = ListTasksRequest {
-                run: run.clone(),
-                tenant: tenant.clone(),
-                step: filter.step.clone().unwrap_or_default(),
-                index: filter.index,
-                states: filter.states.iter().map(|&state| state.into()).collect(),
-                with_outputs: filter.with_outputs,
-                failed_only: filter.failed_only,
-                page_size: 0,
-                page_token,
-                stale_ok: client.stale_ok(),
-            };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { RunsClient::new(channel).list_tasks(request).await }
+        Pages::new(
+            self,
+            (run.into(), filter),
+            |client, (RunRef { run, tenant }, filter), page_token| async move {
+                let request = ListTasksRequest {
+                    run,
+                    tenant,
+                    task: filter.task.unwrap_or_default(),
+                    index: filter.index,
+                    states: filter.states.iter().map(|&state| state.into()).collect(),
+                    with_outputs: filter.with_outputs,
+                    failed_only: filter.failed_only,
+                    page_size: 0,
+                    page_token,
+                    stale_ok: client.stale_ok(),
                 };
-                client.read(ask).await.map(|reply| (reply.tasks, reply.next_page_token))
-            }
-        })
+                let reply = client.read(call!(RunsClient::list_tasks, request)).await?;
+                Ok((reply.tasks, reply.next_page_token))
+            },
+        )
     }
 
     /// Begins to cancel a run, and returns its full id. To wait for the end of the run, call
@@ -157,13 +141,7 @@ impl Client {
     pub async fn cancel_with_key(&self, run: impl Into<RunRef>, key: RequestKey) -> Result<String, Error> {
         let RunRef { run, tenant } = run.into();
         let request = CancelRunRequest { run, tenant, key: key.wire() };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { RunsClient::new(channel).cancel(request).await }
-            })
-            .await?;
-        Ok(reply.run)
+        Ok(self.write(key, call!(RunsClient::cancel, request)).await?.run)
     }
 
     /// Begins a run again that is over, and returns its full id. What succeeded is kept, outputs included. To
@@ -189,13 +167,7 @@ impl Client {
         let RunRef { run, tenant } = run.into();
         let Retry { from, current, downstream } = retry;
         let request = RetryRunRequest { run, tenant, key: key.wire(), from, current, downstream };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { RunsClient::new(channel).retry(request).await }
-            })
-            .await?;
-        Ok(reply.run)
+        Ok(self.write(key, call!(RunsClient::retry, request)).await?.run)
     }
 
     /// Decides how a task of a run that is over has ended, and returns the run's full id. What waited for the task
@@ -214,12 +186,6 @@ impl Client {
         let RunRef { run, tenant } = run.into();
         let (task, note) = (task.to_owned(), note.to_owned());
         let request = MarkTaskRequest { run, tenant, key: key.wire(), task, succeeded, note };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { RunsClient::new(channel).mark_task(request).await }
-            })
-            .await?;
-        Ok(reply.run)
+        Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
     }
 }

@@ -3,7 +3,7 @@
 use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::{DeleteSecretRequest, ListSecretsRequest, SecretView, SetSecretRequest};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
@@ -20,27 +20,13 @@ impl Client {
             value: value.to_owned(),
             key: key.wire(),
         };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { SecretsClient::new(channel).set(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(SecretsClient::set, request)).await.map(drop)
     }
 
     /// The secrets of a tenant, or all that the caller sees if `tenant` is empty. Without their values.
-    ///
-    /// # Errors
-    /// Those of every read.
     pub async fn secrets(&self, tenant: &str) -> Result<Vec<SecretView>, Error> {
         let request = ListSecretsRequest { tenant: tenant.to_owned(), stale_ok: self.stale_ok() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { SecretsClient::new(channel).list(request).await }
-            })
-            .await?;
-        Ok(reply.secrets)
+        Ok(self.read(call!(SecretsClient::list, request)).await?.secrets)
     }
 
     /// Deletes a secret. Tasks that need it no longer start, so without `force` that is refused while jobs use it.
@@ -51,11 +37,6 @@ impl Client {
         let key = RequestKey::random();
         let request =
             DeleteSecretRequest { tenant: tenant.to_owned(), name: name.to_owned(), key: key.wire(), force };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { SecretsClient::new(channel).delete(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(SecretsClient::delete, request)).await.map(drop)
     }
 }

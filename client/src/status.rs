@@ -29,6 +29,14 @@ pub(crate) enum Verdict {
     Later { message: String, after: Duration },
 }
 
+impl Verdict {
+    /// No handler of a server has answered. `answer` says what happened instead.
+    pub(crate) fn unanswered(answer: String, maybe_applied: bool) -> Verdict {
+        let refused = [REFUSED, NO_SOCKET, NO_HOST].contains(&answer.as_str());
+        Verdict::Elsewhere(Elsewhere { answer, leader: None, no_leader: false, maybe_applied, refused })
+    }
+}
+
 /// Why another server must be asked.
 #[derive(Debug)]
 pub(crate) struct Elsewhere {
@@ -65,7 +73,7 @@ fn judge_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::StaleTerm => {
             return elsewhere(refusal.message, true, false);
         }
-        ErrorCode::UnknownOutcome => return elsewhere(refusal.message, true, true),
+        ErrorCode::OutcomeUnknown => return elsewhere(refusal.message, true, true),
         ErrorCode::Overloaded => {
             let after = detail.retry_after_ms.map_or(RETRY_AFTER, Duration::from_millis);
             return Verdict::Later { message: refusal.message, after };
@@ -112,44 +120,27 @@ fn judge_detail(status: &Status, detail: ErrorDetail) -> Verdict {
 fn judge_bare(status: &Status) -> Verdict {
     let message = status.message().to_owned();
     let refusal = || Refusal { code: String::new(), message: message.clone() };
-    let elsewhere = |answer, maybe_applied| {
-        Verdict::Elsewhere(Elsewhere {
-            answer,
-            leader: None,
-            no_leader: false,
-            maybe_applied,
-            refused: false,
-        })
-    };
     if let Some((answer, maybe_applied)) = transport_answer(status) {
-        let refused = [REFUSED, NO_SOCKET, NO_HOST].contains(&answer.as_str());
-        let (leader, no_leader) = (None, false);
-        return Verdict::Elsewhere(Elsewhere { answer, leader, no_leader, maybe_applied, refused });
+        return Verdict::unanswered(answer, maybe_applied);
     }
-    match status.code() {
-        Code::InvalidArgument | Code::OutOfRange => {
-            Verdict::Refused(Box::new(Error::Invalid { message, violations: Vec::new() }))
+    Verdict::Refused(Box::new(match status.code() {
+        Code::InvalidArgument | Code::OutOfRange => Error::Invalid { message, violations: Vec::new() },
+        Code::NotFound => Error::NotFound { what: Missing::Other, refusal: refusal() },
+        Code::PermissionDenied | Code::Unauthenticated => Error::Denied(refusal()),
+        Code::AlreadyExists | Code::FailedPrecondition => Error::Conflict(refusal()),
+        Code::ResourceExhausted => return Verdict::Later { message, after: RETRY_AFTER },
+        Code::Unimplemented => {
+            return Verdict::unanswered(
+                "it does not know this request; is it a Berth server of this release?".to_owned(),
+                false,
+            );
         }
-        Code::NotFound => {
-            Verdict::Refused(Box::new(Error::NotFound { what: Missing::Other, refusal: refusal() }))
-        }
-        Code::PermissionDenied | Code::Unauthenticated => {
-            Verdict::Refused(Box::new(Error::Denied(refusal())))
-        }
-        Code::AlreadyExists | Code::FailedPrecondition => {
-            Verdict::Refused(Box::new(Error::Conflict(refusal())))
-        }
-        Code::ResourceExhausted => Verdict::Later { message, after: RETRY_AFTER },
-        Code::Unimplemented => elsewhere(
-            "it does not know this request; is it a Berth server of this release?".to_owned(),
-            false,
-        ),
-        Code::Unavailable => elsewhere(format!("unavailable: {message}"), true),
+        Code::Unavailable => return Verdict::unanswered(format!("unavailable: {message}"), true),
         Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown | Code::Ok => {
-            elsewhere(format!("the connection ended before the answer: {message}"), true)
+            return Verdict::unanswered(format!("the connection ended before the answer: {message}"), true);
         }
-        Code::Internal | Code::DataLoss => Verdict::Refused(Box::new(Error::Internal(refusal()))),
-    }
+        Code::Internal | Code::DataLoss => Error::Internal(refusal()),
+    }))
 }
 
 /// The error of the transport, for people, and whether the request may have reached a server. `None` if the

@@ -3,7 +3,7 @@
 use berth_proto::v1::tenants_client::TenantsClient;
 use berth_proto::v1::{ApplyTenantRequest, GetTenantRequest, ListTenantsRequest, TenantSpec, TenantView};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 use crate::pages::Pages;
@@ -16,12 +16,7 @@ impl Client {
     pub async fn apply_tenant(&self, tenant: TenantSpec) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = ApplyTenantRequest { tenant: Some(tenant), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { TenantsClient::new(channel).apply(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(TenantsClient::apply, request)).await.map(drop)
     }
 
     /// A tenant with its limit and what it uses.
@@ -30,28 +25,16 @@ impl Client {
     /// Those of every read; also [`Error::NotFound`].
     pub async fn tenant(&self, name: &str) -> Result<TenantView, Error> {
         let request = GetTenantRequest { name: name.to_owned(), stale_ok: self.stale_ok() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { TenantsClient::new(channel).get(request).await }
-            })
-            .await?;
+        let reply = self.read(call!(TenantsClient::get, request)).await?;
         reply.tenant.ok_or(Error::Malformed { what: "the tenant" })
     }
 
     /// The tenants, ordered by name.
     pub fn tenants(&self) -> Pages<TenantView> {
-        let client = self.clone();
-        Pages::new(move |page_token| {
-            let client = client.clone();
+        Pages::new(self, (), |client, (), page_token| async move {
             let request = ListTenantsRequest { page_size: 0, page_token, stale_ok: client.stale_ok() };
-            async move {
-                let ask = |channel| {
-                    let request = request.clone();
-                    async move { TenantsClient::new(channel).list(request).await }
-                };
-                client.read(ask).await.map(|reply| (reply.tenants, reply.next_page_token))
-            }
+            let reply = client.read(call!(TenantsClient::list, request)).await?;
+            Ok((reply.tenants, reply.next_page_token))
         })
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use berth_core::id::TokenHash;
 use berth_core::model::Role;
 use berth_proto::bearer::{self, PREFIX};
-use berth_proto::convert::token::role_to_proto;
+use berth_proto::convert::Choice;
 use berth_proto::v1::tokens_client::TokensClient;
 use berth_proto::v1::{
     CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, TokenView, WhoAmIReply, WhoAmIRequest,
 };
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
@@ -40,33 +40,19 @@ impl Client {
         let request = CreateTokenRequest {
             tenant: access.tenant,
             name: access.name,
-            role: role_to_proto(access.role).into(),
+            role: access.role.to_proto(),
             hash: TokenHash::of(&token).0.to_be_bytes().to_vec().into(),
             lifetime_ms: access.lifetime.map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX)),
             key: key.wire(),
         };
-        let reply = self
-            .write(key, |channel| {
-                let request = request.clone();
-                async move { TokensClient::new(channel).create(request).await }
-            })
-            .await?;
+        let reply = self.write(key, call!(TokensClient::create, request)).await?;
         Ok(bearer::trusting(&token, &reply.authority))
     }
 
     /// The tokens of a tenant, or all that the caller sees if `tenant` is empty.
-    ///
-    /// # Errors
-    /// Those of every read.
     pub async fn tokens(&self, tenant: &str) -> Result<Vec<TokenView>, Error> {
         let request = ListTokensRequest { tenant: tenant.to_owned(), stale_ok: self.stale_ok() };
-        let reply = self
-            .read(|channel| {
-                let request = request.clone();
-                async move { TokensClient::new(channel).list(request).await }
-            })
-            .await?;
-        Ok(reply.tokens)
+        Ok(self.read(call!(TokensClient::list, request)).await?.tokens)
     }
 
     /// Takes access back. `tenant` is empty for a token of no tenant.
@@ -77,19 +63,11 @@ impl Client {
         let key = RequestKey::random();
         let request =
             RevokeTokenRequest { tenant: tenant.to_owned(), name: name.to_owned(), key: key.wire() };
-        self.write(key, |channel| {
-            let request = request.clone();
-            async move { TokensClient::new(channel).revoke(request).await }
-        })
-        .await
-        .map(drop)
+        self.write(key, call!(TokensClient::revoke, request)).await.map(drop)
     }
 
     /// Who the servers take this client for.
-    ///
-    /// # Errors
-    /// Those of every read.
     pub async fn who_am_i(&self) -> Result<WhoAmIReply, Error> {
-        self.read(|channel| async move { TokensClient::new(channel).who_am_i(WhoAmIRequest {}).await }).await
+        self.read(call!(TokensClient::who_am_i, WhoAmIRequest {})).await
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::error::{Error, Tried};
 use crate::run_ref::RunRef;
 use crate::status::{Verdict, judge};
@@ -146,11 +146,7 @@ impl Client {
             recursive: depth.recursive,
             data: depth.data,
         };
-        let ask = |channel| {
-            let request = request.clone();
-            async move { VisitsClient::new(channel).read_files(request).await }
-        };
-        Ok(Files(self.read(ask).await?))
+        Ok(Files(self.read(call!(VisitsClient::read_files, request)).await?))
     }
 
     /// What the running tasks of a run use now, or those of all runs that the caller sees.
@@ -162,11 +158,7 @@ impl Client {
             run: run.map(|run| run.run.clone()).unwrap_or_default(),
             tenant: run.map(|run| run.tenant.clone()).unwrap_or_default(),
         };
-        let ask = |channel| {
-            let request = request.clone();
-            async move { VisitsClient::new(channel).usage(request).await }
-        };
-        self.read(ask).await
+        self.read(call!(VisitsClient::usage, request)).await
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use crate::backoff::Backoff;
-use crate::client::Client;
+use crate::client::{Client, call};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Tried};
 use crate::key::RequestKey;
@@ -134,9 +134,7 @@ impl Watching {
 
     async fn stream(&mut self) -> Result<&mut (Streaming<WatchRunsReply>, Arc<Endpoint>), Error> {
         if self.open.is_none() {
-            let request = &self.request;
-            let ask = |channel| async move { RunsClient::new(channel).watch(request.clone()).await };
-            self.open = Some(self.client.ask(None, ask).await?);
+            self.open = Some(self.client.ask(None, call!(RunsClient::watch, self.request)).await?);
             self.level = self.request.after.is_some();
         }
         Ok(self.open.as_mut().expect("it was opened above"))

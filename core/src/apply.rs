@@ -5,6 +5,7 @@
 //! state is corrupt.
 
 mod advance;
+pub mod after;
 pub mod backfill;
 mod compact;
 mod control;
@@ -12,7 +13,7 @@ mod deadline;
 mod deed;
 mod fault;
 mod fire;
-pub mod follow;
+mod follow;
 mod job;
 mod limit;
 mod line;
@@ -20,11 +21,12 @@ mod node;
 mod outbox;
 mod placement;
 mod registration;
-mod repeat;
 mod report;
 mod retention;
+mod retry;
 mod run;
 mod run_id;
+mod schedule;
 mod secret;
 mod silence;
 mod step;
@@ -152,7 +154,7 @@ impl Change<'_> {
             Command::Note(_) => Ok(Reply::Done),
             Command::SetSecret { tenant, name, sealed } => self.set_secret(&tenant, name, sealed),
             Command::DeleteSecret { tenant, name } => self.delete_secret(&tenant, name),
-            Command::RemoveVolume { tenant, volume } => self.remove_volume(&tenant, &volume),
+            Command::DeleteVolume { tenant, volume } => self.delete_volume(&tenant, &volume),
             Command::NoteDeliveries(deliveries) => Ok(self.note_deliveries(deliveries)),
             Command::RetryNotices(notices) => Ok(self.retry_notices(&notices)),
             Command::TestChannel { channel, tenant } => Ok(self.test_channel(channel, tenant)),

@@ -125,7 +125,7 @@ pub enum Command {
     /// Sets the user ids of runs that are made from now on.
     SetUserIds(UserIds),
     /// Deletes a volume that no task uses, with its files.
-    RemoveVolume {
+    DeleteVolume {
         tenant: String,
         volume: String,
     },
@@ -183,7 +183,7 @@ canonical!(enum Command {
     41: CancelBackfill { 1: tenant, 2: job, 3: id },
     50: SetKeep(change),
     60: SetUserIds(ids),
-    61: RemoveVolume { 1: tenant, 2: volume },
+    61: DeleteVolume { 1: tenant, 2: volume },
     62: Upload(part),
     70: CreateToken(spec),
     71: RevokeToken { 1: tenant, 2: name },

@@ -95,7 +95,7 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
         | Timer::Trouble(_)
         | Timer::Begin(_)
         | Timer::Resume(_)
-        | Timer::Repeat(_)
+        | Timer::RetryStep(_)
         | Timer::Timeout(_)
         | Timer::QueueTimeout(_)
         | Timer::Deadline(_)

@@ -69,7 +69,7 @@ fn steps_count_their_tasks(state: &State) -> Check {
     let mut counts: BTreeMap<StepHandle, (u32, u32, u32, u32, u32)> = BTreeMap::new();
     for (handle, task) in state.tables.tasks.iter() {
         let step = state.tables.steps.get(task.step);
-        // Tasks from before a repetition count no more.
+        // Tasks from before a retry count no more.
         if !step.is_some_and(|step| (step.task(0)..step.task(step.size)).contains(&handle)) {
             continue;
         }
@@ -93,7 +93,7 @@ fn steps_count_their_tasks(state: &State) -> Check {
         let waits = if step.is_ended() { 0 } else { ready + unopened };
         let given_up = if step.is_ended() { unopened } else { 0 };
         let open = step.state != StepState::Open || step.ready() == waits;
-        let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_repeat())
+        let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
             == (live, backoff, succeeded, failed + given_up);
         // A cancelled step counts its unplaced indexes as failed before its last attempt has ended.
         let cancelled = step.state == StepState::Open
@@ -192,9 +192,10 @@ fn nothing_is_lost(state: &State) -> Check {
     for (handle, step) in state.tables.steps.iter() {
         let Some(run) = state.tables.runs.get(step.run) else { continue };
         let sweeps = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
-        let repeats = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Repeat(handle));
+        let retries =
+            || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
         let kept = match (step.state, &run.state) {
-            (StepState::Open, RunState::Active) if step.to_repeat() > 0 => repeats(),
+            (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
             (StepState::Open, RunState::Active) => goes_on(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => goes_on(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => step.waits_for > 0,
@@ -368,7 +369,7 @@ fn what_was_decided_stays_decided(before: &State, after: &State) -> Check {
 /// begins again.
 fn moves_are_legal(before: &State, after: &State) -> Check {
     let times = |state: &State, run: RunHandle| {
-        state.tables.runs.get(run).and_then(|run| Some(run.repeats.as_ref()?.count)).unwrap_or_default()
+        state.tables.runs.get(run).and_then(|run| Some(run.retries.as_ref()?.count)).unwrap_or_default()
     };
     let begins_again = |run: RunHandle| times(before, run) < times(after, run);
     for (handle, attempt) in before.tables.attempts.unshared(&after.tables.attempts) {
@@ -408,10 +409,10 @@ fn moves_are_legal(before: &State, after: &State) -> Check {
     for (handle, task) in before.tables.tasks.unshared(&after.tables.tasks) {
         let Some(next) = after.tables.tasks.get(handle) else { continue };
         // A timer may still have to make failed tasks ready.
-        let repeated = before.tables.steps.get(task.step).is_some_and(|step| {
-            begins_again(step.run) || (step.to_repeat() > 0 && next.blameless == task.attempts)
+        let retried = before.tables.steps.get(task.step).is_some_and(|step| {
+            begins_again(step.run) || (step.to_retry() > 0 && next.blameless == task.attempts)
         });
-        let stays = matches!(task.state, TaskState::Ended(_)) && !repeated;
+        let stays = matches!(task.state, TaskState::Ended(_)) && !retried;
         holds("what is over stays so", !stays || task == next, || format!("{handle:?} {task:?} {next:?}"))?;
     }
     Ok(())

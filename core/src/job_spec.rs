@@ -294,21 +294,21 @@ pub enum OnDisconnect {
     StopAfter(Millis),
     /// The attempt goes on without a limit. The servers start another one only when an operator declares the
     /// machine dead.
-    Keep,
+    KeepRunning,
 }
 
 /// The shortest time without contact after which an attempt can be stopped: the lease of a node. Between two
 /// heartbeats a node hears nothing from the servers, and that is no reason to stop an attempt.
 pub const STOP_AFTER_MIN: Millis = Millis(5_000);
 
-canonical!(enum OnDisconnect { 1: Replace, 2: StopAfter(span), 3: Keep });
+canonical!(enum OnDisconnect { 1: Replace, 2: StopAfter(span), 3: KeepRunning });
 
 impl OnDisconnect {
     /// How long an attempt goes on without contact; `None` for no limit.
     pub fn leash(self) -> Option<Millis> {
         match self {
             OnDisconnect::StopAfter(span) => Some(span),
-            OnDisconnect::Replace | OnDisconnect::Keep => None,
+            OnDisconnect::Replace | OnDisconnect::KeepRunning => None,
         }
     }
 }

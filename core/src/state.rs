@@ -208,7 +208,7 @@ impl State {
                 let drift = leash.0 / 1000;
                 Some(Millis(leash.0.saturating_add(drift).saturating_add(spec.handling.stop_grace.0)))
             }
-            OnDisconnect::Keep => None,
+            OnDisconnect::KeepRunning => None,
         }
     }
 
@@ -255,7 +255,7 @@ impl State {
     }
 
     /// Returns the latest attempt of an index, or `None` if the index was never placed. It may be from before
-    /// the step was repeated. The first attempt may be only in [`State::done_task`].
+    /// the step was retried. The first attempt may be only in [`State::done_task`].
     pub fn latest_attempt(&self, step: &Step, index: u32) -> Option<AttemptHandle> {
         let task = self.tables.tasks.get(step.task(index)).or_else(|| self.earlier_task(step, index));
         task.map(|task| task.latest)
@@ -267,7 +267,7 @@ impl State {
         std::iter::once(step.task(index)).chain(earlier).find_map(|task| self.tables.done_tasks.get(task))
     }
 
-    /// Returns the task with this index from before the step was repeated, if it has a record.
+    /// Returns the task with this index from before the step was retried, if it has a record.
     pub(crate) fn earlier_task(&self, step: &Step, index: u32) -> Option<&Task> {
         let mut newest_first = step.earlier_tasks().iter().rev();
         newest_first.find_map(|earlier| self.tables.tasks.get(earlier.task(index)?))

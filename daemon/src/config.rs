@@ -60,15 +60,18 @@ const PREFIX: &str = "BERTH_";
 
 /// Variables that begin with `BERTH_` but do not configure a daemon. A `*` at the end matches any rest.
 /// Tasks, clients, tests and benchmarks read them.
-pub const NOT_CONFIG: &[&str] = &[
-    "BERTH_TASK_*",
+const NOT_CONFIG: &[&str] = &[
+    "BERTH_TASK*",
     "BERTH_RUN_*",
-    "BERTH_JOB_*",
+    "BERTH_JOB*",
     "BERTH_ATTEMPT*",
     "BERTH_OUTPUT*",
-    "BERTH_INPUT*",
-    "BERTH_WINDOW*",
-    "BERTH_NODE_NAME",
+    "BERTH_PARAM_*",
+    "BERTH_NOMINAL",
+    "BERTH_AFTER_RUN",
+    "BERTH_NODE",
+    "BERTH_SOCK",
+    "BERTH_PORT_*",
     "BERTH_TENANT",
     "BERTH_SERVER",
     "BERTH_TOKEN",
@@ -89,9 +92,6 @@ pub trait Sections: Serialize + DeserializeOwned + Default {
 
     /// Other variables that also set a key, as (variable, dotted key). The key's usual variable wins.
     const ALIASES: &'static [(&'static str, &'static str)] = &[];
-
-    /// Variables that begin with `BERTH_` but do not configure this binary.
-    const NOT_CONFIG: &'static [&'static str] = NOT_CONFIG;
 }
 
 /// A value given on the command line.
@@ -140,7 +140,7 @@ pub fn load<T: Sections>(
     }
     let env: Vec<(String, String)> = env.collect();
     given.extend(from_aliases(&env, T::ALIASES, &keys, &mut problems));
-    given.extend(from_env(env.into_iter(), T::NOT_CONFIG, &keys, &mut problems));
+    given.extend(from_env(env.into_iter(), &keys, &mut problems));
     given.extend(from_flags(flags, &keys, &mut problems));
     loaded::merge(&keys, given, problems)
 }
@@ -171,7 +171,6 @@ fn from_aliases(
 
 fn from_env(
     env: impl Iterator<Item = (String, String)>,
-    not_config: &[&str],
     keys: &Keys,
     problems: &mut Vec<Problem>,
 ) -> Vec<(String, Setting)> {
@@ -182,7 +181,7 @@ fn from_env(
             None => name == *pattern,
         };
         // The variable of a key counts as configuration even if a pattern covers it.
-        name.starts_with(PREFIX) && (keys.by_variable(name).is_some() || !not_config.iter().any(matches))
+        name.starts_with(PREFIX) && (keys.by_variable(name).is_some() || !NOT_CONFIG.iter().any(matches))
     };
     for (name, value) in env.filter(|(name, _)| is_config(name)) {
         let origin = Origin::Env { name: name.clone() };

@@ -15,15 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text;
-use prometheus_client::metrics::histogram::exponential_buckets;
 use prometheus_client::registry::{Metric, Registry as Inner};
 
 /// A number that only grows.
 pub type Counter = prometheus_client::metrics::counter::Counter;
 /// A number that goes up and down.
 pub type Gauge = prometheus_client::metrics::gauge::Gauge;
-/// The distribution of an observed quantity.
-pub type Histogram = prometheus_client::metrics::histogram::Histogram;
 
 /// All metrics of a process. Cheap to clone.
 #[derive(Clone, Default)]
@@ -95,23 +92,6 @@ impl Component {
     #[must_use]
     pub fn gauge(&self, name: &'static str, help: &'static str) -> Gauge {
         self.register(name, help, Gauge::default())
-    }
-
-    /// A histogram with the given upper bounds of its buckets.
-    #[must_use]
-    pub fn histogram(
-        &self,
-        name: &'static str,
-        help: &'static str,
-        buckets: impl IntoIterator<Item = f64>,
-    ) -> Histogram {
-        self.register(name, help, Histogram::new(buckets))
-    }
-
-    /// A histogram of durations from 0.1 ms to 26 s; the name ends in `_seconds`.
-    #[must_use]
-    pub fn seconds(&self, name: &'static str, help: &'static str) -> Histogram {
-        self.histogram(name, help, exponential_buckets(0.000_1, 2.0, 19))
     }
 
     /// Registers a collector, which is asked for its metrics at each scrape. Use it for values that are

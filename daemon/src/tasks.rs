@@ -9,10 +9,8 @@
 mod outcome;
 mod process;
 mod running;
-mod task;
 
 pub use outcome::{Failure, Late, Outcome};
-pub use task::Task;
 
 use std::any::Any;
 use std::fmt;
@@ -117,11 +115,11 @@ impl Tasks {
         self.process.failure().cloned()
     }
 
-    /// Starts a task. It should end soon after the group's token is cancelled.
+    /// Starts a task. It should end soon after the group's token is cancelled. Dropping the handle lets it go on.
     ///
     /// # Panics
     /// When called outside a tokio runtime.
-    pub fn spawn<F>(&self, name: &'static str, on_failure: OnFailure, future: F) -> Task
+    pub fn spawn<F>(&self, name: &'static str, on_failure: OnFailure, future: F) -> JoinHandle<()>
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
@@ -137,7 +135,7 @@ impl Tasks {
         let span = tracing::info_span!("task", name);
         let join = start(self.tracker.track_future(watched.instrument(span)));
         self.running.can_abort(id, join.abort_handle());
-        Task { name, join }
+        join
     }
 
     /// Starts an OS thread for work that blocks. An error of `work` begins the stop of the process; a panic

@@ -1,6 +1,5 @@
 //! Logging: one subscriber for each process. It writes to stderr, because stdout is for data.
 
-use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::str::FromStr;
 
@@ -31,15 +30,6 @@ pub enum Format {
     Text,
     /// One JSON object for each event.
     Json,
-}
-
-impl fmt::Display for Format {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Text => "text",
-            Self::Json => "json",
-        })
-    }
 }
 
 /// Why logging did not start.

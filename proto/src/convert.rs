@@ -2,6 +2,7 @@
 //! everything that the types of `core` promise. `to_proto` cannot fail.
 
 mod error;
+mod choice;
 mod field;
 
 pub mod reason;
@@ -19,4 +20,5 @@ pub mod report;
 
 pub mod status;
 
+pub use choice::Choice;
 pub use error::{Error, Fault};

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use crate::convert::job_spec::schedule_from_proto;
 use crate::v1::{
-    AttemptView, BackfillView, DeedView, EndReason, JobView, MemberView, NodeView, NoticeView, Notify,
-    OutcomeView, Pattern, Progress, RunView, Schedule, SecretView, Silence, StatusReply, StepView, TaskUsage,
-    TaskView, TenantView, TokenView, VolumeView, WaitReason, end_reason, pattern,
+    AttemptView, DeedView, EndReason, JobView, MemberView, NodeView, NoticeView, Notify, OutcomeView,
+    Pattern, Progress, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage, TaskView, TenantView,
+    TokenView, VolumeView, WaitReason, end_reason, pattern,
 };
 use crate::words;
 
@@ -35,9 +35,7 @@ pub fn run(run: &RunView) -> Value {
         "follows": some(&run.follows),
         "holds_up": run.holds_up,
         "newer_version": Some(run.newer_version).filter(|version| *version > 0),
-        "retries": run.retries.as_ref().map(|retries| {
-            json!({ "count": retries.count, "at_ms": retries.at_ms, "by": retries.by })
-        }),
+        "retries": run.retries,
         "steps": run.steps.iter().map(step).collect::<Vec<_>>(),
     })
 }
@@ -54,11 +52,9 @@ fn step(step: &StepView) -> Value {
         "succeeded": step.succeeded,
         "failed": step.failed,
         "wait": step.wait.as_ref().map(wait),
-        "silence": step.silence.as_ref().map(silence),
+        "silence": step.silence,
         "first_failure": step.first_failure.as_ref().map(reason),
-        "mark": step.mark.as_ref().map(|mark| {
-            json!({ "by": mark.by, "note": mark.note, "at_ms": mark.at_ms })
-        }),
+        "mark": step.mark,
     })
 }
 
@@ -71,15 +67,11 @@ pub fn task(task: &TaskView) -> Value {
         "array": task.array,
         "state": words::task_state(task.state()),
         "wait": task.wait.as_ref().map(wait),
-        "silence": task.silence.as_ref().map(silence),
+        "silence": task.silence,
         "reason": task.reason.as_ref().map(reason),
         "attempts": task.attempts.iter().map(attempt).collect::<Vec<_>>(),
         "outputs": outputs,
     })
-}
-
-fn silence(silence: &Silence) -> Value {
-    json!({ "node": silence.node, "since_ms": silence.since_ms, "elsewhere_ms": silence.elsewhere_ms })
 }
 
 fn attempt(attempt: &AttemptView) -> Value {
@@ -173,7 +165,7 @@ pub fn job(job: &JobView) -> Value {
         "active_runs": job.active_runs,
         "runs": job.runs.iter().map(run).collect::<Vec<_>>(),
         "outcomes": outcomes(&job.outcomes),
-        "backfills": job.backfills.iter().map(backfill).collect::<Vec<_>>(),
+        "backfills": job.backfills,
         "pause": job.pause.as_ref().map(|pause| {
             json!({
                 "by": pause.by,
@@ -182,20 +174,6 @@ pub fn job(job: &JobView) -> Value {
                 "until_ms": pause.until_ms,
             })
         }),
-    })
-}
-
-fn backfill(backfill: &BackfillView) -> Value {
-    json!({
-        "id": backfill.id,
-        "by": backfill.by,
-        "created_ms": backfill.created_ms,
-        "ended_ms": backfill.ended_ms,
-        "instants": backfill.instants,
-        "started": backfill.started,
-        "active": backfill.active,
-        "succeeded": backfill.succeeded,
-        "failed": backfill.failed,
     })
 }
 
@@ -249,15 +227,13 @@ pub fn node(node: &NodeView) -> Value {
         "name": node.name,
         "state": words::node_state(node.state()),
         "lost_ms": node.lost_ms,
-        "drain": node.drain.as_ref().map(|drain| {
-            json!({ "by": drain.by, "since_ms": drain.since_ms, "deadline_ms": drain.deadline_ms })
-        }),
+        "drain": node.drain,
         "epoch": node.epoch,
         "capacity": facts.capacity,
         "used": node.used,
         "attempts": node.attempts,
         "attempts_before": node.attempts_before,
-        "trouble": node.trouble.as_ref().map(|trouble| json!({ "text": trouble.text, "since_ms": trouble.since_ms })),
+        "trouble": node.trouble,
         "attributes": facts.attributes,
         "executors": executors,
         "run_dirs": facts.run_dirs,
@@ -316,31 +292,19 @@ pub fn status(status: &StatusReply) -> Value {
         "state_hash": hash,
         "alarms": status.alarms,
         "nodes_ready": status.nodes_ready,
-        "runs_active": status.runs_active,
+        "active_runs": status.active_runs,
         "tasks_waiting": status.tasks_waiting,
         "tasks_running": status.tasks_running,
         "time_ms": status.time_ms,
         "hold_until_ms": status.hold_until_ms,
         "stop_after_s": status.stop_after_s,
-        "user_ids": status.user_ids.as_ref().map(|ids| json!({ "first": ids.first, "count": ids.count })),
-        "keep": status.keep.as_ref().map(|keep| {
-            json!({
-                "succeeded_ms": keep.succeeded_ms,
-                "failed_ms": keep.failed_ms,
-                "bytes": keep.bytes,
-                "used_bytes": keep.used_bytes,
-            })
-        }),
+        "user_ids": status.user_ids,
+        "keep": status.keep,
     })
 }
 
 pub fn volume(volume: &VolumeView) -> Value {
-    json!({
-        "tenant": volume.tenant,
-        "name": volume.name,
-        "node": volume.node,
-        "created_ms": volume.created_ms,
-    })
+    json!(volume)
 }
 
 pub fn secret(secret: &SecretView) -> Value {
@@ -354,16 +318,7 @@ pub fn secret(secret: &SecretView) -> Value {
 }
 
 pub fn deed(deed: &DeedView) -> Value {
-    json!({
-        "index": deed.index,
-        "at_ms": deed.at_ms,
-        "by": deed.by,
-        "from": deed.from,
-        "tenant": deed.tenant,
-        "action": deed.action,
-        "object": deed.object,
-        "difference": deed.difference,
-    })
+    json!(deed)
 }
 
 pub fn token(token: &TokenView) -> Value {
@@ -377,18 +332,6 @@ pub fn token(token: &TokenView) -> Value {
 }
 
 pub fn usage(task: &TaskUsage) -> Value {
-    let usage = task.usage.as_ref().map(|used| {
-        json!({
-            "time_ms": used.time_ms,
-            "cpu_ms": used.cpu_ms,
-            "throttled_ms": used.throttled_ms,
-            "memory_bytes": used.memory_bytes,
-            "memory_peak_bytes": used.memory_peak_bytes,
-            "processes": used.pids,
-            "read_bytes": used.read_bytes,
-            "written_bytes": used.written_bytes,
-        })
-    });
     json!({
         "run": task.run,
         "tenant": task.tenant,
@@ -400,7 +343,7 @@ pub fn usage(task: &TaskUsage) -> Value {
         "cpu_milli": task.cpu_milli,
         "progress": task.progress.as_ref().map(progress),
         "memory_max_bytes": task.memory_max_bytes,
-        "usage": usage,
+        "usage": task.usage,
     })
 }
 

@@ -1,23 +1,16 @@
 //! The words for states and reasons, in every output the same.
 
-use berth_core::job_spec;
+use berth_core::{job_spec, model};
 
+use crate::convert::Choice;
 use crate::v1::{
-    AttemptState, EndReason, ExecutorKind, ExecutorOffer, Isolation, JobKind, MemberRole, NodeState,
-    NodeView, NoticeState, NoticeView, Notify, Occasion, Role, RunState, RunView, StepState, TaskState,
-    TokenView, WaitReason, wait_reason,
+    AttemptState, EndReason, ExecutorKind, ExecutorOffer, JobKind, MemberRole, NodeState, NodeView,
+    NoticeState, NoticeView, Notify, Occasion, Role, RunState, RunView, StepState, TaskState, TokenView,
+    WaitReason, wait_reason,
 };
 
 pub fn role(role: Role) -> &'static str {
-    match role {
-        Role::Unspecified => "unknown",
-        Role::Viewer => "viewer",
-        Role::Submitter => "submitter",
-        Role::Admin => "admin",
-        Role::Operator => "operator",
-        Role::Node => "node",
-        Role::Server => "server",
-    }
+    model::Role::from_proto(role.into(), "").map_or("unknown", model::Role::as_str)
 }
 
 /// The reason of an end, such as `succeeded` or `failed(exit code 3)`; empty if there is none.
@@ -67,14 +60,7 @@ pub fn notify(notify: &[Notify]) -> String {
 }
 
 pub fn occasion(occasion: Occasion) -> &'static str {
-    match occasion {
-        Occasion::Unspecified => "unknown",
-        Occasion::Failed => job_spec::Occasion::Failed.word(),
-        Occasion::Recovered => job_spec::Occasion::Recovered.word(),
-        Occasion::Late => job_spec::Occasion::Late.word(),
-        Occasion::NeverStarted => job_spec::Occasion::NeverStarted.word(),
-        Occasion::Succeeded => job_spec::Occasion::Succeeded.word(),
-    }
+    job_spec::Occasion::from_proto(occasion.into(), "").map_or("unknown", job_spec::Occasion::word)
 }
 
 /// The occasion of a message, or `test`.
@@ -96,16 +82,9 @@ pub fn notice_state(state: NoticeState) -> &'static str {
 
 /// Such as `ready`, `ready, without control groups and pid namespace` or `unavailable`.
 pub fn offer(offer: &ExecutorOffer) -> String {
-    let missing: Vec<&str> = offer
-        .missing()
-        .map(|part| match part {
-            Isolation::Unspecified => "something unknown to this release",
-            Isolation::ControlGroups => berth_core::model::Isolation::ControlGroups.words(),
-            Isolation::PidNamespace => berth_core::model::Isolation::PidNamespace.words(),
-            Isolation::Sandbox => berth_core::model::Isolation::Sandbox.words(),
-            Isolation::Network => berth_core::model::Isolation::Network.words(),
-        })
-        .collect();
+    let known = offer.missing.iter().map(|part| model::Isolation::from_proto(*part, ""));
+    let missing: Vec<&str> =
+        known.map(|part| part.map_or("something unknown to this release", model::Isolation::words)).collect();
     match (offer.ready, missing.as_slice()) {
         (false, _) => "unavailable".to_owned(),
         (true, []) => "ready".to_owned(),
@@ -200,13 +179,7 @@ pub fn node_state(state: NodeState) -> &'static str {
 }
 
 pub fn executor(kind: ExecutorKind) -> &'static str {
-    match kind {
-        ExecutorKind::Unspecified => "unknown",
-        ExecutorKind::Exec => "exec",
-        ExecutorKind::Docker => "docker",
-        ExecutorKind::Fake => "fake",
-        ExecutorKind::Transfer => "transfer",
-    }
+    job_spec::ExecutorKind::from_proto(kind.into(), "").map_or("unknown", job_spec::ExecutorKind::word)
 }
 
 pub fn job_kind(kind: JobKind) -> &'static str {

@@ -134,24 +134,16 @@ pub enum Denied {
     /// The caller's role is too low.
     #[error("{subject} may not do this: it takes the role {needed}")]
     Role {
-        /// The name of the caller.
         subject: String,
         /// The lowest role that may do this.
         needed: Role,
     },
     /// The tenant is outside the caller's scope. The error is the same if the tenant does not exist.
     #[error("tenant `{tenant}` is not found or not visible to {subject}")]
-    Tenant {
-        /// The name of the caller.
-        subject: String,
-        tenant: String,
-    },
+    Tenant { subject: String, tenant: String },
     /// The caller sees only one tenant, but the action concerns the whole cluster.
     #[error("{subject} may not do this: it is about the whole cluster, and {subject} sees one tenant alone")]
-    Cluster {
-        /// The name of the caller.
-        subject: String,
-    },
+    Cluster { subject: String },
 }
 
 #[cfg(test)]

@@ -48,8 +48,7 @@ impl Addresses {
     /// another one.
     async fn ask(&mut self) -> bool {
         let own = self.log.node().identity().member;
-        let members: Vec<MemberId> =
-            self.log.node().status().borrow().membership.members().map(|member| member.id).collect();
+        let members = self.log.members();
         let others = || members.iter().copied().filter(|member| *member != own);
         let answers = join_all(others().map(|member| self.log.address_of(member))).await;
         let all = answers.iter().all(Option::is_some);

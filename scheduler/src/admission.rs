@@ -3,7 +3,7 @@
 mod follow;
 mod schedule;
 
-use berth_core::apply::follow::mistake_in_after;
+use berth_core::apply::after::mistake_in_after;
 use berth_core::code::Code;
 use berth_core::explain::{self, Misfit, Obstacle};
 use berth_core::id::TenantHandle;

@@ -3,6 +3,7 @@
 
 mod backfill;
 mod gate;
+mod parts;
 
 mod agents;
 mod audit;
@@ -31,20 +32,25 @@ use berth_proto::v1::{ErrorCode, ErrorDetail};
 use tonic::Status;
 
 use crate::access::Scope;
+use crate::log::Log;
 
 pub use agents::AgentsService;
-pub use audit::AuditService;
-pub use entry::EntryService;
-pub use jobs::JobsService;
-pub use logs::LogsService;
-pub use nodes::NodesService;
-pub use notices::NoticesService;
-pub use operator::{About, Member, OperatorService};
-pub use runs::RunsService;
-pub use secrets::SecretsService;
-pub use tenants::TenantsService;
-pub use tokens::TokensService;
-pub use visits::VisitsService;
+pub use parts::Parts;
+
+/// All services for clients. Each is implemented in the file of its name.
+#[derive(Debug)]
+pub struct Api {
+    gate: gate::Gate<Parts>,
+}
+
+impl Api {
+    pub fn new(parts: Parts) -> Api {
+        Api { gate: gate::Gate::new(parts) }
+    }
+}
+
+/// An answer that comes in pieces.
+type Replies<T> = futures_util::stream::BoxStream<'static, Result<T, Status>>;
 
 /// Whether a job belongs to a tenant in this scope.
 fn sees_job(scope: &Scope, state: &State, job: JobHandle) -> bool {
@@ -62,6 +68,11 @@ fn key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
         (_, Ok(bytes)) => Ok(Some(RequestId(u128::from_be_bytes(bytes)))),
         (_, Err(_)) => Err(invalid("key", "a key has 16 bytes")),
     }
+}
+
+/// Sends the client to the leader, unless this server leads.
+async fn must_lead(log: &Log) -> Result<(), Status> {
+    if log.leads() { Ok(()) } else { Err(failed(&log.not_leader().await)) }
 }
 
 fn invalid(path: &str, what: &'static str) -> Status {

@@ -78,13 +78,8 @@ impl ClockWatch {
 /// Asks every peer for its time. Returns the answers, each with the times of request and answer.
 async fn ask(log: &Log) -> Vec<(MemberId, Boot, Boot, Timestamp)> {
     let own = log.node().identity().member;
-    let peers: Vec<MemberId> = {
-        let status = log.node().status();
-        let membership = status.borrow().membership.clone();
-        membership.members().map(|member| member.id).filter(|id| *id != own).collect()
-    };
+    let peers = log.members().into_iter().filter(|id| *id != own);
     let questions: FuturesUnordered<_> = peers
-        .into_iter()
         .map(|peer| async move {
             let sent = now().boot;
             let wall = timeout(ANSWER_MAX, log.time_of(peer)).await.ok()??;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_core::id::ClusterId;
-use berth_core::time::Millis;
 use berth_replica::config::Settings;
 use berth_replica::membership::MemberId;
 
@@ -132,9 +131,3 @@ fn distinct(members: &[(MemberId, String)]) -> Result<(), Error> {
 
 /// How long a stopping server waits for its tasks.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Makes the leader's configuration of a lease and a heartbeat.
-pub fn leases(lease: Duration, heartbeat: Duration) -> leader::Config {
-    let millis = |span: Duration| Millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
-    leader::Config { lease: millis(lease), heartbeat: millis(heartbeat) }
-}

@@ -83,7 +83,7 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
                 changed("first", before.first, ids.first).chain(changed("count", before.count, ids.count));
             deed("", "set user ids", "", lines)
         }
-        Command::RemoveVolume { tenant, volume } => of_work(deed(tenant, "delete volume", volume, [])),
+        Command::DeleteVolume { tenant, volume } => of_work(deed(tenant, "delete volume", volume, [])),
         Command::CreateToken(token) => {
             let end = token.lifetime.map(|lifetime| format!("expires after {lifetime}"));
             let lines = [format!("role {}", token.role)].into_iter().chain(end);

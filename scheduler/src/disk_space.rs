@@ -75,7 +75,7 @@ impl DiskSpace {
             | Command::SetStopAfter { .. }
             | Command::SetKeep(_)
             | Command::SetUserIds(_)
-            | Command::RemoveVolume { .. }
+            | Command::DeleteVolume { .. }
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
             | Command::Close

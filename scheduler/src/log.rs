@@ -20,6 +20,7 @@ use berth_proto::convert::status::{detail, of_refusal};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_replica::driver::{ProposeError, ReadError, Role, Status};
 use berth_replica::entry::EntryId;
+use berth_replica::membership::MemberId;
 use berth_replica::node::{Class, NodeHandle};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
@@ -123,6 +124,11 @@ impl Log {
         &self.node
     }
 
+    /// The ids of all members, this one included.
+    pub fn members(&self) -> Vec<MemberId> {
+        self.node.status().borrow().membership.members().map(|member| member.id).collect()
+    }
+
     /// The latest view of this member. It may be old.
     pub fn latest(&self) -> Arc<View> {
         self.views.latest()
@@ -139,19 +145,6 @@ impl Log {
     /// The refusal of the state machine, or why there is no answer.
     pub async fn write(
         &self,
-        grant: &Grant,
-        key: Option<RequestId>,
-        command: Command,
-    ) -> Result<(u64, Reply), ErrorDetail> {
-        self.write_within(Bounds::from_now(), grant, key, command).await
-    }
-
-    /// Like [`Log::write`], with the time limits of a request that came earlier.
-    ///
-    /// # Errors
-    /// Those of [`Log::write`].
-    pub async fn write_within(
-        &self,
         bounds: Bounds,
         grant: &Grant,
         key: Option<RequestId>,
@@ -160,8 +153,9 @@ impl Log {
         if !grant.writes() {
             return Err(detail(ErrorCode::Internal, "what was granted for looking writes nothing"));
         }
-        let (actor, from) = (grant.subject().to_owned(), grant.from().to_owned());
-        let request = Request { key, actor, origin: grant.origin(), command, from };
+        let caller = grant.caller();
+        let (actor, from) = (caller.subject.clone(), caller.from.clone());
+        let request = Request { key, actor, origin: caller.origin, command, from };
         let (index, reply) = self.write_at_leader(request, bounds).await?;
         if let Reply::Refused(refusal) = reply {
             return Err(of_refusal(&refusal));
@@ -169,7 +163,7 @@ impl Log {
         // From here on, this member's views include the entry.
         let lags = || {
             let why = "it was applied, but this server lags behind; ask again with the same key";
-            detail(ErrorCode::UnknownOutcome, why)
+            detail(ErrorCode::OutcomeUnknown, why)
         };
         let applied = timeout_at(bounds.answer, self.node.wait_applied(index)).await;
         applied.map_err(|_| lags())?.map_err(|_| lags())?;
@@ -294,7 +288,7 @@ impl Log {
         }
         let late = |_| {
             let why = "the leader could not have it applied in time; ask again with the same key";
-            detail(ErrorCode::UnknownOutcome, why)
+            detail(ErrorCode::OutcomeUnknown, why)
         };
         let proposed = timeout_at(bounds.answer, self.propose(term, request)).await.map_err(late)?;
         let (entry, applied) = proposed.map_err(|error| self.why_not_proposed(&error))?;

@@ -76,7 +76,6 @@ impl View {
         Ok((first..self.events.len()).map(|at| &self.events[at]))
     }
 
-    /// The id of the last event.
     pub fn last_event(&self) -> EventId {
         self.events.last().map_or(self.horizon, |past| past.id.max(self.horizon))
     }

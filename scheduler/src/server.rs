@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access::{Bearers, HandOnLayer, Identify};
 use crate::addresses::Addresses;
 use crate::agreement::{self, Agreement};
-use crate::api::{About, EntryService, Member};
+use crate::api::Parts;
 use crate::clock_watch::ClockWatch;
 use crate::config::{self, Birth, Config};
 use crate::courier::Courier;
@@ -43,6 +43,7 @@ use crate::measures;
 use crate::publish::Publisher;
 use crate::vault::Vault;
 
+use crate::visits::Visits;
 use routes::{Guarded, routes};
 
 /// The directory of the server's keys, in its data directory.
@@ -103,7 +104,6 @@ pub enum Ended {
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
-    peer_address: SocketAddr,
     log: Log,
     node: Node,
     member_stop: CancellationToken,
@@ -212,41 +212,41 @@ impl Server {
         tasks.spawn("leader", OnFailure::StopProcess, lead.run());
         compare_with_others(&tasks, Agreement::new(log.clone(), &config.data_dir));
         measures::register(registry, &log, metrics, lag);
-        let about = About {
-            address: reached_at,
-            started: Instant::now(),
-            channels: config.channels.clone(),
-            insecure: config.insecure,
-            has_keys: keys.is_some(),
-            mixed: Arc::clone(&mixed),
-            known_agents: KnownAgents::default(),
-        };
-        tasks.spawn("door", OnFailure::Log, close(log.clone(), keys.clone(), mixed, tasks.token()));
+        tasks.spawn(
+            "door",
+            OnFailure::Log,
+            close(log.clone(), keys.clone(), Arc::clone(&mixed), tasks.token()),
+        );
         if let Some(keys) = keys.clone() {
             tasks.spawn("keys", OnFailure::Log, renew(keys, tasks.token()));
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
-        let courier = Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels);
+        let courier = Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone());
         tasks.spawn("courier", OnFailure::StopProcess, courier.run(tasks.token()));
-        let member = Member::new(log.clone(), about);
-        let entry = EntryService::new(member.clone(), keys.clone());
-        let hand_on = HandOnLayer::new(log.clone(), dialer);
-        let callers = (callers(&log), hand_on);
-        let router = routes(&tasks, &log, hub, connections, (member, entry, vault), health, callers);
+        let parts = Parts {
+            log: log.clone(),
+            address: reached_at,
+            started: Instant::now(),
+            channels: config.channels,
+            insecure: config.insecure,
+            keys: keys.clone(),
+            vault,
+            mixed,
+            known_agents: KnownAgents::default(),
+            visits: Visits::new(hub.clone()),
+            hub,
+            tasks: tasks.clone(),
+        };
+        let router = routes(parts, connections, health, callers(&log), HandOnLayer::new(log.clone(), dialer));
         serve(&tasks, (listener, keys), socket, router);
         tracing::info!(%address, peer.address = %peer_address, "the server is up");
-        Ok(Server { address, peer_address, log, node, member_stop, tasks, _data_dir: data_dir })
+        Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
     }
 
     /// The address for clients and agents.
     pub fn address(&self) -> SocketAddr {
         self.address
-    }
-
-    /// The address for peers.
-    pub fn peer_address(&self) -> SocketAddr {
-        self.peer_address
     }
 
     pub fn log(&self) -> &Log {
@@ -408,7 +408,7 @@ fn join(cluster: ClusterId, id: MemberId) -> Result<recovery::Birth, StartError>
 fn identity(cluster: ClusterId, id: MemberId) -> Result<Identity, StartError> {
     let drawn = random()?.to_be_bytes();
     let incarnation = u64::from_be_bytes(drawn[..8].try_into().expect("8 of 16 bytes"));
-    Ok(node::new_identity(cluster, id, incarnation))
+    Ok(Identity { cluster, member: id, incarnation })
 }
 
 fn address_of(id: MemberId, members: &[(MemberId, String)], own: SocketAddr) -> String {
@@ -434,7 +434,7 @@ fn serve(
 ) {
     let stop = tasks.child_token();
     let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = door::visitors(listener, keys, socket);
+    let incoming = door::connections(listener, keys, socket);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // An orderly stop would wait for watches, which never end. So their connections are cut, and clients

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use berth_proto::agent::visit_answer::Message;
 use berth_proto::agent::visit_open::Purpose;
-use berth_proto::agent::{VisitAnswer, VisitOpen, log_request};
+use berth_proto::agent::{VisitAnswer, VisitError, VisitOpen, log_request, visit_error};
 use berth_proto::v1::ExecInput;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use crate::log_hub::LogHub;
 
@@ -86,12 +86,32 @@ impl Visits {
 }
 
 impl Visit {
-    /// The next message of the node; `None` at the end, or when the node is gone.
+    /// The next message of the node; `None` at the end.
     pub async fn next(&mut self) -> Option<Message> {
-        self.answers.message().await.ok().flatten()?.message
+        message_of(self.answers.message().await)
     }
+}
+
+/// A call that broke gives an error, so that a part of a file does not look like all of it.
+fn message_of(answer: Result<Option<VisitAnswer>, Status>) -> Option<Message> {
+    let Ok(answer) = answer else {
+        let message = "the connection to the node has ended".to_owned();
+        return Some(Message::Error(VisitError { code: visit_error::Code::Unable.into(), message }));
+    };
+    answer?.message
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_call_is_not_taken_for_the_end_of_a_visit() {
+        assert!(matches!(message_of(Err(Status::unknown("reset"))), Some(Message::Error(_))));
+        assert_eq!(message_of(Ok(None)), None);
+    }
 }

@@ -77,7 +77,7 @@ async fn a_leader_that_can_commit_nothing_says_in_time_that_the_outcome_is_unkno
     });
     let began = Instant::now();
     let refused = write(&server, Some(RequestId(1)), tenant).await.unwrap_err();
-    assert_eq!((refused.error(), refused.code.as_str()), (ErrorCode::UnknownOutcome, "E504"), "{refused:?}");
+    assert_eq!((refused.error(), refused.code.as_str()), (ErrorCode::OutcomeUnknown, "E504"), "{refused:?}");
     assert!(began.elapsed() < CLIENT_PATIENCE, "after {:?}", began.elapsed());
     tasks.begin_shutdown();
     tokio::time::timeout(DEADLINE, server.ended()).await.unwrap().unwrap();

@@ -73,13 +73,13 @@ impl Shape for Nothing {
     }
 }
 
-/// `{ stop_after: 10m }`, `keep` or `replace`.
+/// `{ stop_after: 10m }`, `keep_running` or `replace`.
 #[derive(Debug)]
 pub(crate) struct OnDisconnectShape(pub(crate) OnDisconnect);
 
 impl Shape for OnDisconnectShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        const WANTED: &str = "`{ stop_after: 10m }`, `keep` or `replace`";
+        const WANTED: &str = "`{ stop_after: 10m }`, `keep_running` or `replace`";
         match node.scalar() {
             None if matches!(node.value, crate::tree::Value::Map(_)) => {
                 let fields = StopAfterFields::read(node, reader)?;
@@ -90,9 +90,12 @@ impl Shape for OnDisconnectShape {
                 reader.note(
                     Diagnostic::new(Code::ChangedMeaning, node.span, message)
                         .why("a task with `keep` is started elsewhere only when its machine is known to be dead")
-                        .help("write `replace` if it may run twice at the same time while its node is silent"),
+                        .help("write `keep_running` for that, or `replace` if it may run twice at the same time while its node is silent"),
                 );
-                Some(OnDisconnectShape(OnDisconnect::Keep))
+                Some(OnDisconnectShape(OnDisconnect::KeepRunning))
+            }
+            Some(scalar) if scalar.text == "keep_running" => {
+                Some(OnDisconnectShape(OnDisconnect::KeepRunning))
             }
             Some(scalar) if scalar.text == "replace" => Some(OnDisconnectShape(OnDisconnect::Replace)),
             _ => reader.refuse(reader.type_mistake(node, WANTED).help(format!("write {WANTED}"))),
@@ -100,6 +103,6 @@ impl Shape for OnDisconnectShape {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [{ "enum": ["keep", "replace"] }, StopAfterFields::schema()] })
+        json!({ "oneOf": [{ "enum": ["keep_running", "replace"] }, StopAfterFields::schema()] })
     }
 }

@@ -114,7 +114,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         task.handling.network.map(|network| ("network", network.word().to_owned())),
         task.on_disconnect.map(|policy| {
             let text = match policy {
-                OnDisconnect::Keep => "keep".to_owned(),
+                OnDisconnect::KeepRunning => "keep_running".to_owned(),
                 OnDisconnect::Replace => "replace".to_owned(),
                 OnDisconnect::StopAfter(span) => format!("{{ stop_after: {span} }}"),
             };

@@ -103,6 +103,7 @@ fn a_word_that_meant_something_else_is_read_with_a_warning() {
         parsed.warnings.iter().map(|found| found.code.as_str()).collect::<Vec<_>>()
     };
     assert_eq!(warnings("keep"), ["E209"]);
+    assert!(warnings("keep_running").is_empty());
     assert_eq!(warnings("replace"), Vec::<&str>::new());
 }
 

@@ -258,7 +258,7 @@ fn a_task(dice: &mut Dice, place: u16) -> TaskSpec {
             .unwrap_or_default(),
         on_disconnect: dice
             .maybe(|dice| OnDisconnect::StopAfter(dice.millis(5000, 86_400_000)))
-            .or_else(|| dice.maybe(|_| OnDisconnect::Keep))
+            .or_else(|| dice.maybe(|_| OnDisconnect::KeepRunning))
             .or_else(|| dice.maybe(|_| OnDisconnect::Replace)),
     }
 }

@@ -47,10 +47,10 @@ impl Dialer {
     pub async fn connect(&self, address: &str) -> io::Result<Stream> {
         let stream = open(address).await?;
         match self {
-            Dialer::Plain => Ok(Stream::Plain(stream)),
+            Dialer::Plain => Ok(Box::new(stream)),
             Dialer::Encrypted(config) => encrypt(config, stream).await,
             Dialer::Either(config, mixed) => match encrypt(config, stream).await {
-                Err(_) if mixed.load(Ordering::Relaxed) => open(address).await.map(Stream::Plain),
+                Err(_) if mixed.load(Ordering::Relaxed) => Ok(Box::new(open(address).await?)),
                 encrypted => encrypted,
             },
         }
@@ -67,7 +67,7 @@ async fn encrypt(config: &Arc<rustls::ClientConfig>, stream: TcpStream) -> io::R
     let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
     let connecting = TlsConnector::from(Arc::clone(config)).connect(name, stream);
     let stream = timeout(GREETING_MAX, connecting).await??;
-    Ok(Stream::Encrypted(Box::new(stream.into())))
+    Ok(Box::new(stream))
 }
 
 /// How servers reach each other.

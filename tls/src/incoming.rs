@@ -103,11 +103,11 @@ impl Newcomer {
     }
 }
 
-/// An open connection.
+/// A connection that was let in, with what is known of its other end.
 #[derive(Debug)]
-pub struct Visitor {
+pub struct Accepted<P = Newcomer> {
     stream: Stream,
-    newcomer: Newcomer,
+    peer: P,
     /// The connection ends when this becomes false.
     let_in: Option<Arc<AtomicBool>>,
 }
@@ -117,7 +117,7 @@ pub fn incoming(
     listener: TcpListener,
     keys: Option<Arc<Keys>>,
     admits: Admits,
-) -> impl Many<Item = io::Result<Visitor>> + Send {
+) -> impl Many<Item = io::Result<Accepted>> + Send {
     let now = Greeted::default();
     let greeted = TcpIncoming::from(listener).with_nodelay(Some(true)).map(move |stream| {
         let (keys, admits, now) = (keys.clone(), admits.clone(), Arc::clone(&now));
@@ -134,15 +134,14 @@ pub fn incoming(
     greeted.buffer_unordered(GREETED_AT_ONCE).filter_map(std::future::ready)
 }
 
-async fn greet(stream: TcpStream, keys: Option<&Keys>, admits: &Admits) -> Option<Visitor> {
+async fn greet(stream: TcpStream, keys: Option<&Keys>, admits: &Admits) -> Option<Accepted> {
     let address = stream.peer_addr().ok();
     let refused = |why: &dyn std::fmt::Display| tracing::debug!(?address, %why, "a connection is refused");
-    let begun = match keys {
-        Some(keys) => begin(stream, keys).await.inspect_err(|error| refused(error)).ok()?,
-        None => (Stream::Plain(stream), None),
+    let plain = Newcomer { address, who: None, encrypted: false };
+    let (stream, newcomer): (Stream, _) = match keys {
+        Some(keys) => begin(stream, keys, plain).await.inspect_err(|error| refused(error)).ok()?,
+        None => (Box::new(stream), plain),
     };
-    let (stream, who) = begun;
-    let newcomer = Newcomer { address, who, encrypted: matches!(stream, Stream::Encrypted(_)) };
     if !admits.admits(&newcomer) {
         refused(&"it is not encrypted, or shows no certificate of a server");
         return None;
@@ -151,31 +150,42 @@ async fn greet(stream: TcpStream, keys: Option<&Keys>, admits: &Admits) -> Optio
         Admits::Servers { plain } if !newcomer.encrypted => Some(Arc::clone(plain)),
         Admits::Servers { .. } | Admits::Everyone => None,
     };
-    Some(Visitor { stream, newcomer, let_in })
+    Some(Accepted { stream, peer: newcomer, let_in })
 }
 
-async fn begin(stream: TcpStream, keys: &Keys) -> io::Result<(Stream, Option<Who>)> {
+async fn begin(stream: TcpStream, keys: &Keys, plain: Newcomer) -> io::Result<(Stream, Newcomer)> {
     let mut first = [0];
     let read = timeout(GREETING_MAX, stream.peek(&mut first)).await??;
     if read == 0 || first[0] != TLS_BEGINS {
-        return Ok((Stream::Plain(stream), None));
+        return Ok((Box::new(stream), plain));
     }
     let config = trust::server(keys).map_err(io::Error::other)?;
     let stream = timeout(GREETING_MAX, TlsAcceptor::from(Arc::new(config)).accept(stream)).await??;
     let certificates = stream.get_ref().1.peer_certificates();
     let who = certificates.and_then(|chain| chain.first()).and_then(Who::of);
-    Ok((Stream::Encrypted(Box::new(stream.into())), who))
+    Ok((Box::new(stream), Newcomer { who, encrypted: true, ..plain }))
 }
 
-impl Connected for Visitor {
-    type ConnectInfo = Newcomer;
+impl<P> Accepted<P> {
+    pub fn new(stream: Stream, peer: P) -> Self {
+        Accepted { stream, peer, let_in: None }
+    }
 
-    fn connect_info(&self) -> Newcomer {
-        self.newcomer.clone()
+    /// The same connection with another description of its other end.
+    pub fn map<Q>(self, describe: impl FnOnce(P) -> Q) -> Accepted<Q> {
+        Accepted { stream: self.stream, peer: describe(self.peer), let_in: self.let_in }
     }
 }
 
-impl AsyncRead for Visitor {
+impl<P: Clone + Send + Sync + 'static> Connected for Accepted<P> {
+    type ConnectInfo = P;
+
+    fn connect_info(&self) -> P {
+        self.peer.clone()
+    }
+}
+
+impl<P: Unpin> AsyncRead for Accepted<P> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -188,7 +198,7 @@ impl AsyncRead for Visitor {
     }
 }
 
-impl AsyncWrite for Visitor {
+impl<P: Unpin> AsyncWrite for Accepted<P> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
     }

@@ -7,6 +7,8 @@
 //! | `secrets.key` | what the cluster's secrets are encrypted with | servers |
 //! | `own` | the certificate of this server or node, after its secret key | everybody their own |
 
+mod own;
+
 use std::fmt;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -16,14 +18,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-use rustls::crypto::ring;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
+use self::own::{certified, pair, parts};
 use crate::authority::{Authority, Fingerprint, VALID, Who};
 use crate::private_file::write_private_file;
 use crate::provider::provider;
+
+pub use own::OwnKey;
 
 const AUTHORITY: &str = "authority.crt";
 const AUTHORITY_KEY: &str = "authority.key";
@@ -40,28 +43,6 @@ pub enum Error {
     File { path: PathBuf, source: io::Error },
     #[error("a key cannot be used: {0}")]
     Key(String),
-}
-
-/// A secret key of this machine whose certificate is not there yet.
-pub struct OwnKey(KeyPair);
-
-impl fmt::Debug for OwnKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OwnKey")
-    }
-}
-
-impl OwnKey {
-    /// # Errors
-    /// There are no random numbers.
-    pub fn create() -> Result<OwnKey, Error> {
-        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(OwnKey).map_err(unusable)
-    }
-
-    /// For the authority, which signs it.
-    pub fn public(&self) -> &[u8] {
-        self.0.public_key_raw()
-    }
 }
 
 /// What a server or an agent gets from the cluster when it joins.
@@ -262,30 +243,6 @@ impl Keys {
         let certificate = authority.sign(&who, key.public(), SystemTime::now()).map_err(unusable)?;
         self.renew(&key, &certificate)
     }
-}
-
-/// The bytes of the file [`OWN`].
-fn pair(key: &[u8], certificate: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(key.len()).expect("a key has some hundred bytes");
-    [&length.to_be_bytes()[..], key, certificate].concat()
-}
-
-fn parts(own: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = own.split_first_chunk()?;
-    rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)
-}
-
-fn certified(
-    authority: &CertificateDer<'static>,
-    certificate: Vec<u8>,
-    key: Vec<u8>,
-) -> Result<CertifiedKey, Error> {
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key));
-    let key = ring::sign::any_supported_type(&key).map_err(unusable)?;
-    // Clients that know only the fingerprint need the certificate of the authority, too.
-    let certified = CertifiedKey::new(vec![certificate.into(), authority.clone()], key);
-    certified.keys_match().map_err(unusable)?;
-    Ok(certified)
 }
 
 fn unusable(error: impl fmt::Display) -> Error {

@@ -20,10 +20,10 @@ mod trust;
 
 pub use authority::{Authority, Fingerprint, NotAFingerprint, Who};
 pub use connect::{Connector, Dialer, Peering};
-pub use incoming::{Admits, Newcomer, Visitor, incoming};
+pub use incoming::{Accepted, Admits, Newcomer, incoming};
 pub use keys::{Error, Keys, Letter, OwnKey};
 pub use private_file::write_private_file;
-pub use stream::Stream;
+pub use stream::{Duplex, Stream};
 
 #[cfg(test)]
 mod tests;

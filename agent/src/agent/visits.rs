@@ -261,7 +261,7 @@ fn usage(used: LiveUsage) -> Usage {
         throttled_ms: used.throttled_us / 1000,
         memory_bytes: used.usage.memory,
         memory_peak_bytes: used.usage.memory_peak,
-        pids: used.usage.pids,
+        processes: used.usage.pids,
         read_bytes: used.io.map(|(read, _)| read),
         written_bytes: used.io.map(|(_, written)| written),
     }

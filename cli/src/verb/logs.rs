@@ -119,7 +119,7 @@ impl Logs {
         run: &RunView,
         step: Option<&StepView>,
     ) -> Result<(), Failure> {
-        let filter = TaskFilter { step: step.map(|step| step.name.clone()), ..TaskFilter::default() };
+        let filter = TaskFilter { task: step.map(|step| step.name.clone()), ..TaskFilter::default() };
         let tasks: Vec<TaskView> = client.tasks(&run.id, filter).take(TASKS_MAX + 1).try_collect().await?;
         if tasks.len() > TASKS_MAX {
             let message = format!("these are more than {TASKS_MAX} tasks");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{Access, AddedMember, Client, Error, KeepDetails, RequestKey, Role};
+use berth_client::{Access, AddedMember, Client, Error, KeepChange, RequestKey, Role};
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
@@ -164,7 +164,7 @@ impl Operator {
                 session.output.data(|| text, || json!({ "stop_after_ms": span.millis().0 }))?;
             }
             Operator::Keep { succeeded, failed, memory } => {
-                let keep = KeepDetails {
+                let keep = KeepChange {
                     succeeded: succeeded.map(Span::get),
                     failed: failed.map(Span::get),
                     bytes: memory,

@@ -41,7 +41,7 @@ impl Volume {
             }
             Volume::Delete { name, tenant } => {
                 let (tenant, name) = parts(&name, &tenant);
-                client.remove_volume(tenant, name).await?;
+                client.delete_volume(tenant, name).await?;
                 let text = format!("{}: deleted; its node deletes the files\n", berth_spec::escape(name));
                 session
                     .output

@@ -39,7 +39,7 @@ pub(crate) fn top(tasks: &[Measured], reply: &UsageReply, rows: usize) -> String
             dash(throttled.map(units::span)),
             dash(used.map(|used| units::bytes(used.memory_bytes))),
             dash(task.memory_max_bytes.map(units::bytes)),
-            dash(used.map(|used| used.pids.to_string())),
+            dash(used.map(|used| used.processes.to_string())),
             dash(disk),
         ]);
     }

@@ -50,7 +50,6 @@ pub enum LogFrom {
     Since(u64),
 }
 
-/// A piece of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogPiece {
     /// Bytes as the program wrote them, at most 64 KiB. `offset` is the place of the first byte in the

@@ -16,7 +16,7 @@ fn a_member_without_a_leader_sends_the_client_elsewhere_with_its_hint() {
 
 #[test]
 fn an_unknown_outcome_is_asked_again_and_remembered() {
-    let verdict = judge(&status(ErrorCode::UnknownOutcome, |_| {}));
+    let verdict = judge(&status(ErrorCode::OutcomeUnknown, |_| {}));
     assert!(matches!(verdict, Verdict::Elsewhere(Elsewhere { maybe_applied: true, .. })), "{verdict:?}");
 }
 

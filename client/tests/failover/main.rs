@@ -47,7 +47,7 @@ async fn a_server_that_is_down_is_passed_over() {
 async fn a_write_is_repeated_under_its_key_until_there_is_a_leader() {
     let server = Scripted::start([
         Step::Fail(ErrorCode::NoLeader),
-        Step::Fail(ErrorCode::UnknownOutcome),
+        Step::Fail(ErrorCode::OutcomeUnknown),
         Step::Fail(ErrorCode::StaleTerm),
         Step::Submitted,
     ])
@@ -95,7 +95,7 @@ async fn a_refusal_is_final() {
 
 #[tokio::test]
 async fn a_write_of_which_the_outcome_stays_unknown_comes_back_with_its_key() {
-    let server = Scripted::start(vec![Step::Fail(ErrorCode::UnknownOutcome); 1000]).await;
+    let server = Scripted::start(vec![Step::Fail(ErrorCode::OutcomeUnknown); 1000]).await;
     let config = Config::new([server.address()]).deadline(Duration::from_millis(300));
     let key = RequestKey::random();
     let submit = Submit::job("acme", "nightly").key(key);
@@ -107,7 +107,7 @@ async fn a_write_of_which_the_outcome_stays_unknown_comes_back_with_its_key() {
 async fn a_write_that_may_have_been_applied_stays_unknown_whatever_a_later_server_answers() {
     let before_the_log = [ErrorCode::Internal, ErrorCode::DiskFull, ErrorCode::NeverFits].map(Step::Fail);
     for later in before_the_log.into_iter().chain([Step::Overloaded(Duration::from_secs(60))]) {
-        let first = Scripted::start([Step::Fail(ErrorCode::UnknownOutcome)]).await;
+        let first = Scripted::start([Step::Fail(ErrorCode::OutcomeUnknown)]).await;
         let second = Scripted::start([later]).await;
         let key = RequestKey::random();
         let submit = Submit::job("acme", "nightly").key(key);
@@ -121,7 +121,7 @@ async fn a_write_that_may_have_been_applied_stays_unknown_whatever_a_later_serve
 #[tokio::test]
 async fn a_refusal_of_a_write_in_doubt_is_final_because_an_applied_one_gets_its_first_answer() {
     let server =
-        Scripted::start([Step::Fail(ErrorCode::UnknownOutcome), Step::Fail(ErrorCode::UnknownJob)]).await;
+        Scripted::start([Step::Fail(ErrorCode::OutcomeUnknown), Step::Fail(ErrorCode::UnknownJob)]).await;
     let error = client(&[server.address()]).submit(Submit::job("acme", "nightly").start()).await.unwrap_err();
     assert!(matches!(error, Error::NotFound { .. }), "{error:?}");
 }

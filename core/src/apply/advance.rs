@@ -64,7 +64,7 @@ impl Change<'_> {
             Timer::Collapse(run) => self.collapse_run(run),
             Timer::ForgetRun(run) => self.forget_run(run),
             Timer::ForgetRequest(request) => self.forget_request(request),
-            Timer::Repeat(step) => self.go_on_repeating(step),
+            Timer::RetryStep(step) => self.go_on_retrying(step),
             Timer::Compact { step, from } => self.compact_step(step, from),
             Timer::ForgetDetails => self.forget_details(),
             Timer::Timeout(run) => self.check_timeout(run),

@@ -1,16 +1,14 @@
 //! Jobs that follow jobs. The end of a run starts the runs that waited for it, in the same command.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Change;
 use super::run::NewRun;
 use super::run_id::run_id;
-use crate::id::{JobHandle, RunHandle, RunId, TenantHandle};
-use crate::job_spec::{AFTER_MAX, After, JobSpec, Join, Upon};
+use crate::id::{JobHandle, RunHandle, RunId};
+use crate::job_spec::{Join, Upon};
 use crate::model::{Outcome, OutcomeKind, RunCause, RunState, RunWait};
 use crate::reason::{EndReason, SkipReason};
-use crate::reply::Refusal;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -22,32 +20,6 @@ const JOINS_MAX: usize = 1_000;
 const NOTHING_NEW: &str = "its window, in which no earlier job has run";
 
 impl Change<'_> {
-    /// Refuses a spec that follows unknown jobs or, through others, itself.
-    pub(super) fn check_after(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Refusal> {
-        match mistake_in_after(self.state, tenant, spec) {
-            Some((_, mistake)) => Err(Refusal::Invalid(mistake)),
-            None => Ok(()),
-        }
-    }
-
-    /// Refuses to delete a job that others follow.
-    pub(super) fn check_not_followed(&self, handle: JobHandle) -> Result<(), Refusal> {
-        let followers: Vec<String> = self
-            .state
-            .followers_of(handle)
-            .take(10)
-            .map(|follower| format!("`{}`", self.state.job(follower).name))
-            .collect();
-        match followers.is_empty() {
-            true => Ok(()),
-            false => {
-                let name = &self.state.job(handle).name;
-                let by = followers.join(", ");
-                Err(Refusal::JobFollowed(format!("{by} would never start again after `{name}`")))
-            }
-        }
-    }
-
     /// Notes for the jobs that follow the job of a run how the run has ended.
     pub(super) fn tell_followers(&mut self, handle: RunHandle, reason: &EndReason) {
         let run = self.state.run(handle);
@@ -55,7 +27,7 @@ impl Change<'_> {
         if run.alone {
             return;
         }
-        let repeats = run.repeats.as_ref().is_some_and(|repeats| repeats.downstream);
+        let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
         let followers: Vec<JobHandle> = self.state.followers_of(job).collect();
         let name = self.state.job(job).name.clone();
         for follower in followers {
@@ -71,12 +43,12 @@ impl Change<'_> {
             match (after.join, reason.is_success()) {
                 (Join::Window, succeeded) => {
                     if succeeded && let Some(used) = self.run_of_window(follower, job, nominal) {
-                        self.mark_stale(used, repeats);
+                        self.mark_stale(used, retries);
                     }
                     self.begin_whole_windows(follower);
                 }
                 (Join::SameRun, true) => match self.run_after(follower, nominal) {
-                    Some(used) => self.mark_stale(used, repeats),
+                    Some(used) => self.mark_stale(used, retries),
                     None => self.join(follower, nominal, (place, after.jobs.len()), handle),
                 },
                 (Join::Latest, true) => self.join(follower, ANY_INSTANT, (place, after.jobs.len()), handle),
@@ -160,14 +132,14 @@ impl Change<'_> {
         (!matches!(self.state.run(run).state, RunState::Waiting(_))).then_some(id)
     }
 
-    /// Marks a run that stands on what an earlier job has replaced since. With `repeats`, the run begins again if
+    /// Marks a run that stands on what an earlier job has replaced since. With `retries`, the run begins again if
     /// it is over.
-    fn mark_stale(&mut self, id: RunId, repeats: bool) {
+    fn mark_stale(&mut self, id: RunId, retries: bool) {
         let Some(run) = self.state.run_with_id(id) else { return };
         let over = matches!(self.state.run(run).state, RunState::Ended { .. });
-        self.state.tables.runs.update(run, |run| (run.stale, run.again) = (true, repeats && !over));
-        if repeats && over {
-            self.repeat_downstream(id);
+        self.state.tables.runs.update(run, |run| (run.stale, run.again) = (true, retries && !over));
+        if retries && over {
+            self.retry_downstream(id);
         }
     }
 
@@ -273,65 +245,4 @@ impl State {
             (succeeded < runs || !decided).then(|| (name.clone(), succeeded, runs))
         })
     }
-}
-
-/// Finds what is wrong with the jobs that a job follows: the position of a name, and a message.
-pub fn mistake_in_after(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<(usize, String)> {
-    let after = spec.after.as_ref()?;
-    if after.on != Upon::Succeeded && (after.join != Join::SameRun || spec.schedule.is_some()) {
-        let message =
-            format!("`on: {}` starts the job after each run, without `join` or `schedule`", after.on.word());
-        return Some((0, message));
-    }
-    let window = after.join == Join::Window;
-    if window != spec.schedule.is_some() {
-        let message = match window {
-            true => "`join: window` needs a `schedule`, whose instants are the ends of the windows",
-            false => "a job with a `schedule` needs `join: window`; otherwise it would start twice",
-        };
-        return Some((0, message.to_owned()));
-    }
-    for (place, first) in after.jobs.iter().enumerate() {
-        if *first == spec.name {
-            return Some((place, "a job cannot follow itself".to_owned()));
-        }
-        let Some(handle) = state.job_named(tenant, first) else {
-            return Some((place, format!("there is no job `{first}` in the tenant; submit it first")));
-        };
-        if window && state.spec(state.job(handle).spec).schedule.is_none() {
-            return Some((place, format!("`{first}` has no schedule, so it has no instants in a window")));
-        }
-        let others = state.followers_of(handle).filter(|other| state.job(*other).name != spec.name);
-        if others.count() >= AFTER_MAX {
-            return Some((place, format!("{AFTER_MAX} jobs follow `{first}` already, which is the most")));
-        }
-    }
-    let circle = circle(state, tenant, &spec.name, after)?;
-    Some((0, format!("the jobs would follow each other in a circle: {circle}")))
-}
-
-/// Finds a way from the jobs that a job follows back to the job itself.
-fn circle(state: &State, tenant: TenantHandle, job: &str, after: &After) -> Option<String> {
-    // For each job that was found, the one that follows it.
-    let mut found: BTreeMap<&str, &str> = after.jobs.iter().map(|first| (first.as_str(), job)).collect();
-    let mut left: Vec<&str> = found.keys().copied().collect();
-    while let Some(name) = left.pop() {
-        let Some(handle) = state.job_named(tenant, name) else { continue };
-        for next in state.spec(state.job(handle).spec).after.iter().flat_map(|after| &after.jobs) {
-            if next == job {
-                let mut way = vec![job, name];
-                while let Some(follower) = found.get(way[way.len() - 1]).filter(|name| **name != job) {
-                    way.push(follower);
-                }
-                way.push(job);
-                way.reverse();
-                return Some(way.join(" after "));
-            }
-            if !found.contains_key(next.as_str()) {
-                found.insert(next, name);
-                left.push(next);
-            }
-        }
-    }
-    None
 }

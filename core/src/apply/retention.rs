@@ -144,7 +144,7 @@ impl Change<'_> {
     }
 
     /// Returns the highest index of a step that still has a record. When none is left, the step gets back the
-    /// tasks that it had before it was repeated.
+    /// tasks that it had before it was retried.
     fn last_task(&mut self, handle: StepHandle) -> Option<u32> {
         let step = self.state.step(handle);
         if step.opened == 0 && !step.earlier_tasks().is_empty() {

@@ -88,7 +88,7 @@ impl Change<'_> {
             output_bytes: 0,
             params: (!params.is_empty()).then(|| Arc::new(params)),
             stale: false,
-            repeats: None,
+            retries: None,
             begun: None,
             follows,
             alone,
@@ -119,7 +119,7 @@ impl Change<'_> {
     /// Derives the id of a run that handles the end of an earlier one. That can begin again, and end again.
     fn id_after(&self, job: JobHandle, earlier: RunHandle) -> RunId {
         let run = self.state.run(earlier);
-        let times = run.repeats.as_ref().map_or(0, |repeats| repeats.count);
+        let times = run.retries.as_ref().map_or(0, |retries| retries.count);
         RunId(hash::of(&(job, (run.id, times))))
     }
 
@@ -239,7 +239,7 @@ impl Change<'_> {
         }
         self.retain_run(handle);
         if self.state.tables.runs.get(handle).is_some_and(|run| run.again) {
-            self.repeat_downstream(id);
+            self.retry_downstream(id);
         }
     }
 }

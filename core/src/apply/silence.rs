@@ -3,7 +3,7 @@
 //! ```text
 //!   lease over ──> Lost ──┬─ `replace`: given up at once
 //!                         ├─ `stop_after`: given up when the node must have stopped them: `GiveUp`
-//!                         └─ `keep`: until the node is back, or an operator says that it is dead
+//!                         └─ `keep_running`: until the node is back, or an operator says that it is dead
 //! ```
 //! Until they are given up, attempts are live: they hold their resources and their tenant's share, and their
 //! ends count if the node comes back.

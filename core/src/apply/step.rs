@@ -131,7 +131,7 @@ impl Change<'_> {
         }
         self.state.tables.steps.update(handle, |step| {
             step.failed += unopened;
-            step.set_to_repeat(0, 0);
+            step.set_to_retry(0, 0);
             step.first_failure.get_or_insert_with(|| reason.clone());
         });
         self.state.index.requeue(&self.state.tables, handle);

@@ -136,7 +136,7 @@ impl Change<'_> {
             step.opened += 1;
             step.opened - 1
         });
-        // Numbers of attempts go on if the step was repeated, because nodes know attempts by their numbers.
+        // Numbers of attempts go on if the step was retried, because nodes know attempts by their numbers.
         let record = self.state.step(step);
         let done = u32::from(self.state.done_task(record, index).is_some());
         let earlier = self.state.earlier_task(record, index);
@@ -343,7 +343,7 @@ impl Change<'_> {
     fn lost_lately(&self, handle: TaskHandle) -> usize {
         let mut lost = 0;
         let run = self.state.run(self.state.step(self.state.task(handle).step).run);
-        let since = run.repeats.as_ref().map_or(Timestamp(0), |repeats| repeats.at);
+        let since = run.retries.as_ref().map_or(Timestamp(0), |retries| retries.at);
         let mut next = Some(self.state.task(handle).latest);
         while let Some(attempt) = next.and_then(|handle| self.state.tables.attempts.get(handle)) {
             let AttemptState::Ended { reason, at } = &attempt.state else { break };

@@ -32,7 +32,7 @@ impl Change<'_> {
                 News::Recovered { run: id, failing }
             }
             // The run was counted when it failed first.
-            (_, Some(_)) if run.repeats.is_some() => return,
+            (_, Some(_)) if run.retries.is_some() => return,
             (_, Some(mut failing)) => {
                 let known = Arc::make_mut(&mut failing);
                 known.runs = known.runs.saturating_add(1);

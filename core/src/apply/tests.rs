@@ -11,7 +11,7 @@ mod follow;
 mod line;
 mod nodes;
 mod random;
-mod repeats;
+mod retries;
 mod retention;
 mod schedules;
 mod silence;

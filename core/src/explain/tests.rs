@@ -172,7 +172,7 @@ fn a_volume_stays_where_its_first_task_ran_until_it_is_removed() {
         waits(&cluster, second, 0),
         format!("placement: its volume `data` is on node {name}, which is draining")
     );
-    let remove = || Command::RemoveVolume { tenant: "default".into(), volume: "data".into() };
+    let remove = || Command::DeleteVolume { tenant: "default".into(), volume: "data".into() };
     assert!(matches!(cluster.ask(remove()), Reply::Refused(Refusal::InUse(_))));
     cluster.end(attempt, EndReason::Succeeded);
     assert!(matches!(
@@ -213,7 +213,7 @@ fn the_first_task_with_files_for_others_goes_where_they_find_their_volumes() {
         cluster.end(first, EndReason::Succeeded);
         let second = cluster.place(cluster.task(run, 1, 0), node).unwrap();
         cluster.end(second, EndReason::Succeeded);
-        let remove = Command::RemoveVolume { tenant: "default".into(), volume: "data".into() };
+        let remove = Command::DeleteVolume { tenant: "default".into(), volume: "data".into() };
         assert_eq!(cluster.ask(remove), Reply::Done);
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn the_details_of_runs_are_counted(state: &State) -> Check {
     holds("the small records are counted", small == records, || format!("{small}, and not {records}"))
 }
 
-/// Counts the tasks of a step of which a small record is left, without those from before it was repeated.
+/// Counts the tasks of a step of which a small record is left, without those from before it was retried.
 pub(super) fn small_records(state: &State, step: &Step) -> u32 {
     (0..step.opened).map(|index| u32::from(state.tables.done_tasks.get(step.task(index)).is_some())).sum()
 }

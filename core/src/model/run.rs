@@ -1,11 +1,11 @@
-//! The records of runs and their steps, and the summary that remains of a run.
+//! The records of runs, and the summary that remains of a run.
 
 use std::sync::Arc;
 
 use crate::canonical::canonical;
-use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use crate::job_spec::{Ending, Values};
-use crate::model::{EarlierTasks, Mark, RunRepeats, StepRepeats};
+use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle};
+use crate::job_spec::Values;
+use crate::model::RunRetries;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -39,14 +39,14 @@ pub struct Run {
     /// True if a job before this one has succeeded again for the same instant.
     pub stale: bool,
     /// `None` if the run never began again after its end.
-    pub repeats: Option<Arc<RunRepeats>>,
+    pub retries: Option<Arc<RunRetries>>,
     /// When the run has begun for the last time. `None` if it has waited since it was made.
     pub begun: Option<Timestamp>,
     /// The run whose end has started this one; of several jobs before it, the last one.
     pub follows: Option<RunHandle>,
     /// True if the end of the run starts no jobs that follow this one.
     pub alone: bool,
-    /// True if the run begins again when it ends, because a run before it was repeated in the meantime.
+    /// True if the run begins again when it ends, because a run before it was retried in the meantime.
     pub again: bool,
     /// The user id of the run's tasks and files. `None` if there was none left.
     pub user: Option<u32>,
@@ -72,7 +72,7 @@ canonical!(Run {
     17: begun,
     18: follows,
     19: alone,
-    20: repeats,
+    20: retries,
     21: again,
     60: user,
 });
@@ -131,94 +131,6 @@ pub enum Files {
 
 canonical!(enum Files { 1: Node(node), 2: Shared(name) });
 
-/// One task of the spec within a run, with all its indexes. An index gets a record of its own when it is
-/// first placed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
-    pub run: RunHandle,
-    /// The position of the task in the spec.
-    pub position: u16,
-    pub state: StepState,
-    /// How many of the steps before this one are not over.
-    pub waits_for: u16,
-    /// The number of indexes. It is known once the step is open.
-    pub size: u32,
-    /// The handle of index 0. The other indexes have the next handles.
-    pub first_task: TaskHandle,
-    /// Indexes below this one have a record of their own.
-    pub opened: u32,
-    /// How many indexes have a live attempt.
-    pub live: u32,
-    /// How many indexes wait for a retry.
-    pub backoff: u32,
-    /// How many attempts were made in all, also before the step was repeated.
-    pub attempts: u32,
-    /// How many indexes have only a [`crate::model::DoneTask`], also from before the step was repeated.
-    pub done: u32,
-    /// How many indexes succeeded.
-    pub succeeded: u32,
-    /// How many indexes ended without success.
-    pub failed: u32,
-    /// The reason for the end of the first index that did not succeed.
-    pub first_failure: Option<EndReason>,
-    /// Nodes that lack the program or the image, at most [`LACKING_MAX`]. The step's tasks are placed on
-    /// other nodes. `None` if no node is known to lack it.
-    pub lacking: Option<Arc<Vec<NodeHandle>>>,
-    /// True if every node that fits is known to lack it. The step's tasks then go to any node, so that each is
-    /// tried and ends.
-    pub lacking_everywhere: bool,
-    /// True once a program of the step has begun.
-    pub began: bool,
-    /// True once a node was set aside because a task of the step could not start there.
-    pub closed_a_node: bool,
-    /// `None` if nothing is kept from before a repetition.
-    pub repeats: Option<Arc<StepRepeats>>,
-    /// Set if a person has decided how the step ended.
-    pub mark: Option<Arc<Mark>>,
-}
-
-/// The most nodes that [`Step::lacking`] holds.
-pub const LACKING_MAX: usize = 16;
-
-canonical!(Step {
-    1: run,
-    2: position,
-    3: state,
-    4: waits_for,
-    5: size,
-    6: first_task,
-    7: opened,
-    8: live,
-    9: backoff,
-    10: succeeded,
-    11: failed,
-    12: first_failure,
-    13: lacking,
-    14: lacking_everywhere,
-    15: mark,
-    16: began,
-    17: closed_a_node,
-    20: repeats,
-    28: attempts,
-    29: done,
-});
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StepState {
-    /// Steps before this one have to end first.
-    Waiting,
-    /// Its indexes wait, run or have ended.
-    Open,
-    /// All its indexes succeeded.
-    Succeeded,
-    /// Some index did not succeed, and no index waits or runs any more.
-    Failed,
-    /// The steps before it have ended in a way in which this one is not needed.
-    Skipped,
-}
-
-canonical!(enum StepState { 1: Waiting, 2: Open, 3: Succeeded, 4: Failed, 5: Skipped });
-
 /// What remains of a run after its steps and tasks were removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunSummary {
@@ -259,104 +171,10 @@ impl RunState {
     }
 }
 
-impl Step {
-    /// A step that waits for this number of steps before it.
-    pub(crate) fn new(run: RunHandle, position: u16, waits_for: u16) -> Step {
-        Step {
-            run,
-            position,
-            state: StepState::Waiting,
-            waits_for,
-            size: 0,
-            first_task: TaskHandle(0),
-            opened: 0,
-            live: 0,
-            backoff: 0,
-            attempts: 0,
-            done: 0,
-            succeeded: 0,
-            failed: 0,
-            first_failure: None,
-            lacking: None,
-            lacking_everywhere: false,
-            began: false,
-            closed_a_node: false,
-            repeats: None,
-            mark: None,
-        }
-    }
-
-    /// True if the node is known to lack the program or image of the step.
-    pub fn is_lacking_on(&self, node: NodeHandle) -> bool {
-        self.lacking.as_ref().is_some_and(|nodes| nodes.contains(&node))
-    }
-
-    /// The nodes on which the step's tasks are not placed, because they lack its program or image.
-    pub fn avoids(&self) -> Option<&Arc<Vec<NodeHandle>>> {
-        self.lacking.as_ref().filter(|_| !self.lacking_everywhere)
-    }
-
-    /// How many indexes wait for a node.
-    pub fn ready(&self) -> u32 {
-        match self.state {
-            StepState::Open => {
-                self.size - self.live - self.backoff - self.succeeded - self.failed - self.to_repeat()
-            }
-            StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => 0,
-        }
-    }
-
-    /// How many indexes have failed and will be ready as soon as an entry has room for them, because a person
-    /// asked for another try.
-    pub fn to_repeat(&self) -> u32 {
-        self.repeats.as_ref().map_or(0, |repeats| repeats.left)
-    }
-
-    /// Sets how many failed indexes are still to be made ready, and that none of them is below `from`.
-    pub(crate) fn set_to_repeat(&mut self, left: u32, from: u32) {
-        let repeats = Arc::make_mut(self.repeats.get_or_insert_default());
-        (repeats.left, repeats.from) = if left == 0 { (0, 0) } else { (left, from) };
-        if *repeats == StepRepeats::default() {
-            self.repeats = None;
-        }
-    }
-
-    /// The tasks of the step each time before it began anew as a whole, oldest first.
-    pub fn earlier_tasks(&self) -> &[EarlierTasks] {
-        self.repeats.as_ref().map_or(&[], |repeats| &repeats.earlier)
-    }
-
-    /// Replaces the tasks, which were removed, by the newest of the earlier ones.
-    pub(crate) fn take_earlier_tasks(&mut self) {
-        let earlier = self.repeats.as_mut().and_then(|repeats| Arc::make_mut(repeats).earlier.pop());
-        if let Some(earlier) = earlier {
-            (self.first_task, self.opened) = (earlier.first, earlier.opened);
-        }
-    }
-
-    pub fn is_ended(&self) -> bool {
-        self.ending().is_some()
-    }
-
-    /// How the step has ended; `None` if it is not over.
-    pub fn ending(&self) -> Option<Ending> {
-        match self.state {
-            StepState::Succeeded => Some(Ending::Succeeded),
-            StepState::Failed => Some(Ending::Failed),
-            StepState::Skipped => Some(Ending::Skipped),
-            StepState::Waiting | StepState::Open => None,
-        }
-    }
-
-    pub fn task(&self, index: u32) -> TaskHandle {
-        TaskHandle(self.first_task.0 + u64::from(index))
-    }
-}
-
 impl Run {
     /// The name of the run's directory on its nodes.
     pub fn dir_name(&self) -> String {
-        match self.repeats.as_ref().map_or(0, |repeats| repeats.new_dirs) {
+        match self.retries.as_ref().map_or(0, |retries| retries.new_dirs) {
             0 => self.id.to_string(),
             number => format!("{}.{number}", self.id),
         }

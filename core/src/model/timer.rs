@@ -33,8 +33,8 @@ pub enum Timer {
     Begin(RunHandle),
     /// A job's pause is over.
     Resume(JobHandle),
-    /// One entry had no room to repeat all failed tasks of a step. The next one continues.
-    Repeat(StepHandle),
+    /// One entry had no room to retry all failed tasks of a step. The next one continues.
+    RetryStep(StepHandle),
     /// A run has reached its `timeout`.
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
@@ -62,7 +62,7 @@ canonical!(enum Timer {
     10: Trouble(node),
     11: Begin(run),
     12: Resume(job),
-    20: Repeat(step),
+    20: RetryStep(step),
     21: Timeout(run),
     22: QueueTimeout(run),
     30: Deadline(run),

@@ -9,7 +9,7 @@ use berth_core::job_spec::ExecutorKind;
 use berth_core::model::{
     Attempt, AttemptState, Cursor, Drain, EarlierTasks, ExecutorOffer, Files, Isolation, Job, Keep, Node,
     NodeFacts, NodeState, Outcome, OutcomeKind, Outputs, Pause, Previous, Removed, RequestClass, Run,
-    RunCause, RunRepeats, RunState, RunSummary, SpecRecord, Step, StepRepeats, StepState, Stopping, Task,
+    RunCause, RunRetries, RunState, RunSummary, SpecRecord, Step, StepRetries, StepState, Stopping, Task,
     TaskState, Tenant, Timer, Trouble, Usage,
 };
 use berth_core::reason::{EndReason, SkipReason};
@@ -39,7 +39,7 @@ fn add_work(hashes: &mut Hashes) {
     let kinds = [OutcomeKind::Run(RUN_ID), OutcomeKind::Skipped(SkipReason::Full)];
     hashes.add_all("outcome-kind", &kinds);
     hashes.add("run", &a_run());
-    hashes.add("run repeated", &Run { repeats: Some(Arc::new(run_repeats())), ..a_run() });
+    hashes.add("run repeated", &Run { retries: Some(Arc::new(run_retries())), ..a_run() });
     hashes.add_all(
         "cause",
         &[
@@ -60,7 +60,7 @@ fn add_work(hashes: &mut Hashes) {
     hashes.add("step lacking-everywhere", &Step { lacking_everywhere: true, ..a_step() });
     hashes.add("step done", &Step { done: 3, ..a_step() });
     hashes.add("step attempts", &Step { attempts: 3, ..a_step() });
-    hashes.add("step repeated", &Step { repeats: Some(Arc::new(step_repeats())), ..a_step() });
+    hashes.add("step repeated", &Step { retries: Some(Arc::new(step_retries())), ..a_step() });
     let states =
         [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
     hashes.add_all("step-state", &states);
@@ -97,7 +97,7 @@ fn add_cluster(hashes: &mut Hashes) {
     hashes.add("timer forget-details", &Timer::ForgetDetails);
     let keep = Some(Keep { succeeded: Millis(1), failed: Millis(2), bytes: 3 });
     hashes.add("header keep", &Header { keep, ..a_header() });
-    hashes.add("timer repeat", &Timer::Repeat(StepHandle(1)));
+    hashes.add("timer repeat", &Timer::RetryStep(StepHandle(1)));
     hashes.add("request", &a_request());
     hashes.add("header", &a_header());
 }
@@ -264,7 +264,7 @@ fn a_run() -> Run {
         output_bytes: 9,
         params: Some(Arc::new([("day".into(), "2026-01-31".into())].into())),
         stale: true,
-        repeats: None,
+        retries: None,
         begun: None,
         follows: None,
         alone: false,
@@ -305,15 +305,15 @@ fn a_step() -> Step {
         lacking_everywhere: false,
         began: false,
         closed_a_node: false,
-        repeats: None,
+        retries: None,
         attempts: 0,
         done: 0,
         mark: None,
     }
 }
 
-fn run_repeats() -> RunRepeats {
-    RunRepeats {
+fn run_retries() -> RunRetries {
+    RunRetries {
         count: 1,
         at: Timestamp(2),
         by: "ann".into(),
@@ -323,8 +323,8 @@ fn run_repeats() -> RunRepeats {
     }
 }
 
-fn step_repeats() -> StepRepeats {
-    StepRepeats { left: 1, from: 2, earlier: vec![EarlierTasks { first: TaskHandle(3), opened: 4 }] }
+fn step_retries() -> StepRetries {
+    StepRetries { left: 1, from: 2, earlier: vec![EarlierTasks { first: TaskHandle(3), opened: 4 }] }
 }
 
 fn a_task() -> Task {

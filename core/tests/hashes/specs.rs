@@ -53,7 +53,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("retry", &a_retry());
     hashes.add_all(
         "on-disconnect",
-        &[OnDisconnect::Replace, OnDisconnect::StopAfter(Millis(5)), OnDisconnect::Keep],
+        &[OnDisconnect::Replace, OnDisconnect::StopAfter(Millis(5)), OnDisconnect::KeepRunning],
     );
     for (name, variable) in PLAIN_VARIABLES {
         hashes.add(&format!("variable {name}"), &variable);

@@ -178,3 +178,10 @@ fn an_alias_stands_above_the_file_and_below_the_variable_of_the_key_and_the_flag
         assert_eq!(*loaded.origin("server.members"), origin);
     }
 }
+
+#[test]
+fn the_variables_that_every_task_gets_are_no_unknown_settings() {
+    let names = ["JOB", "TASK", "NODE", "NOMINAL", "AFTER_RUN", "PARAM_DAY", "SOCK"];
+    let env = names.map(|name| (format!("BERTH_{name}"), "x".to_owned()));
+    load::<Tree>(None, env.into_iter(), Vec::new()).unwrap();
+}

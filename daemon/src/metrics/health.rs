@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -24,15 +23,9 @@ impl fmt::Display for Status {
 }
 
 /// The parts of a process and their statuses. Cheap to clone. A process without parts is ready.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Health {
-    parts: Arc<watch::Sender<BTreeMap<&'static str, Status>>>,
-}
-
-impl Default for Health {
-    fn default() -> Self {
-        Self { parts: Arc::new(watch::Sender::new(BTreeMap::new())) }
-    }
+    parts: watch::Sender<BTreeMap<&'static str, Status>>,
 }
 
 impl Health {
@@ -42,20 +35,12 @@ impl Health {
     }
 
     pub fn report(&self, part: &'static str, status: Status) {
-        self.parts
-            .send_if_modified(|parts| parts.insert(part, status.clone()).is_none_or(|old| old != status));
+        self.parts.send_modify(|parts| drop(parts.insert(part, status)));
     }
 
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.parts.borrow().values().all(|status| *status == Status::Ready)
-    }
-
-    /// Waits until every part that has reported is ready.
-    pub async fn ready(&self) {
-        let mut seen = self.parts.subscribe();
-        let ready = |parts: &BTreeMap<_, _>| parts.values().all(|status| *status == Status::Ready);
-        seen.wait_for(ready).await.expect("self keeps the sender alive");
     }
 
     /// The parts and their statuses, by name.

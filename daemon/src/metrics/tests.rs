@@ -21,9 +21,8 @@ fn a_name_is_made_of_component_and_rest() {
     let raft = registry.component("raft");
     raft.counter("entries", "Entries applied").inc_by(3);
     raft.gauge("log_bytes", "Size of the log").set(7);
-    raft.seconds("apply_seconds", "Time to apply an entry").observe(0.002);
     let text = registry.encode();
-    for line in ["berth_raft_entries_total 3", "berth_raft_log_bytes 7", "berth_raft_apply_seconds_count 1"] {
+    for line in ["berth_raft_entries_total 3", "berth_raft_log_bytes 7"] {
         assert!(text.lines().any(|found| found == line), "{line} in:\n{text}");
     }
 }
@@ -85,10 +84,9 @@ async fn metrics_and_health_are_served_until_the_stop() {
         "{answer}"
     );
     health.report("raft", Status::Ready);
-    health.ready().await;
     assert!(get(address, "/health").await.starts_with("HTTP/1.1 200"));
 
     tasks.begin_shutdown();
-    served.ended().await;
+    served.await.unwrap();
     assert_eq!(tasks.failure(), None);
 }

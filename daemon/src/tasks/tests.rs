@@ -34,14 +34,14 @@ async fn a_task_that_does_not_stop_is_aborted_and_named() {
     let stuck = tasks.spawn("test.stuck", OnFailure::Log, pending::<()>());
     let late = tasks.shutdown(Duration::from_millis(20)).await.unwrap_err();
     assert_eq!(late.names, ["test.stuck"]);
-    stuck.ended().await;
+    assert!(stuck.await.unwrap_err().is_cancelled());
     assert!(tasks.names().is_empty());
 }
 
 #[tokio::test]
 async fn a_failure_that_is_only_logged_stops_nothing() {
     let tasks = Tasks::new();
-    tasks.spawn("test.request", OnFailure::Log, async { Err("hung up") }).ended().await;
+    tasks.spawn("test.request", OnFailure::Log, async { Err("hung up") }).await.unwrap();
     assert!(!tasks.token().is_cancelled());
     assert_eq!(tasks.failure(), None);
 }
@@ -84,7 +84,7 @@ async fn a_logged_panic_ends_its_task_alone() {
     let work = async {
         assert!(tokio::task::id().to_string().is_empty(), "on purpose");
     };
-    tasks.spawn("test.panics", OnFailure::Log, work).ended().await;
+    tasks.spawn("test.panics", OnFailure::Log, work).await.unwrap();
     assert!(!tasks.token().is_cancelled());
 }
 

@@ -8,8 +8,8 @@ use berth_core::name::{NAME_MAX, Named};
 use berth_core::resources::NamedResources;
 use prost::Message;
 
-use super::field::{choice, length, name, text};
-use super::{Error, Fault};
+use super::field::{length, name, text};
+use super::{Choice, Error, Fault};
 use crate::v1;
 
 /// The most resources that a node can offer, a tenant can limit or a task can ask for.
@@ -44,10 +44,10 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
     let mut executors = BTreeMap::new();
     for (place, offer) in facts.executors.into_iter().enumerate() {
         let fault = |error: Error| error.element(place).inside("executors");
-        let kind = executor_from_proto(offer.kind, "kind").map_err(fault)?;
+        let kind = ExecutorKind::from_proto(offer.kind, "kind").map_err(fault)?;
         text(&offer.detail, FACT_TEXT_MAX, "detail").map_err(fault)?;
-        let missing = offer.missing.into_iter().map(isolation_from_proto).collect::<Result<_, _>>();
-        let missing = missing.map_err(fault)?;
+        let missing = offer.missing.into_iter().map(|part| Isolation::from_proto(part, "missing"));
+        let missing = missing.collect::<Result<_, _>>().map_err(fault)?;
         let offer = ExecutorOffer { ready: offer.ready, detail: offer.detail, missing };
         if executors.insert(kind, offer).is_some() {
             return Err(fault(Error::at("kind", Fault::Twice(kind.word().to_owned()))));
@@ -71,54 +71,15 @@ pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {
             .executors
             .iter()
             .map(|(kind, offer)| v1::ExecutorOffer {
-                kind: executor_to_proto(*kind).into(),
+                kind: kind.to_proto(),
                 ready: offer.ready,
                 detail: offer.detail.clone(),
-                missing: offer.missing.iter().map(|part| isolation_to_proto(*part).into()).collect(),
+                missing: offer.missing.iter().map(|part| part.to_proto()).collect(),
             })
             .collect(),
         run_dirs: facts.run_dirs.clone(),
         shared: facts.shared.clone(),
         trouble: facts.trouble.clone(),
-    }
-}
-
-/// Converts a kind of executor. `field` names the field in errors.
-fn executor_from_proto(kind: i32, field: &str) -> Result<ExecutorKind, Error> {
-    match choice::<v1::ExecutorKind>(kind, field)? {
-        v1::ExecutorKind::Unspecified => Err(Error::at(field, Fault::Unspecified)),
-        v1::ExecutorKind::Exec => Ok(ExecutorKind::Exec),
-        v1::ExecutorKind::Docker => Ok(ExecutorKind::Docker),
-        v1::ExecutorKind::Fake => Ok(ExecutorKind::Fake),
-        v1::ExecutorKind::Transfer => Ok(ExecutorKind::Transfer),
-    }
-}
-
-fn isolation_from_proto(part: i32) -> Result<Isolation, Error> {
-    match choice::<v1::Isolation>(part, "missing")? {
-        v1::Isolation::Unspecified => Err(Error::at("missing", Fault::Unspecified)),
-        v1::Isolation::ControlGroups => Ok(Isolation::ControlGroups),
-        v1::Isolation::PidNamespace => Ok(Isolation::PidNamespace),
-        v1::Isolation::Sandbox => Ok(Isolation::Sandbox),
-        v1::Isolation::Network => Ok(Isolation::Network),
-    }
-}
-
-fn isolation_to_proto(part: Isolation) -> v1::Isolation {
-    match part {
-        Isolation::ControlGroups => v1::Isolation::ControlGroups,
-        Isolation::PidNamespace => v1::Isolation::PidNamespace,
-        Isolation::Sandbox => v1::Isolation::Sandbox,
-        Isolation::Network => v1::Isolation::Network,
-    }
-}
-
-pub fn executor_to_proto(kind: ExecutorKind) -> v1::ExecutorKind {
-    match kind {
-        ExecutorKind::Exec => v1::ExecutorKind::Exec,
-        ExecutorKind::Docker => v1::ExecutorKind::Docker,
-        ExecutorKind::Fake => v1::ExecutorKind::Fake,
-        ExecutorKind::Transfer => v1::ExecutorKind::Transfer,
     }
 }
 

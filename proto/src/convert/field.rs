@@ -27,12 +27,6 @@ pub(super) fn within(value: u64, min: u64, max: u64, field: &str) -> Result<u64,
     }
 }
 
-/// Converts the value of a generated enum. Refuses "unspecified".
-pub(super) fn choice<E: TryFrom<i32> + Default + PartialEq>(value: i32, field: &str) -> Result<E, Error> {
-    let known = E::try_from(value).map_err(|_| Error::at(field, Fault::UnknownValue(value)))?;
-    if known == E::default() { Err(Error::at(field, Fault::Unspecified)) } else { Ok(known) }
-}
-
 /// Checks that a text is a legal name.
 pub(super) fn name(text: &str, named: Named, field: &str) -> Result<(), Error> {
     if named.fits(text) {
@@ -61,4 +55,17 @@ pub(super) fn each<T, U>(
         .enumerate()
         .map(|(place, item)| convert(item).map_err(|error| error.element(place).inside(field)))
         .collect()
+}
+
+/// Finds the one of `all` that has this word; `None` for an empty text.
+pub(super) fn worded<T: Copy>(
+    text: &str,
+    all: &[T],
+    word: fn(T) -> &'static str,
+    field: &str,
+) -> Result<Option<T>, Error> {
+    match all.iter().copied().find(|one| word(*one) == text) {
+        None if !text.is_empty() => Err(Error::at(field, Fault::Wrong("is not a known word"))),
+        found => Ok(found),
+    }
 }

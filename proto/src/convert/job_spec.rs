@@ -3,6 +3,7 @@
 //! that exist when they are used.
 
 mod after;
+mod file;
 mod order;
 mod params;
 mod program;
@@ -20,8 +21,8 @@ use berth_core::template::Template;
 use berth_core::time::Millis;
 use berth_core::upload::is_name_of;
 
-use super::field::{choice, name, narrow, within};
-use super::{Error, Fault, notify};
+use super::field::{name, narrow, within};
+use super::{Choice, Error, Fault, notify};
 use crate::v1;
 
 pub use schedule::{from_proto as schedule_from_proto, to_proto as schedule_to_proto};
@@ -46,11 +47,7 @@ pub fn check_size(spec: &JobSpec) -> Result<(), Error> {
 pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     name(&spec.tenant, Named::Ours, "tenant")?;
     name(&spec.name, Named::Ours, "name")?;
-    let kind = match choice::<v1::JobKind>(spec.kind, "kind")? {
-        v1::JobKind::Unspecified => return Err(Error::at("kind", Fault::Unspecified)),
-        v1::JobKind::Job => JobKind::Job,
-        v1::JobKind::Service => JobKind::Service,
-    };
+    let kind = JobKind::from_proto(spec.kind, "kind")?;
     within(u64::try_from(spec.tasks.len()).unwrap_or(u64::MAX), 1, TASKS_MAX as u64, "tasks")?;
     let mut names = BTreeSet::new();
     let mut tasks = Vec::with_capacity(spec.tasks.len());
@@ -111,12 +108,8 @@ pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 }
 
 pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
-    let kind = match spec.kind {
-        JobKind::Job => v1::JobKind::Job,
-        JobKind::Service => v1::JobKind::Service,
-    };
     v1::JobSpec {
-        kind: kind.into(),
+        kind: spec.kind.to_proto(),
         tenant: spec.tenant.clone(),
         name: spec.name.clone(),
         priority: u32::from(spec.priority),

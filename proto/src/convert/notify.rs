@@ -3,8 +3,8 @@
 use berth_core::job_spec::{CHANNELS_MAX, Notify, Occasion};
 use berth_core::name::Named;
 
-use super::field::{choice, each, name, within};
-use super::{Error, Fault};
+use super::field::{each, name, within};
+use super::{Choice, Error, Fault};
 use crate::v1;
 
 /// Converts a list of channels, and checks it. `field` is the name of the list in errors.
@@ -23,19 +23,9 @@ pub(super) fn from_proto(list: Vec<v1::Notify>, field: &str) -> Result<Vec<Notif
 pub fn to_proto(list: &[Notify]) -> Vec<v1::Notify> {
     let one = |notify: &Notify| v1::Notify {
         channel: notify.channel.clone(),
-        on: notify.on.iter().map(|occasion| occasion_to_proto(*occasion).into()).collect(),
+        on: notify.on.iter().map(|occasion| occasion.to_proto()).collect(),
     };
     list.iter().map(one).collect()
-}
-
-pub fn occasion_to_proto(occasion: Occasion) -> v1::Occasion {
-    match occasion {
-        Occasion::Failed => v1::Occasion::Failed,
-        Occasion::Recovered => v1::Occasion::Recovered,
-        Occasion::Late => v1::Occasion::Late,
-        Occasion::NeverStarted => v1::Occasion::NeverStarted,
-        Occasion::Succeeded => v1::Occasion::Succeeded,
-    }
 }
 
 /// Checks the name of a channel. `field` is the name of its field in errors.
@@ -49,13 +39,6 @@ pub fn check_channel(channel: &str, field: &str) -> Result<(), Error> {
 fn one(notify: v1::Notify) -> Result<Notify, Error> {
     check_channel(&notify.channel, "channel")?;
     within(notify.on.len() as u64, 0, Occasion::ALL.len() as u64, "on")?;
-    let on = each(notify.on, "on", |occasion| match choice::<v1::Occasion>(occasion, "")? {
-        v1::Occasion::Unspecified => Err(Error::whole(Fault::Unspecified)),
-        v1::Occasion::Failed => Ok(Occasion::Failed),
-        v1::Occasion::Recovered => Ok(Occasion::Recovered),
-        v1::Occasion::Late => Ok(Occasion::Late),
-        v1::Occasion::NeverStarted => Ok(Occasion::NeverStarted),
-        v1::Occasion::Succeeded => Ok(Occasion::Succeeded),
-    })?;
+    let on = each(notify.on, "on", |occasion| Occasion::from_proto(occasion, ""))?;
     Ok(Notify { channel: notify.channel, on })
 }

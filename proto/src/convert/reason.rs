@@ -2,8 +2,7 @@
 
 use berth_core::reason::{self, EndReason, SkipReason, WaitReason};
 
-use super::field::choice;
-use super::{Error, Fault};
+use super::{Choice, Error, Fault};
 use crate::v1;
 use crate::v1::end_reason::Kind;
 
@@ -12,7 +11,8 @@ use crate::v1::end_reason::Kind;
 /// # Errors
 /// When the kind is unspecified or unknown.
 pub fn from_proto(reason: v1::EndReason) -> Result<EndReason, Error> {
-    Ok(match choice::<Kind>(reason.kind, "kind")? {
+    let unknown = |_| Error::at("kind", Fault::UnknownValue(reason.kind));
+    Ok(match Kind::try_from(reason.kind).map_err(unknown)? {
         Kind::Unspecified => return Err(Error::at("kind", Fault::Unspecified)),
         Kind::Succeeded => EndReason::Succeeded,
         Kind::FailedExit => EndReason::FailedExit(reason.number),
@@ -26,12 +26,12 @@ pub fn from_proto(reason: v1::EndReason) -> Result<EndReason, Error> {
         Kind::StartFailed => EndReason::StartFailed(reason.text.into()),
         Kind::PostconditionFailed => EndReason::PostconditionFailed(reason.text.into()),
         Kind::UpstreamFailed => EndReason::UpstreamFailed,
-        Kind::Skipped => EndReason::Skipped(skip_from_proto(reason.skip, "skip")?),
+        Kind::Skipped => EndReason::Skipped(SkipReason::from_proto(reason.skip, "skip")?),
     })
 }
 
 pub fn to_proto(reason: &EndReason) -> v1::EndReason {
-    let mut message = v1::EndReason::default();
+    let mut message = v1::EndReason { text: reason.text().to_owned(), ..v1::EndReason::default() };
     let kind = match reason {
         EndReason::Succeeded => Kind::Succeeded,
         EndReason::FailedExit(code) => {
@@ -45,23 +45,14 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
         EndReason::OomKilled => Kind::OomKilled,
         EndReason::DiskExceeded => Kind::DiskExceeded,
         EndReason::TimedOut => Kind::TimedOut,
-        EndReason::Cancelled(by) => {
-            message.text = by.to_string();
-            Kind::Cancelled
-        }
+        EndReason::Cancelled(_) => Kind::Cancelled,
         EndReason::Preempted => Kind::Preempted,
         EndReason::NodeLost => Kind::NodeLost,
-        EndReason::StartFailed(cause) => {
-            message.text = cause.to_string();
-            Kind::StartFailed
-        }
-        EndReason::PostconditionFailed(what) => {
-            message.text = what.to_string();
-            Kind::PostconditionFailed
-        }
+        EndReason::StartFailed(_) => Kind::StartFailed,
+        EndReason::PostconditionFailed(_) => Kind::PostconditionFailed,
         EndReason::UpstreamFailed => Kind::UpstreamFailed,
         EndReason::Skipped(skip) => {
-            message.skip = skip_to_proto(*skip).into();
+            message.skip = skip.to_proto();
             Kind::Skipped
         }
     };
@@ -85,30 +76,6 @@ pub(super) fn fault_to_proto(fault: reason::Fault) -> v1::Fault {
         reason::Fault::Node => v1::Fault::Node,
         reason::Fault::Lacking => v1::Fault::Lacking,
         reason::Fault::Restart => v1::Fault::Restart,
-    }
-}
-
-/// Converts the reason for a skip. `field` names the field in errors.
-fn skip_from_proto(skip: i32, field: &str) -> Result<SkipReason, Error> {
-    match choice::<v1::SkipReason>(skip, field)? {
-        v1::SkipReason::Unspecified => Err(Error::at(field, Fault::Unspecified)),
-        v1::SkipReason::Overlap => Ok(SkipReason::Overlap),
-        v1::SkipReason::CatchUp => Ok(SkipReason::CatchUp),
-        v1::SkipReason::Full => Ok(SkipReason::Full),
-        v1::SkipReason::Superseded => Ok(SkipReason::Superseded),
-        v1::SkipReason::Upstream => Ok(SkipReason::Upstream),
-        v1::SkipReason::Paused => Ok(SkipReason::Paused),
-    }
-}
-
-fn skip_to_proto(skip: SkipReason) -> v1::SkipReason {
-    match skip {
-        SkipReason::Overlap => v1::SkipReason::Overlap,
-        SkipReason::CatchUp => v1::SkipReason::CatchUp,
-        SkipReason::Full => v1::SkipReason::Full,
-        SkipReason::Superseded => v1::SkipReason::Superseded,
-        SkipReason::Upstream => v1::SkipReason::Upstream,
-        SkipReason::Paused => v1::SkipReason::Paused,
     }
 }
 

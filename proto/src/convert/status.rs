@@ -17,12 +17,12 @@ pub const RETRY_OVERLOADED_MS: u64 = 200;
 pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
     let leaderless = matches!(error, ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm);
     let busy =
-        matches!(error, ErrorCode::Overloaded | ErrorCode::UnknownOutcome | ErrorCode::LogsUnavailable);
+        matches!(error, ErrorCode::Overloaded | ErrorCode::OutcomeUnknown | ErrorCode::LogsUnavailable);
     let retry_after_ms =
         leaderless.then_some(RETRY_NO_LEADER_MS).or_else(|| busy.then_some(RETRY_OVERLOADED_MS));
     ErrorDetail {
         error: error.into(),
-        code: catalogue(error).to_string(),
+        code: codes(error).0.to_string(),
         message: message.into(),
         violations: Vec::new(),
         retry_after_ms,
@@ -31,7 +31,7 @@ pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
 }
 
 pub fn to_status(detail: &ErrorDetail) -> Status {
-    Status::with_details(grpc(detail.error()), detail.message.clone(), detail.encode_to_vec().into())
+    Status::with_details(codes(detail.error()).1, detail.message.clone(), detail.encode_to_vec().into())
 }
 
 /// Returns the details that a status carries, or `None` if the status does not come from Berth's API.
@@ -92,13 +92,13 @@ pub fn of_invalid(error: &Error) -> ErrorDetail {
     ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, error.to_string()) }
 }
 
-/// Returns the code under which the catalogue lists an error for users.
-pub fn catalogue(error: ErrorCode) -> Code {
+/// The code under which the catalogue lists an error for users, and its code in gRPC.
+fn codes(error: ErrorCode) -> (Code, Grpc) {
     match error {
-        ErrorCode::Unspecified | ErrorCode::Internal => Code::Internal,
-        ErrorCode::Invalid => Code::Invalid,
-        ErrorCode::OverLimit => Code::QuotaQueued,
-        ErrorCode::NeverFits => Code::NeverFits,
+        ErrorCode::Unspecified | ErrorCode::Internal => (Code::Internal, Grpc::Internal),
+        ErrorCode::Invalid => (Code::Invalid, Grpc::InvalidArgument),
+        ErrorCode::OverLimit => (Code::QuotaQueued, Grpc::ResourceExhausted),
+        ErrorCode::NeverFits => (Code::NeverFits, Grpc::FailedPrecondition),
         ErrorCode::UnknownTenant
         | ErrorCode::UnknownJob
         | ErrorCode::UnknownRun
@@ -109,63 +109,27 @@ pub fn catalogue(error: ErrorCode) -> Code {
         | ErrorCode::UnknownVolume
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken
-        | ErrorCode::UnknownSecret
-        | ErrorCode::Denied => Code::NotVisible,
-        ErrorCode::Token => Code::Token,
-        ErrorCode::StaleClusterEpoch | ErrorCode::StaleEpoch => Code::StaleRevision,
-        ErrorCode::KeyReused => Code::KeyReused,
-        ErrorCode::AmbiguousRun => Code::AmbiguousRun,
-        ErrorCode::Full => Code::Full,
+        | ErrorCode::UnknownSecret => (Code::NotVisible, Grpc::NotFound),
+        ErrorCode::Denied => (Code::NotVisible, Grpc::PermissionDenied),
+        ErrorCode::Token => (Code::Token, Grpc::Unauthenticated),
+        ErrorCode::StaleClusterEpoch | ErrorCode::StaleEpoch => (Code::StaleRevision, Grpc::Aborted),
+        ErrorCode::KeyReused => (Code::KeyReused, Grpc::AlreadyExists),
+        ErrorCode::AmbiguousRun => (Code::AmbiguousRun, Grpc::InvalidArgument),
+        ErrorCode::Full => (Code::Full, Grpc::ResourceExhausted),
         ErrorCode::NodeClosed
         | ErrorCode::NodeBusy
         | ErrorCode::NodeInService
         | ErrorCode::JobBusy
         | ErrorCode::DoesNotFit
         | ErrorCode::NotReady
-        | ErrorCode::RunState => Code::Conflict,
-        ErrorCode::Membership => Code::Membership,
-        ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm => Code::NoLeader,
-        ErrorCode::Overloaded => Code::Overloaded,
-        ErrorCode::UnknownOutcome => Code::OutcomeUnknown,
-        ErrorCode::LogsUnavailable => Code::LogsUnavailable,
-        ErrorCode::DiskFull => Code::DiskFull,
-    }
-}
-
-fn grpc(error: ErrorCode) -> Grpc {
-    match error {
-        ErrorCode::Unspecified | ErrorCode::Internal => Grpc::Internal,
-        ErrorCode::Invalid | ErrorCode::AmbiguousRun => Grpc::InvalidArgument,
-        ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::StaleTerm | ErrorCode::LogsUnavailable => {
-            Grpc::Unavailable
+        | ErrorCode::RunState => (Code::Conflict, Grpc::FailedPrecondition),
+        ErrorCode::Membership => (Code::Membership, Grpc::FailedPrecondition),
+        ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm => {
+            (Code::NoLeader, Grpc::Unavailable)
         }
-        ErrorCode::Overloaded | ErrorCode::Full | ErrorCode::OverLimit | ErrorCode::DiskFull => {
-            Grpc::ResourceExhausted
-        }
-        ErrorCode::UnknownOutcome => Grpc::Unknown,
-        ErrorCode::KeyReused => Grpc::AlreadyExists,
-        ErrorCode::UnknownTenant
-        | ErrorCode::UnknownJob
-        | ErrorCode::UnknownRun
-        | ErrorCode::UnknownNode
-        | ErrorCode::UnknownTask
-        | ErrorCode::UnknownMember
-        | ErrorCode::UnknownNotice
-        | ErrorCode::UnknownVolume
-        | ErrorCode::UnknownFile
-        | ErrorCode::UnknownToken
-        | ErrorCode::UnknownSecret => Grpc::NotFound,
-        ErrorCode::Denied => Grpc::PermissionDenied,
-        ErrorCode::Token => Grpc::Unauthenticated,
-        ErrorCode::StaleClusterEpoch | ErrorCode::StaleEpoch => Grpc::Aborted,
-        ErrorCode::NeverFits
-        | ErrorCode::NodeClosed
-        | ErrorCode::NodeBusy
-        | ErrorCode::NodeInService
-        | ErrorCode::JobBusy
-        | ErrorCode::DoesNotFit
-        | ErrorCode::NotReady
-        | ErrorCode::RunState
-        | ErrorCode::Membership => Grpc::FailedPrecondition,
+        ErrorCode::Overloaded => (Code::Overloaded, Grpc::ResourceExhausted),
+        ErrorCode::OutcomeUnknown => (Code::OutcomeUnknown, Grpc::Unknown),
+        ErrorCode::LogsUnavailable => (Code::LogsUnavailable, Grpc::Unavailable),
+        ErrorCode::DiskFull => (Code::DiskFull, Grpc::ResourceExhausted),
     }
 }

@@ -122,7 +122,7 @@ fn task(place: u16) -> impl Strategy<Value = TaskSpec> {
     });
     let policy = prop_oneof![
         Just(None),
-        Just(Some(OnDisconnect::Keep)),
+        Just(Some(OnDisconnect::KeepRunning)),
         Just(Some(OnDisconnect::Replace)),
         span().prop_map(|span| Some(OnDisconnect::StopAfter(span))),
     ];

@@ -16,6 +16,7 @@ mod reads;
 mod ready;
 mod snapshots;
 mod status;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -16,16 +16,16 @@ use crate::entry::EntryId;
 use crate::identity::Identity;
 use crate::machine::{Observer, StateMachine};
 use crate::membership::MemberId;
-use crate::recovery::{self, Birth};
+use crate::recovery::{self, Birth, Error};
 use crate::snapshots::{self, SnapshotStore, StoredChunk};
-use crate::store::{self, LogStore, WriteBatch};
+use crate::store::{LogStore, WriteBatch};
 
-/// One member and its unfinished work.
+/// One member and its unfinished work. An error of its disk stops it, and it must be opened again.
 pub struct Member<M: StateMachine> {
     identity: Identity,
     pub(super) driver: Driver<M::Outcome>,
     log: LogStore,
-    snapshots: SnapshotStore,
+    pub(super) snapshots: SnapshotStore,
     applier: Applier<M>,
     writes: VecDeque<WriteBatch>,
     work: VecDeque<Work>,
@@ -46,15 +46,6 @@ impl<M: StateMachine> std::fmt::Debug for Member<M> {
     }
 }
 
-/// A disk error. It stops the member, which must be opened again.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Log(#[from] store::Error),
-    #[error(transparent)]
-    Snapshots(#[from] snapshots::Error),
-}
-
 impl<M: StateMachine> Member<M> {
     /// Opens a member, or creates it.
     pub fn open(
@@ -64,7 +55,7 @@ impl<M: StateMachine> Member<M> {
         initial: M,
         settings: &Settings,
         seed: u64,
-    ) -> Result<Self, recovery::Error> {
+    ) -> Result<Self, Error> {
         let opened = recovery::open(log, snapshots, birth, initial, settings, seed)?;
         let unmet = opened.start.unmet.clone();
         let mut driver = Driver::new(opened.start).expect("what was recovered is what raft starts from");
@@ -200,14 +191,7 @@ impl<M: StateMachine> Member<M> {
         match taken {
             Ok(Some(next)) => self.fetch = Some(Fetching { fetch, next }),
             Ok(None) => self.finish_fetch(&fetch)?,
-            Err(
-                snapshots::Error::Absent { .. }
-                | snapshots::Error::BadChunk { .. }
-                | snapshots::Error::Unreadable { .. },
-            ) => {
-                self.driver.step(Input::SnapshotNotFetched { entry });
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => self.fail_fetch(entry, error)?,
         }
         self.turn()
     }
@@ -244,32 +228,26 @@ impl<M: StateMachine> Member<M> {
         self.applier.machine()
     }
 
-    /// The last applied entry.
     pub fn applied(&self) -> EntryId {
         self.applier.applied()
-    }
-
-    pub fn snapshots(&self) -> &SnapshotStore {
-        &self.snapshots
-    }
-
-    pub fn driver(&self) -> &Driver<M::Outcome> {
-        &self.driver
     }
 
     fn finish_fetch(&mut self, fetch: &Fetch) -> Result<(), Error> {
         let entry = fetch.manifest.header.entry;
         match self.snapshots.finish_receiving(&fetch.manifest) {
             Ok(manifest) => self.driver.step(Input::SnapshotFetched(manifest)),
-            Err(
-                snapshots::Error::Absent { .. }
-                | snapshots::Error::BadChunk { .. }
-                | snapshots::Error::Unreadable { .. },
-            ) => {
-                self.driver.step(Input::SnapshotNotFetched { entry });
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => self.fail_fetch(entry, error)?,
         }
+        Ok(())
+    }
+
+    /// Gives a fetch up. Only an error of the member's own store stops the member.
+    fn fail_fetch(&mut self, entry: EntryId, error: snapshots::Error) -> Result<(), Error> {
+        use snapshots::Error::{Absent, BadChunk, Unreadable};
+        if !matches!(error, Absent { .. } | BadChunk { .. } | Unreadable { .. }) {
+            return Err(error.into());
+        }
+        self.driver.step(Input::SnapshotNotFetched { entry });
         Ok(())
     }
 

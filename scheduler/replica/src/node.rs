@@ -12,6 +12,7 @@
 
 mod apply;
 mod budget;
+mod error;
 mod handle;
 mod inbox;
 mod log_file;
@@ -35,16 +36,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Settings;
-use crate::driver::{self, Driver};
-use crate::identity::{ClusterId, Identity};
+use crate::driver::Driver;
 use crate::machine::{Observer, StateMachine};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
 use crate::recovery::{self, Birth};
-use crate::transport::{self, Admission, ForwardHandler, Refusal, Tasks, Transport};
-use crate::{snapshots, store};
+use crate::transport::{self, Admission, ForwardHandler, Tasks, Transport};
 
 pub use budget::Class;
+pub use error::{Fatal, StartError};
 pub use handle::NodeHandle;
 
 /// The most inputs that wait for the node thread. Above this, raft messages are dropped and requests are
@@ -94,50 +94,6 @@ impl<M, W> std::fmt::Debug for Deps<M, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Deps").field("listener", &self.listener).finish_non_exhaustive()
     }
-}
-
-/// Why a member did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error("cannot open {path}")]
-    File {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
-    /// The files do not hold a valid member.
-    #[error(transparent)]
-    Recovery(#[from] recovery::Error),
-    /// Raft refuses the recovered state.
-    #[error(transparent)]
-    Driver(#[from] driver::StartError),
-    #[error("cannot start a thread")]
-    Thread(#[source] std::io::Error),
-    #[error("the keys for connections to other servers cannot be used")]
-    Keys(#[source] std::io::Error),
-}
-
-/// Why a running member ended by itself.
-#[derive(Debug, thiserror::Error)]
-pub enum Fatal {
-    /// The log could not be written. The member has confirmed only what was durable.
-    #[error("the log could not be written; this member stops and may be started again")]
-    Log(#[source] store::Error),
-    #[error("a snapshot could not be written or read; this member stops")]
-    Snapshots(#[source] snapshots::Error),
-    /// The log says that this member was removed from the cluster.
-    #[error(
-        "member {member} was removed from the cluster; to bring this machine back empty its data directory, and \
-         let it join anew: `berth operator join-token server`"
-    )]
-    Removed { member: MemberId },
-    /// A peer says that this member may no longer act under its id.
-    #[error("member {by} refuses this member")]
-    Refused {
-        by: MemberId,
-        #[source]
-        refusal: Refusal,
-    },
 }
 
 /// A running member. Dropping the value does not end the member; the shutdown token does.
@@ -286,11 +242,6 @@ fn file<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).map_err(failed)?;
     backend(file).map_err(|error| failed(std::io::Error::other(error)))
-}
-
-/// The identity of a new member. `random` becomes the incarnation.
-pub fn new_identity(cluster: ClusterId, member: MemberId, random: u64) -> Identity {
-    Identity { cluster, member, incarnation: random }
 }
 
 #[cfg(test)]

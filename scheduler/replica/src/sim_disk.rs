@@ -31,6 +31,7 @@ pub struct SimDisk {
     platter: Arc<Mutex<Platter>>,
 }
 
+#[derive(Default)]
 struct Platter {
     durable: Vec<u8>,
     current: Vec<u8>,
@@ -39,7 +40,6 @@ struct Platter {
     random: u64,
     /// Rises with each crash. A backend from before a crash can no longer use the disk.
     life: u64,
-    syncs: u64,
 }
 
 enum Change {
@@ -67,28 +67,13 @@ impl fmt::Debug for SimDisk {
 impl SimDisk {
     /// An empty disk. The seed determines how it fails.
     pub fn new(seed: u64) -> Self {
-        Self {
-            platter: Arc::new(Mutex::new(Platter {
-                durable: Vec::new(),
-                current: Vec::new(),
-                unsynced: Vec::new(),
-                faults: Faults::default(),
-                random: seed,
-                life: 0,
-                syncs: 0,
-            })),
-        }
+        Self { platter: Arc::new(Mutex::new(Platter { random: seed, ..Platter::default() })) }
     }
 
     /// A disk that holds these bytes.
     pub fn holding(bytes: &[u8]) -> Self {
-        let disk = Self::new(0);
-        {
-            let mut platter = disk.lock();
-            platter.durable = bytes.to_vec();
-            platter.current = bytes.to_vec();
-        }
-        disk
+        let platter = Platter { durable: bytes.to_vec(), current: bytes.to_vec(), ..Platter::default() };
+        Self { platter: Arc::new(Mutex::new(platter)) }
     }
 
     /// Opens the disk for a database. Backends from before a crash fail.
@@ -147,11 +132,6 @@ impl SimDisk {
         self.lock().unsynced.len()
     }
 
-    /// The number of syncs.
-    pub fn syncs(&self) -> u64 {
-        self.lock().syncs
-    }
-
     fn lock(&self) -> MutexGuard<'_, Platter> {
         self.platter.lock().expect("nothing panics while it holds the platter")
     }
@@ -176,11 +156,7 @@ impl Platter {
                 _ => self.draw().is_multiple_of(2),
             };
             if keep {
-                let end = offset + done + length;
-                if image.len() < end {
-                    image.resize(end, 0);
-                }
-                image[offset + done..end].copy_from_slice(&bytes[done..done + length]);
+                put(image, offset + done, &bytes[done..done + length]);
             }
             done += length;
         }
@@ -239,7 +215,6 @@ impl StorageBackend for SimBackend {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut platter = self.powered()?;
-        platter.syncs += 1;
         if std::mem::take(&mut platter.faults.fail_next_sync) {
             return Err(io::Error::other("the disk could not sync"));
         }
@@ -250,12 +225,7 @@ impl StorageBackend for SimBackend {
         for change in unsynced.drain(..) {
             match change {
                 Change::Length(length) => durable.resize(length, 0),
-                Change::Write { offset, bytes } => {
-                    if durable.len() < offset + bytes.len() {
-                        durable.resize(offset + bytes.len(), 0);
-                    }
-                    durable[offset..offset + bytes.len()].copy_from_slice(&bytes);
-                }
+                Change::Write { offset, bytes } => put(durable, offset, &bytes),
             }
         }
         Ok(())
@@ -267,14 +237,18 @@ impl StorageBackend for SimBackend {
         if platter.faults.capacity.is_some_and(|capacity| end > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (offset, end) = (position(offset), position(end));
-        if platter.current.len() < end {
-            platter.current.resize(end, 0);
-        }
-        platter.current[offset..end].copy_from_slice(data);
+        let offset = position(offset);
+        put(&mut platter.current, offset, data);
         platter.unsynced.push(Change::Write { offset, bytes: data.to_vec() });
         Ok(())
     }
+}
+
+/// Writes bytes into an image of the disk, which grows if it must.
+fn put(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    let end = offset + bytes.len();
+    image.resize(image.len().max(end), 0);
+    image[offset..end].copy_from_slice(bytes);
 }
 
 fn position(offset: u64) -> usize {

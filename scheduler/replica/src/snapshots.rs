@@ -11,6 +11,7 @@
 mod manifest;
 mod reading;
 mod receiving;
+mod writing;
 
 use std::io::ErrorKind;
 
@@ -18,11 +19,11 @@ use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction,
 };
 
-use crate::entry::EntryId;
 use crate::machine::{CHUNK_BYTES_MAX, StateMachine};
 
 pub use manifest::{Header, Manifest, NotAManifest};
 pub use reading::StoredChunk;
+pub use writing::Writing;
 
 /// Maps (index of the snapshot, number of the chunk) to checksum and compressed bytes.
 const CHUNKS: TableDefinition<'_, (u64, u32), &[u8]> = TableDefinition::new("chunks");
@@ -33,8 +34,6 @@ const PARTIAL: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("partial")
 const CACHE_BYTES: usize = 64 << 20;
 /// Chunks between two syncs. A crash during a fetch loses at most this many.
 const CHUNKS_PER_SYNC: u32 = 16;
-/// The fastest level. The disk is the limit, so a higher level gains nothing.
-const ZSTD_LEVEL: i32 = 1;
 
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -105,16 +104,6 @@ pub struct SnapshotStore {
     read_back: ReadBack,
 }
 
-/// A snapshot that is being written from the state.
-#[derive(Debug)]
-pub struct Writing<'a> {
-    store: &'a SnapshotStore,
-    header: Header,
-    chunks: u32,
-    bytes: u64,
-    hasher: blake3::Hasher,
-}
-
 impl SnapshotStore {
     /// Opens the store. `M` is the state machine of the member. Deletes a snapshot that was being written
     /// from the state when the store was last closed.
@@ -172,12 +161,6 @@ impl SnapshotStore {
         })
     }
 
-    /// Starts to write a snapshot of the state. There must be no whole snapshot at this index.
-    pub fn write(&self, header: Header) -> Result<Writing<'_>, Error> {
-        self.drop_chunks(header.entry.index, Durability::None)?;
-        Ok(Writing { store: self, header, chunks: 0, bytes: 0, hasher: blake3::Hasher::new() })
-    }
-
     /// Deletes the chunks of an unfinished snapshot.
     fn drop_chunks(&self, index: u64, durability: Durability) -> Result<(), Error> {
         const DOING: &str = "dropping chunks";
@@ -221,17 +204,6 @@ impl SnapshotStore {
         })
     }
 
-    fn put(&self, index: u64, number: u32, stored: &StoredChunk) -> Result<(), Error> {
-        const DOING: &str = "writing a chunk";
-        self.transaction(DOING, durability_of(number), |transaction| {
-            let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(DOING, error))?;
-            chunks
-                .insert((index, number), stored.encode().as_slice())
-                .map_err(|error| Error::new(DOING, error))?;
-            Ok(())
-        })
-    }
-
     fn transaction<T>(
         &self,
         doing: &'static str,
@@ -253,48 +225,6 @@ fn described(bytes: &[u8]) -> Result<Manifest, Error> {
 /// The durability of the transaction for the chunk with this number.
 fn durability_of(number: u32) -> Durability {
     if number % CHUNKS_PER_SYNC == CHUNKS_PER_SYNC - 1 { Durability::Immediate } else { Durability::None }
-}
-
-impl Writing<'_> {
-    /// Adds the next chunk of the state.
-    pub fn push(&mut self, chunk: &[u8]) -> Result<(), Error> {
-        if chunk.len() > CHUNK_BYTES_MAX {
-            return Err(Error::ChunkTooLong { bytes: chunk.len() });
-        }
-        let compressed = zstd::bulk::compress(chunk, ZSTD_LEVEL).map_err(Error::Compression)?;
-        self.hasher.update(&compressed);
-        self.bytes += u64::try_from(compressed.len()).expect("a length fits 64 bits");
-        let stored = StoredChunk::new(compressed.into());
-        self.store.put(self.header.entry.index, self.chunks, &stored)?;
-        self.chunks += 1;
-        Ok(())
-    }
-
-    /// Ends the snapshot after its last chunk. Reads it back, marks it as whole, and deletes the snapshot
-    /// before it. Meanwhile a second state is in memory.
-    ///
-    /// # Errors
-    /// [`Error::Absent`] if a newer snapshot became whole meanwhile: then this one is not needed.
-    /// [`Error::Unreadable`] if the snapshot does not restore its state.
-    pub fn finish(self) -> Result<Manifest, Error> {
-        let index = self.header.entry.index;
-        if self.store.newest()?.is_some_and(|newest| newest.header.entry.index > index) {
-            return Err(Error::Absent { index });
-        }
-        let manifest = Manifest {
-            header: self.header,
-            chunks: self.chunks,
-            bytes: self.bytes,
-            blake3: *self.hasher.finalize().as_bytes(),
-        };
-        self.store.mark_whole(&manifest, |_| Ok(()))?;
-        Ok(manifest)
-    }
-
-    /// The last entry that the snapshot covers.
-    pub fn entry(&self) -> EntryId {
-        self.header.entry
-    }
 }
 
 #[cfg(test)]

@@ -1,64 +1,18 @@
 //! The decision whether a caller may do something, and its proof.
 
-use berth_core::command::Origin;
-use berth_core::id::TokenHash;
-use berth_core::model::Role;
-use berth_tls::Who;
-
-use super::{Action, Caller, Denied, Resource, Scope, Way};
+use super::{Action, Caller, Denied, Resource, Scope};
 
 /// Proof that a caller may do something. Only [`authorize`] makes one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    subject: String,
-    role: Role,
-    certificate: Option<Who>,
-    stranger: bool,
-    origin: Origin,
-    from: String,
-    way: Way,
-    token: Option<TokenHash>,
+    caller: Caller,
     action: Action,
     scope: Scope,
 }
 
 impl Grant {
-    /// The name of the caller, as it is recorded.
-    pub fn subject(&self) -> &str {
-        &self.subject
-    }
-
-    /// What the caller may do at most.
-    pub fn role(&self) -> Role {
-        self.role
-    }
-
-    /// Whether the caller is let in only because everybody is.
-    pub fn is_for_stranger(&self) -> bool {
-        self.stranger
-    }
-
-    /// Whose certificate the caller has shown.
-    pub fn certificate(&self) -> Option<&Who> {
-        self.certificate.as_ref()
-    }
-
-    pub fn origin(&self) -> Origin {
-        self.origin
-    }
-
-    /// The token that the caller has shown. It may be revoked while an answer goes on.
-    pub fn token(&self) -> Option<TokenHash> {
-        self.token
-    }
-
-    pub fn way(&self) -> Way {
-        self.way
-    }
-
-    /// Where the request came from, as it is recorded.
-    pub fn from(&self) -> &str {
-        &self.from
+    pub fn caller(&self) -> &Caller {
+        &self.caller
     }
 
     /// The tenants that the answer may include: the requested ones, as far as the caller sees them.
@@ -91,19 +45,7 @@ pub fn authorize(caller: &Caller, action: Action, resource: Resource<'_>) -> Res
         (Scope::Everything, Resource::Cluster) => Scope::Everything,
         (Scope::Tenant(_), Resource::Cluster) => return Err(Denied::Cluster { subject: subject() }),
     };
-    let certificate = caller.certificate.clone();
-    Ok(Grant {
-        subject: subject(),
-        role: caller.role,
-        certificate,
-        stranger: caller.stranger,
-        origin: caller.origin,
-        from: caller.from.clone(),
-        way: caller.way,
-        token: caller.token,
-        action,
-        scope,
-    })
+    Ok(Grant { caller: caller.clone(), action, scope })
 }
 
 pub(super) fn check_role(caller: &Caller, action: Action) -> Result<(), Denied> {

@@ -24,7 +24,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Tenants/Get", Action::Read),
     ("berth.v1.Tenants/List", Action::Read),
     ("berth.v1.Tenants/ListVolumes", Action::Read),
-    ("berth.v1.Tenants/RemoveVolume", Action::Submit),
+    ("berth.v1.Tenants/DeleteVolume", Action::Submit),
     ("berth.v1.Tokens/Create", Action::Manage),
     ("berth.v1.Tokens/List", Action::Manage),
     ("berth.v1.Tokens/Revoke", Action::Manage),

@@ -3,25 +3,11 @@ use berth_proto::v1;
 use berth_proto::v1::audit_server::Audit;
 use tonic::{Request, Response, Status};
 
-use super::gate::Gate;
-use super::{invalid, page};
-use crate::access::{Resource, Scope};
-use crate::log::Log;
-
-/// Tells who has done what.
-#[derive(Debug, Clone)]
-pub struct AuditService {
-    gate: Gate<Log>,
-}
-
-impl AuditService {
-    pub fn new(log: Log) -> AuditService {
-        AuditService { gate: Gate::new(log) }
-    }
-}
+use super::{Api, invalid, page};
+use crate::access::Resource;
 
 #[tonic::async_trait]
-impl Audit for AuditService {
+impl Audit for Api {
     async fn list(
         &self,
         request: Request<v1::ListDeedsRequest>,
@@ -34,11 +20,7 @@ impl Audit for AuditService {
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
         let is_seen = |record: &DeedRecord| {
-            record.at.0 >= request.since_ms
-                && match admitted.scope() {
-                    Scope::Everything => true,
-                    Scope::Tenant(tenant) => *tenant == record.deed.tenant,
-                }
+            record.at.0 >= request.since_ms && admitted.scope().sees(&record.deed.tenant)
         };
         let size = page::size(request.page_size);
         // The newest of each table are enough to find the newest of all.

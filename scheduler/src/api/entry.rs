@@ -1,56 +1,24 @@
 //! How servers and agents come into the cluster: they show a token once, and get a certificate.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use berth_core::name::Named;
 use berth_proto::v1::entry_server::Entry;
 use berth_proto::v1::{self, ErrorCode};
 use berth_replica::driver::ChangeRequest;
-use berth_tls::{Authority, Fingerprint, Keys, Who};
+use berth_tls::{Authority, Keys, Who};
 use tonic::{Request, Response, Status};
 
-use super::gate::{Admitted, Gate};
-use super::operator::{Member, is_address};
-use super::{failed, invalid, unknown};
+use super::gate::Admitted;
+use super::operator::is_address;
+use super::{Api, Parts, failed, invalid, unknown};
 use crate::access::Resource;
 use crate::deeds::deed;
-use crate::log::Log;
 
 /// The bytes of a point on P-256, which begins with a 4.
 const POINT: (usize, u8) = (65, 4);
 
-#[derive(Debug, Clone)]
-pub struct EntryService {
-    gate: Gate<Door>,
-    authority: Option<Fingerprint>,
-}
-
-#[derive(Debug, Clone)]
-struct Door {
-    member: Member,
-    keys: Option<Arc<Keys>>,
-}
-
-impl AsRef<Log> for Door {
-    fn as_ref(&self) -> &Log {
-        self.member.as_ref()
-    }
-}
-
-impl EntryService {
-    pub(crate) fn new(member: Member, keys: Option<Arc<Keys>>) -> EntryService {
-        let authority = keys.as_ref().map(|keys| keys.fingerprint());
-        EntryService { gate: Gate::new(Door { member, keys }), authority }
-    }
-
-    /// Whom the clients of this cluster trust.
-    pub(crate) fn authority(&self) -> Option<Fingerprint> {
-        self.authority
-    }
-}
-
-impl Door {
+impl Parts {
     fn authority(&self) -> Result<&Authority, Status> {
         let authority = self.keys.as_deref().and_then(Keys::signs);
         authority.ok_or_else(|| {
@@ -78,7 +46,7 @@ fn check_guest<S>(admitted: &Admitted<'_, S>) -> Result<(), Status> {
 }
 
 #[tonic::async_trait]
-impl Entry for EntryService {
+impl Entry for Api {
     async fn join_node(
         &self,
         request: Request<v1::JoinNodeRequest>,
@@ -92,31 +60,31 @@ impl Entry for EntryService {
         if admitted.certificate().is_some_and(|own| *own != who) {
             return Err(unknown(ErrorCode::Denied, "a node renews only its own certificate"));
         }
-        let door = admitted.behind;
+        let parts = admitted.behind;
         if let (Who::Node(name), None) = (&who, admitted.certificate()) {
             // Agents speak with the leader alone, so only the leader knows them. One without keys cannot let anybody in.
-            let log = door.as_ref();
+            let log = &parts.log;
             let leader = log.node().status().borrow().leader;
             if let (false, Some(leader)) = (log.leads(), leader)
                 && log.has_keys(leader).await == Some(true)
             {
                 return Err(failed(&log.not_leader().await));
             }
-            if door.member.known_agents().has(name) {
+            if parts.known_agents.has(name) {
                 let why = format!(
                     "node `{name}` is in service; give the new one another `--name`, or stop the other agent first"
                 );
                 return Err(unknown(ErrorCode::NodeInService, why));
             }
         }
-        let certificate = door.sign(&who, &request.public_key)?;
+        let certificate = parts.sign(&who, &request.public_key)?;
         if admitted.certificate().is_none()
             && let Who::Node(name) = &who
         {
             admitted.note(deed("", "let node join", name, [])).await?;
         }
-        let authority = door.authority()?.certificate().to_vec();
-        let servers = door.member.addresses().await;
+        let authority = parts.authority()?.certificate().to_vec();
+        let servers = parts.addresses().await;
         Ok(Response::new(v1::JoinNodeReply {
             authority: authority.into(),
             certificate: certificate.into(),
@@ -133,14 +101,14 @@ impl Entry for EntryService {
             return Err(invalid("address", "write it as host:port, as the other members reach it"));
         }
         check_guest(&admitted)?;
-        let door = admitted.behind;
+        let parts = admitted.behind;
         // Without an authority no server is added.
-        let authority = door.authority()?.certificate().to_vec();
-        let node = door.as_ref().node();
+        let authority = parts.authority()?.certificate().to_vec();
+        let node = parts.log.node();
         let id = match request.member_id {
             0 => {
                 let address = request.address.clone();
-                let added = door.member.change(ChangeRequest::Add { address }).await?;
+                let added = parts.change(ChangeRequest::Add { address }).await?;
                 admitted.note_done(deed("", "add server", &request.address, [])).await;
                 added.id
             }
@@ -153,7 +121,7 @@ impl Entry for EntryService {
         if members.get(id).is_none() {
             return Err(unknown(ErrorCode::UnknownMember, format!("the cluster has no member {id}")));
         }
-        let certificate = door.sign(&Who::Server(id), &request.public_key)?;
+        let certificate = parts.sign(&Who::Server(id), &request.public_key)?;
         let members = members.members().filter(|member| member.id != id);
         let members =
             members.map(|member| v1::JoinedMember { id: member.id, address: member.address.clone() });
@@ -174,10 +142,10 @@ impl Entry for EntryService {
         if !matches!(admitted.certificate(), Some(Who::Server(_))) {
             return Err(unknown(ErrorCode::Denied, "only a server with a certificate gets these"));
         }
-        let door = admitted.behind;
-        let secrets_key = door.keys.as_deref().and_then(Keys::for_secrets).map(|key| key.to_vec());
+        let parts = admitted.behind;
+        let secrets_key = parts.keys.as_deref().and_then(Keys::for_secrets).map(|key| key.to_vec());
         Ok(Response::new(v1::ServerKeysReply {
-            authority_key: door.authority()?.secret_key().into(),
+            authority_key: parts.authority()?.secret_key().into(),
             secrets_key: secrets_key.unwrap_or_default().into(),
         }))
     }

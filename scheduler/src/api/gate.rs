@@ -53,27 +53,27 @@ pub(super) struct Admitted<'a, S> {
 impl<S> Admitted<'_, S> {
     /// The name of the caller.
     pub(super) fn subject(&self) -> &str {
-        self.grant.subject()
+        &self.grant.caller().subject
     }
 
     /// What the caller may do at most.
     pub(super) fn role(&self) -> Role {
-        self.grant.role()
+        self.grant.caller().role
     }
 
     /// Whether the caller is let in only because everybody is.
     pub(super) fn is_stranger(&self) -> bool {
-        self.grant.is_for_stranger()
+        self.grant.caller().stranger
     }
 
     /// Whose certificate the caller has shown.
     pub(super) fn certificate(&self) -> Option<&Who> {
-        self.grant.certificate()
+        self.grant.caller().certificate.as_ref()
     }
 
     /// How the request came.
     pub(super) fn way(&self) -> Way {
-        self.grant.way()
+        self.grant.caller().way
     }
 
     /// Refuses a request that others may have read on its way, or whose answer they could read.
@@ -101,7 +101,7 @@ impl<S: AsRef<Log>> Admitted<'_, S> {
 
     /// Ends when the caller's token has been revoked or has expired. Answers that go on for long end with it.
     pub(super) fn revoked(&self) -> BoxFuture<'static, ()> {
-        let (log, token) = (self.behind.as_ref().clone(), self.grant.token());
+        let (log, token) = (self.behind.as_ref().clone(), self.grant.caller().token);
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let is_valid = || {
@@ -134,13 +134,7 @@ impl<S: AsRef<Log>> Admitted<'_, S> {
         key: Option<RequestId>,
         command: Command,
     ) -> Result<(u64, Reply), Status> {
-        let written = self.behind.as_ref().write_within(self.bounds, &self.grant, key, command).await;
+        let written = self.behind.as_ref().write(self.bounds, &self.grant, key, command).await;
         written.map_err(|error| failed(&error))
-    }
-}
-
-impl AsRef<Log> for Log {
-    fn as_ref(&self) -> &Log {
-        self
     }
 }

@@ -1,4 +1,3 @@
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_core::command::{BackfillRequest, Command, PauseRequest, Submit};
@@ -14,10 +13,8 @@ use berth_proto::v1::{self, ErrorCode};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::gate::Gate;
-use super::{backfill, failed, invalid, key, page, render, unknown};
+use super::{Api, backfill, failed, invalid, key, page, render, unknown};
 use crate::access::{Resource, Scope};
-use crate::log::Log;
 use crate::{admission, courier};
 
 /// The most runs that are shown with a job.
@@ -27,21 +24,8 @@ const OUTCOMES_MAX: usize = 1_000;
 /// The longest note with a pause.
 pub(super) const NOTE_BYTES_MAX: usize = 1_000;
 
-#[derive(Debug, Clone)]
-pub struct JobsService {
-    gate: Gate<Log>,
-    /// The file of the channels through which people are told.
-    channels: Option<PathBuf>,
-}
-
-impl JobsService {
-    pub fn new(log: Log, channels: Option<PathBuf>) -> JobsService {
-        JobsService { gate: Gate::new(log), channels }
-    }
-}
-
 #[tonic::async_trait]
-impl Jobs for JobsService {
+impl Jobs for Api {
     async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?.ok_or_else(|| invalid("key", "is missing"))?;
@@ -89,7 +73,7 @@ impl Jobs for JobsService {
         };
         let (mut violations, changes) = admission::violations(&view.state, &spec);
         if spec.notify.iter().any(|told| !told.is_empty()) {
-            let file = self.channels.clone();
+            let file = admitted.behind.channels.clone();
             let doubts = spawn_blocking(move || courier::doubts(&spec, file.as_deref())).await;
             violations.extend(doubts.unwrap_or_default().into_iter().map(admission::unknown_channel));
         }
@@ -156,7 +140,7 @@ impl Jobs for JobsService {
         }
         let instants = backfill::instants(&view.state, job, &request)?;
         let instants_ms = instants.iter().map(|at| at.0).collect();
-        if request.dry_run || instants.is_empty() {
+        if request.plan || instants.is_empty() {
             let index = view.applied.index;
             return Ok(Response::new(v1::BackfillReply { id: 0, instants_ms, index }));
         }
@@ -224,7 +208,11 @@ impl Jobs for JobsService {
 }
 
 /// The jobs of a tenant, ordered by name, beginning with the name `first`.
-fn jobs_of(state: &State, owner: TenantHandle, first: &str) -> impl Iterator<Item = (String, JobHandle)> {
+pub(super) fn jobs_of(
+    state: &State,
+    owner: TenantHandle,
+    first: &str,
+) -> impl Iterator<Item = (String, JobHandle)> {
     let from = (owner, first.to_owned());
     let jobs = state.index().jobs.range(from..).take_while(move |((tenant, _), _)| *tenant == owner);
     jobs.map(|((_, name), handle)| (name.clone(), *handle))

@@ -5,23 +5,11 @@ use berth_proto::v1::nodes_server::Nodes;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::{gate::Gate, key, page, render, unknown};
+use super::{Api, key, page, render, unknown};
 use crate::access::Resource;
-use crate::log::Log;
-
-#[derive(Debug, Clone)]
-pub struct NodesService {
-    gate: Gate<Log>,
-}
-
-impl NodesService {
-    pub fn new(log: Log) -> NodesService {
-        NodesService { gate: Gate::new(log) }
-    }
-}
 
 #[tonic::async_trait]
-impl Nodes for NodesService {
+impl Nodes for Api {
     async fn list(
         &self,
         request: Request<v1::ListNodesRequest>,

@@ -8,27 +8,15 @@ use berth_proto::v1::notices_server::Notices;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::{failed, gate::Gate, invalid, key, page, render, unknown};
+use super::{Api, failed, invalid, key, page, render, unknown};
 use crate::access::{Resource, Scope};
-use crate::log::Log;
 use crate::publish::View;
 
 /// The most messages that one request can name.
 const NAMED_MAX: usize = 1_000;
 
-#[derive(Debug, Clone)]
-pub struct NoticesService {
-    gate: Gate<Log>,
-}
-
-impl NoticesService {
-    pub fn new(log: Log) -> NoticesService {
-        NoticesService { gate: Gate::new(log) }
-    }
-}
-
 #[tonic::async_trait]
-impl Notices for NoticesService {
+impl Notices for Api {
     async fn list(
         &self,
         request: Request<v1::ListNoticesRequest>,

@@ -1,6 +1,4 @@
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use berth_core::command::{Command, KeepChange};
@@ -14,13 +12,12 @@ use berth_replica::driver::{self, ChangeError, ChangeRequest};
 use berth_replica::membership::{MemberId, Standing};
 use tonic::{Request, Response, Status};
 
-use super::{failed, gate::Gate, invalid, key, unknown};
+use super::{Api, Parts, failed, invalid, key, must_lead, unknown};
 use crate::access::Resource;
 use crate::clock::Doubt;
 use crate::clocks;
 use crate::courier;
 use crate::deeds::deed;
-use crate::known_agents::KnownAgents;
 use crate::log::Log;
 
 /// How long a change of the members waits for another one, and how often it looks. A client gives up after five seconds.
@@ -29,70 +26,13 @@ const CHANGE_AGAIN: Duration = Duration::from_millis(100);
 /// Agents learn of an announced outage from the answer to their next heartbeat. They send one every second.
 const AGENTS_KNOW_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// What a member reports about itself.
-#[derive(Debug, Clone)]
-pub struct About {
-    /// The address at which clients and agents reach the member.
-    pub address: String,
-    /// The start of the member's process.
-    pub started: Instant,
-    /// The file that says where messages to people go.
-    pub channels: Option<PathBuf>,
-    /// Everybody may do everything.
-    pub insecure: bool,
-    /// Whether this server has keys.
-    pub has_keys: bool,
-    /// Servers without keys are spoken with, too.
-    pub mixed: Arc<AtomicBool>,
-    /// Agents that have shown who they are.
-    pub known_agents: KnownAgents,
-}
-
-#[derive(Debug, Clone)]
-pub struct OperatorService {
-    gate: Gate<Member>,
-}
-
-/// The log, and this member's own report.
-#[derive(Debug, Clone)]
-pub struct Member {
-    log: Log,
-    about: Arc<About>,
-}
-
-impl AsRef<Log> for Member {
-    fn as_ref(&self) -> &Log {
-        &self.log
-    }
-}
-
-impl OperatorService {
-    pub fn new(member: Member) -> OperatorService {
-        OperatorService { gate: Gate::new(member) }
-    }
-}
-
-impl Member {
-    pub fn new(log: Log, about: About) -> Member {
-        Member { log, about: Arc::new(about) }
-    }
-
-    pub(crate) fn known_agents(&self) -> KnownAgents {
-        self.about.known_agents.clone()
-    }
-
-    /// The file of the channels through which this member tells people.
-    pub(crate) fn channels(&self) -> Option<PathBuf> {
-        self.about.channels.clone()
-    }
-
+impl Parts {
     /// Where clients and agents reach the members, as far as that is known.
     pub(super) async fn addresses(&self) -> Vec<String> {
         let own = self.log.node().identity().member;
-        let members: Vec<MemberId> =
-            self.log.node().status().borrow().membership.members().map(|member| member.id).collect();
+        let members = self.log.members();
         let ask = async |member| match member == own {
-            true => Some(self.about.address.clone()),
+            true => Some(self.address.clone()),
             false => self.log.address_of(member).await,
         };
         futures_util::future::join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()
@@ -107,9 +47,7 @@ impl Member {
     }
 
     pub(super) async fn change(&self, change: ChangeRequest) -> Result<driver::ChangeDone, Status> {
-        if !self.log.leads() {
-            return Err(failed(&self.log.not_leader().await));
-        }
+        must_lead(&self.log).await?;
         let began = Instant::now();
         loop {
             match self.log.node().change_membership(change.clone()).await {
@@ -124,13 +62,13 @@ impl Member {
 }
 
 #[tonic::async_trait]
-impl Operator for OperatorService {
+impl Operator for Api {
     async fn members(
         &self,
         request: Request<v1::MembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
-        let Member { log, about } = admitted.behind;
+        let parts @ Parts { log, .. } = admitted.behind;
         // Only the leader knows the progress of the others.
         if !request.stale_ok && !log.leads() {
             return Err(failed(&log.not_leader().await));
@@ -150,7 +88,7 @@ impl Operator for OperatorService {
                 match_index: itself.map(|()| view.applied.index).or(known),
                 reachable: itself.map(|()| true).or(peer.map(|peer| peer.live)),
                 client_address: match member.id == own {
-                    true => about.address.clone(),
+                    true => parts.address.clone(),
                     false => log.address_of(member.id).await.unwrap_or_default(),
                 },
             }
@@ -167,7 +105,7 @@ impl Operator for OperatorService {
         if !is_address(&request.address) {
             return Err(invalid("address", "write it as host:port, as the other members reach it"));
         }
-        let Member { log, .. } = admitted.behind;
+        let Parts { log, .. } = admitted.behind;
         let done = admitted.behind.change(ChangeRequest::Add { address: request.address.clone() }).await?;
         admitted.note_done(deed("", "add server", &request.address, [])).await;
         let cluster_id = log.node().identity().cluster.to_string();
@@ -180,7 +118,7 @@ impl Operator for OperatorService {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
-        let Member { log, .. } = admitted.behind;
+        let Parts { log, .. } = admitted.behind;
         if log.leads() && request.id == log.node().identity().member {
             // The next leader removes this one. The client asks it.
             let handed_over = log.node().transfer_leadership(None).await;
@@ -241,16 +179,14 @@ impl Operator for OperatorService {
 
     async fn close(&self, request: Request<v1::CloseRequest>) -> Result<Response<v1::CloseReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
-        let Member { log, about } = admitted.behind;
+        let parts @ Parts { log, .. } = admitted.behind;
         // Agents speak with the leader alone.
-        if !log.leads() {
-            return Err(failed(&log.not_leader().await));
-        }
+        must_lead(log).await?;
         let view = admitted.read(false).await?;
         let nodes = view.state.tables().nodes.iter().map(|(_, node)| node);
         let ready = nodes.filter(|node| node.state == NodeState::Ready);
         let strangers: Vec<&str> =
-            ready.map(|node| node.name.as_str()).filter(|name| !about.known_agents.has(name)).collect();
+            ready.map(|node| node.name.as_str()).filter(|name| !parts.known_agents.has(name)).collect();
         if !strangers.is_empty() && !request.force {
             let why = format!(
                 "these nodes would lose contact, because their agents have shown neither certificate nor token: {}. Start each once with \
@@ -260,7 +196,7 @@ impl Operator for OperatorService {
             return Err(unknown(ErrorCode::Membership, why));
         }
         if !request.force {
-            check_all_have_keys(log, about.has_keys).await?;
+            check_all_have_keys(log, parts.keys.is_some()).await?;
         }
         let (index, _) = admitted.write(key(&request.key)?, Command::Close).await?;
         Ok(Response::new(v1::CloseReply { index }))
@@ -268,14 +204,14 @@ impl Operator for OperatorService {
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
         let (admitted, _) = self.gate.admit(request, |_| Resource::Cluster)?;
-        let Member { log, about } = admitted.behind;
+        let parts @ Parts { log, .. } = admitted.behind;
         let view = log.latest();
         let status = log.node().status().borrow().clone();
         let identity = log.node().identity().clone();
         let standing =
             status.membership.get(identity.member).map_or(Standing::Learner, |member| member.standing);
         let leader_address = match (log.leads(), status.leader) {
-            (true, _) => about.address.clone(),
+            (true, _) => parts.address.clone(),
             (false, Some(_)) => log.leader_address().await,
             (false, None) => String::new(),
         };
@@ -286,8 +222,8 @@ impl Operator for OperatorService {
         let header = view.state.tables().header;
         let clock = log.time().doubt.filter(Doubt::is_alarm).map(|doubt| doubt.to_string());
         let disk = log.room().alarm().map(str::to_owned);
-        let open = open(about, &view.state);
-        let (state, file) = (view.state.clone(), about.channels.clone());
+        let open = open(parts, &view.state);
+        let (state, file) = (view.state.clone(), parts.channels.clone());
         let channels = tokio::task::spawn_blocking(move || courier::alarms(&state, file.as_deref())).await;
         Ok(Response::new(v1::StatusReply {
             cluster_id: identity.cluster.to_string(),
@@ -301,11 +237,11 @@ impl Operator for OperatorService {
             cluster_epoch: header.cluster_epoch,
             feature_level: header.feature_level,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: u64::try_from(about.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: u64::try_from(parts.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             state_hash: view.state.hash().to_be_bytes().to_vec().into(),
             alarms: clock.into_iter().chain(disk).chain(open).chain(channels.unwrap_or_default()).collect(),
             nodes_ready: ready as u64,
-            runs_active: index.active_runs.len() as u64,
+            active_runs: index.active_runs.len() as u64,
             tasks_waiting: waiting,
             tasks_running: index.live() as u64,
             time_ms: clocks::now().wall.0,
@@ -324,8 +260,7 @@ impl Operator for OperatorService {
 /// A server without keys would go on letting in everybody who reaches its port for peers.
 async fn check_all_have_keys(log: &Log, own: bool) -> Result<(), Status> {
     let own_id = log.node().identity().member;
-    let ids: Vec<MemberId> =
-        log.node().status().borrow().membership.members().map(|member| member.id).collect();
+    let ids = log.members();
     for id in ids {
         let has_keys = if id == own_id { own } else { log.has_keys(id).await == Some(true) };
         if !has_keys {
@@ -339,16 +274,16 @@ async fn check_all_have_keys(log: &Log, own: bool) -> Result<(), Status> {
     Ok(())
 }
 
-fn open(about: &About, state: &State) -> Option<String> {
+fn open(parts: &Parts, state: &State) -> Option<String> {
     let what = match state.tables().header.closed {
-        true if !about.has_keys => {
+        true if parts.keys.is_none() => {
             let why = "this server has no keys, so it lets in everybody at its port for peers; start it once with what \
                        `berth operator join-token server` prints";
             return Some(why.to_owned());
         }
         true => return None,
-        false if about.insecure => "everybody who reaches this server may do everything (--insecure)",
-        false if about.mixed.load(Ordering::Relaxed) => "servers without keys are still let in",
+        false if parts.insecure => "everybody who reaches this server may do everything (--insecure)",
+        false if parts.mixed.load(Ordering::Relaxed) => "servers without keys are still let in",
         false => return None,
     };
     Some(format!("{what}; `berth operator close` ends that"))
@@ -359,9 +294,9 @@ fn user_ids(state: &State) -> v1::UserIds {
     v1::UserIds { first, count }
 }
 
-fn keep(state: &State) -> v1::KeptDetails {
+fn keep(state: &State) -> v1::KeepView {
     let keep = state.keep();
-    v1::KeptDetails {
+    v1::KeepView {
         succeeded_ms: keep.succeeded.0,
         failed_ms: keep.failed.0,
         bytes: keep.bytes,
@@ -380,7 +315,7 @@ fn of_change(error: &ChangeError) -> v1::ErrorDetail {
     let code = match error {
         ChangeError::NotLeader { .. } => ErrorCode::NotLeader,
         ChangeError::NoSuchMember { .. } => ErrorCode::UnknownMember,
-        ChangeError::Unknown | ChangeError::Stopped => ErrorCode::UnknownOutcome,
+        ChangeError::Unknown | ChangeError::Stopped => ErrorCode::OutcomeUnknown,
         ChangeError::InProgress
         | ChangeError::AlreadyVoter { .. }
         | ChangeError::NotCaughtUp { .. }

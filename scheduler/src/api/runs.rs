@@ -1,5 +1,3 @@
-use std::pin::Pin;
-
 use berth_core::command::{Command, MarkTask, RetryRun};
 use berth_core::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_core::model::TaskState;
@@ -10,30 +8,17 @@ use berth_proto::convert::job_spec;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
 use futures_util::StreamExt as _;
-use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::jobs::NOTE_BYTES_MAX;
 use super::run_list::{self, FoundRun, Place, Wanted};
 use super::run_named::run_with_prefix;
 use super::watch::{self, Selection};
-use super::{gate::Gate, invalid, key, page, render, unknown};
+use super::{Api, Replies, invalid, key, page, render, unknown};
 use crate::access::{Resource, Scope};
-use crate::log::Log;
-
-#[derive(Debug, Clone)]
-pub struct RunsService {
-    gate: Gate<Log>,
-}
-
-impl RunsService {
-    pub fn new(log: Log) -> RunsService {
-        RunsService { gate: Gate::new(log) }
-    }
-}
 
 #[tonic::async_trait]
-impl Runs for RunsService {
+impl Runs for Api {
     async fn get(&self, request: Request<v1::GetRunRequest>) -> Result<Response<v1::GetRunReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
@@ -78,18 +63,17 @@ impl Runs for RunsService {
             let reply = v1::ListTasksReply { as_of_index: view.applied.index, ..Default::default() };
             return Ok(Response::new(reply));
         };
-        let steps = steps_named(state, run, &request.step)?;
-        let first: u64 = request.page_token.parse().unwrap_or(0);
+        let steps = steps_named(state, run, &request.task)?;
+        let sizes = steps.into_iter().filter_map(|step| Some((step, state.tables().steps.get(step)?.size)));
         let wanted = |view: &v1::TaskView| request.states.is_empty() || request.states.contains(&view.state);
-        let tasks = steps
-            .into_iter()
-            .flat_map(|step| tasks_of(state, step, request.index))
-            .filter(|(_, task)| task.0 >= first && (!request.failed_only || has_failed(state, *task)))
-            .filter_map(|(step, task)| Some((task, render::task(state, step, task, request.with_outputs)?)))
+        let tasks = indexes_from(sizes, request.index, &request.page_token)
+            .map(|(step, index)| (step, state.step(step).task(index)))
+            .filter(|(_, task)| !request.failed_only || has_failed(state, *task))
+            .filter_map(|(step, task)| Some((step, render::task(state, step, task, request.with_outputs)?)))
             .filter(|(_, view)| wanted(view));
         let size = page::size(request.page_size);
         let (tasks, next_page_token) =
-            page::cut(tasks, size, |(_, view)| view.clone(), |(task, _)| task.to_string());
+            page::cut(tasks, size, |(_, view)| view.clone(), |(step, view)| format!("{step}/{}", view.index));
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -144,7 +128,7 @@ impl Runs for RunsService {
         Ok(Response::new(v1::MarkTaskReply { run: run.to_string(), index }))
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchRunsReply, Status>> + Send>>;
+    type WatchStream = Replies<v1::WatchRunsReply>;
 
     async fn watch(
         &self,
@@ -157,7 +141,7 @@ impl Runs for RunsService {
             request.after.map(|id| berth_core::event::EventId { index: id.index, ordinal: id.ordinal });
         // This member has applied everything that was committed when the request came. So it knows the last
         // event that the watcher has seen, unless that event is from another history.
-        let told = watch::stream(admitted.behind.views(), selection, after);
+        let told = watch::stream(admitted.behind.log.views(), selection, after);
         Ok(Response::new(Box::pin(told.take_until(admitted.revoked()))))
     }
 }
@@ -206,13 +190,20 @@ fn has_failed(state: &State, task: TaskHandle) -> bool {
     }
 }
 
-fn tasks_of(state: &State, step: StepHandle, index: Option<u32>) -> Vec<(StepHandle, TaskHandle)> {
-    let Some(record) = state.tables().steps.get(step) else { return Vec::new() };
-    let indexes = match index {
-        Some(index) => index..record.size.min(index.saturating_add(1)),
-        None => 0..record.size,
-    };
-    indexes.map(|index| (step, record.task(index))).collect()
+/// The indexes of steps with these sizes, from the token `STEP/INDEX` on. The handle of a task cannot be the token:
+/// tasks get their handles when their step opens, and steps open in any order.
+fn indexes_from(
+    sizes: impl Iterator<Item = (StepHandle, u32)>,
+    only: Option<u32>,
+    token: &str,
+) -> impl Iterator<Item = (StepHandle, u32)> {
+    let (step, index) = token.split_once('/').unwrap_or_default();
+    let (first_step, first) = (StepHandle(step.parse().unwrap_or(0)), index.parse().unwrap_or(0));
+    sizes.filter(move |(step, _)| *step >= first_step).flat_map(move |(step, size)| {
+        let first = if step == first_step { first } else { 0 };
+        let indexes = only.map_or(first..size, |only| first.max(only)..size.min(only.saturating_add(1)));
+        indexes.map(move |index| (step, index))
+    })
 }
 
 fn wanted<'a>(state: &State, request: &v1::ListRunsRequest, scope: &'a Scope) -> Result<Wanted<'a>, Status> {
@@ -229,4 +220,20 @@ fn wanted<'a>(state: &State, request: &v1::ListRunsRequest, scope: &'a Scope) ->
     }
     let until = if request.until_ms == 0 { Timestamp::FAR } else { Timestamp(request.until_ms) };
     Ok(Wanted { scope, job, statuses, since: Timestamp(request.since_ms), until })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_of_tasks_goes_on_in_its_step_and_has_all_later_steps() {
+        let list = |only, token| -> Vec<(u64, u32)> {
+            let sizes = [(StepHandle(4), 1), (StepHandle(5), 3), (StepHandle(6), 2)];
+            indexes_from(sizes.into_iter(), only, token).map(|(step, index)| (step.0, index)).collect()
+        };
+        assert_eq!(list(None, "").len(), 6);
+        assert_eq!(list(None, "5/2"), [(5, 2), (6, 0), (6, 1)]);
+        assert_eq!(list(Some(1), ""), [(5, 1), (6, 1)]);
+    }
 }

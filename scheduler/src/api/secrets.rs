@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use berth_core::command::Command;
 use berth_core::job_spec::CONNECTIONS;
 use berth_core::model::Secret;
@@ -8,42 +6,27 @@ use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::gate::Gate;
-use super::{invalid, key, unknown};
+use super::jobs::jobs_of;
+use super::{Api, invalid, key, unknown};
 use crate::access::Resource;
-use crate::log::Log;
-use crate::vault::Vault;
 
 /// The most jobs that are named because they use a secret.
 const USERS_MAX: usize = 10;
 /// The longest value of a secret, in bytes.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-#[derive(Debug, Clone)]
-pub struct SecretsService {
-    gate: Gate<Log>,
-    vault: Option<Arc<Vault>>,
-}
-
-impl SecretsService {
-    pub fn new(log: Log, vault: Option<Arc<Vault>>) -> SecretsService {
-        SecretsService { gate: Gate::new(log), vault }
-    }
-}
-
 /// The jobs of a tenant that use a secret, some of them if there are many.
 fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
-    let jobs = state.index().jobs.range((owner, String::new())..).take_while(|((of, _), _)| *of == owner);
-    let uses = jobs.filter(|(_, job)| {
-        let spec = state.spec(state.job(**job).spec);
+    let uses = jobs_of(state, owner, "").filter(|(_, job)| {
+        let spec = state.spec(state.job(*job).spec);
         spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
     });
-    uses.map(|((_, job), _)| job.clone()).take(USERS_MAX).collect()
+    uses.map(|(job, _)| job).take(USERS_MAX).collect()
 }
 
 #[tonic::async_trait]
-impl Secrets for SecretsService {
+impl Secrets for Api {
     async fn set(
         &self,
         request: Request<v1::SetSecretRequest>,
@@ -54,7 +37,7 @@ impl Secrets for SecretsService {
         if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
             return Err(invalid("value", "has 1 to 65536 bytes, and none of them is zero"));
         }
-        let vault = self.vault.as_ref().ok_or_else(|| {
+        let vault = admitted.behind.vault.as_ref().ok_or_else(|| {
             let why = "this cluster was begun without keys, so it cannot keep secrets: docs/access.md says how it gets some";
             unknown(ErrorCode::Membership, why)
         })?;
@@ -77,7 +60,7 @@ impl Secrets for SecretsService {
             .iter()
             .map(|((tenant, name), secret)| (&view.state.tenant(*tenant).name, name, secret));
         let settings = |tenant: &str, name: &str, secret: &Secret| {
-            let vault = self.vault.as_ref().filter(|_| name.starts_with(CONNECTIONS));
+            let vault = admitted.behind.vault.as_ref().filter(|_| name.starts_with(CONNECTIONS));
             vault.map(|vault| vault.settings(tenant, name, &secret.sealed)).unwrap_or_default()
         };
         let mut secrets: Vec<v1::SecretView> = secrets

@@ -7,23 +7,11 @@ use berth_proto::v1::tenants_server::Tenants;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::{failed, gate::Gate, invalid, key, page, render, unknown};
+use super::{Api, failed, invalid, key, page, render, unknown};
 use crate::access::Resource;
-use crate::log::Log;
-
-#[derive(Debug, Clone)]
-pub struct TenantsService {
-    gate: Gate<Log>,
-}
-
-impl TenantsService {
-    pub fn new(log: Log) -> TenantsService {
-        TenantsService { gate: Gate::new(log) }
-    }
-}
 
 #[tonic::async_trait]
-impl Tenants for TenantsService {
+impl Tenants for Api {
     async fn apply(
         &self,
         request: Request<v1::ApplyTenantRequest>,
@@ -93,13 +81,13 @@ impl Tenants for TenantsService {
         Ok(Response::new(v1::ListVolumesReply { volumes, as_of_index: view.applied.index }))
     }
 
-    async fn remove_volume(
+    async fn delete_volume(
         &self,
-        request: Request<v1::RemoveVolumeRequest>,
-    ) -> Result<Response<v1::RemoveVolumeReply>, Status> {
+        request: Request<v1::DeleteVolumeRequest>,
+    ) -> Result<Response<v1::DeleteVolumeReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let command = Command::RemoveVolume { tenant: request.tenant, volume: request.name };
+        let command = Command::DeleteVolume { tenant: request.tenant, volume: request.name };
         let (index, _) = admitted.write(key(&request.key)?, command).await?;
-        Ok(Response::new(v1::RemoveVolumeReply { index }))
+        Ok(Response::new(v1::DeleteVolumeReply { index }))
     }
 }

@@ -1,31 +1,15 @@
 use berth_core::command::Command;
 use berth_core::model::Role;
+use berth_proto::convert::Choice;
 use berth_proto::convert::status::of_invalid;
 use berth_proto::convert::token;
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
-use berth_tls::Fingerprint;
 use tonic::{Request, Response, Status};
 
-use super::gate::{Admitted, Gate};
-use super::operator::Member;
-use super::{failed, key, unknown};
+use super::gate::Admitted;
+use super::{Api, Parts, failed, key, unknown};
 use crate::access::{Resource, Scope};
-use crate::log::Log;
-
-#[derive(Debug, Clone)]
-pub struct TokensService {
-    gate: Gate<Log>,
-    authority: Option<Fingerprint>,
-    member: Member,
-}
-
-impl TokensService {
-    /// `authority` is that of the cluster, if it has keys.
-    pub fn new(log: Log, authority: Option<Fingerprint>, member: Member) -> TokensService {
-        TokensService { gate: Gate::new(log), authority, member }
-    }
-}
 
 /// The tokens of a tenant, or with an empty name those of no tenant.
 fn owned_by(tenant: &str) -> Resource<'_> {
@@ -33,7 +17,7 @@ fn owned_by(tenant: &str) -> Resource<'_> {
 }
 
 /// Nobody gives others more than they may do themselves.
-fn check_gift(admitted: &Admitted<'_, Log>, role: Role) -> Result<(), Status> {
+fn check_gift(admitted: &Admitted<'_, Parts>, role: Role) -> Result<(), Status> {
     match admitted.role().includes(role) {
         true => Ok(()),
         false => {
@@ -47,7 +31,7 @@ fn check_gift(admitted: &Admitted<'_, Log>, role: Role) -> Result<(), Status> {
 }
 
 #[tonic::async_trait]
-impl Tokens for TokensService {
+impl Tokens for Api {
     async fn create(
         &self,
         request: Request<v1::CreateTokenRequest>,
@@ -57,7 +41,8 @@ impl Tokens for TokensService {
         let spec = token::from_proto(request).map_err(|error| failed(&of_invalid(&error)))?;
         check_gift(&admitted, spec.role)?;
         let (index, _) = admitted.write(key, Command::CreateToken(spec)).await?;
-        let authority = self.authority.map(|authority| authority.to_string()).unwrap_or_default();
+        let keys = admitted.behind.keys.as_ref();
+        let authority = keys.map(|keys| keys.fingerprint().to_string()).unwrap_or_default();
         Ok(Response::new(v1::CreateTokenReply { index, authority }))
     }
 
@@ -77,7 +62,7 @@ impl Tokens for TokensService {
             is_seen.then(|| v1::TokenView {
                 tenant: tenant.unwrap_or_default(),
                 name: token.name.clone(),
-                role: token::role_to_proto(token.role).into(),
+                role: token.role.to_proto(),
                 created_ms: token.created.0,
                 expires_ms: token.expires.map(|at| at.0),
                 by: token.by.clone(),
@@ -107,8 +92,8 @@ impl Tokens for TokensService {
             Scope::Everything => String::new(),
             Scope::Tenant(tenant) => tenant.clone(),
         };
-        let (subject, role) = (admitted.subject().to_owned(), token::role_to_proto(admitted.role()).into());
-        let servers = self.member.addresses().await;
+        let (subject, role) = (admitted.subject().to_owned(), admitted.role().to_proto());
+        let servers = admitted.behind.addresses().await;
         Ok(Response::new(v1::WhoAmIReply { subject, role, tenant, servers }))
     }
 }

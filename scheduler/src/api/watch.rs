@@ -2,7 +2,6 @@
 //! changes are no longer known.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +10,11 @@ use berth_core::id::{JobHandle, RunHandle, RunId};
 use berth_core::state::State;
 use berth_proto::v1::{self, watch_runs_reply::Message};
 use tokio::time::timeout;
-use tokio_stream::Stream;
 use tonic::Status;
 
 use super::run_list::FoundRun;
 use super::run_named::run_with_prefix;
-use super::{render, sees_job};
+use super::{Replies, render, sees_job};
 use crate::access::Scope;
 use crate::publish::{View, Views};
 
@@ -80,7 +78,7 @@ pub(super) fn stream(
     views: Views,
     selection: Selection,
     after: Option<EventId>,
-) -> Pin<Box<dyn Stream<Item = Result<v1::WatchRunsReply, Status>> + Send>> {
+) -> Replies<v1::WatchRunsReply> {
     let watch = Watch { views, selection, seen: after, beginning: None, queue: VecDeque::new() };
     Box::pin(futures_util::stream::unfold(watch, |mut watch| async move {
         let message = watch.next().await?;

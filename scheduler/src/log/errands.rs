@@ -50,8 +50,8 @@ impl Log {
             deed: None,
         };
         let errand = Errand::Command(envelope.encode().into());
-        let unreadable = || detail(ErrorCode::UnknownOutcome, "the leader's answer cannot be read");
-        let late = |_| detail(ErrorCode::UnknownOutcome, UNANSWERED);
+        let unreadable = || detail(ErrorCode::OutcomeUnknown, "the leader's answer cannot be read");
+        let late = |_| detail(ErrorCode::OutcomeUnknown, UNANSWERED);
         match timeout_at(bounds.answer, self.run_errand(errand)).await.map_err(late)?? {
             Answer::Applied(applied) => {
                 Ok((applied.index, stored::read(&applied.reply).map_err(|_| unreadable())?))
@@ -73,10 +73,7 @@ impl Log {
 
     /// Another member's address for clients and agents; `None` if the member does not answer in time.
     pub async fn address_of(&self, member: MemberId) -> Option<String> {
-        let errand = peer::Errand { errand: Some(Errand::AskAddress(peer::AskAddress {})) };
-        let asked = self.node.ask(member, errand.encode_to_vec().into());
-        let answer = timeout(ADDRESS_MAX, asked).await.ok()?.ok()?;
-        match peer::ErrandReply::decode(answer).ok()?.answer? {
+        match timeout(ADDRESS_MAX, self.ask(member, Errand::AskAddress(peer::AskAddress {}))).await.ok()?? {
             Answer::Address(address) => Some(address),
             Answer::Applied(_) | Answer::TimeMs(_) | Answer::Hash(_) | Answer::HasKeys(_) => None,
         }
@@ -84,9 +81,7 @@ impl Log {
 
     /// The time of another member's wall clock; `None` if the member does not answer.
     pub async fn time_of(&self, member: MemberId) -> Option<Timestamp> {
-        let errand = peer::Errand { errand: Some(Errand::AskTime(peer::AskTime {})) };
-        let answer = self.node.ask(member, errand.encode_to_vec().into()).await.ok()?;
-        match peer::ErrandReply::decode(answer).ok()?.answer? {
+        match self.ask(member, Errand::AskTime(peer::AskTime {})).await? {
             Answer::TimeMs(time) => Some(Timestamp(time)),
             Answer::Applied(_) | Answer::Address(_) | Answer::Hash(_) | Answer::HasKeys(_) => None,
         }
@@ -101,10 +96,7 @@ impl Log {
     /// The hash of another member's state at an index; `None` if the member has not kept it or does not
     /// answer.
     pub async fn hash_of(&self, member: MemberId, index: u64) -> Option<u128> {
-        let errand = Errand::AskHash(peer::AskHash { index });
-        let request = peer::Errand { errand: Some(errand) }.encode_to_vec();
-        let answer = self.node.ask(member, request.into()).await.ok()?;
-        match peer::ErrandReply::decode(answer).ok()?.answer? {
+        match self.ask(member, Errand::AskHash(peer::AskHash { index })).await? {
             Answer::Hash(hash) => Some(u128::from_be_bytes(hash.as_ref().try_into().ok()?)),
             Answer::Applied(_) | Answer::Address(_) | Answer::TimeMs(_) | Answer::HasKeys(_) => None,
         }
@@ -112,20 +104,22 @@ impl Log {
 
     /// Whether another member has keys; `None` if it does not answer, or is of a release before there were any.
     pub async fn has_keys(&self, member: MemberId) -> Option<bool> {
-        let errand = peer::Errand { errand: Some(Errand::AskKeys(peer::AskKeys {})) };
-        let asked = self.node.ask(member, errand.encode_to_vec().into());
-        let answer = timeout(ADDRESS_MAX, asked).await.ok()?.ok()?;
-        match peer::ErrandReply::decode(answer).ok()?.answer? {
+        match timeout(ADDRESS_MAX, self.ask(member, Errand::AskKeys(peer::AskKeys {}))).await.ok()?? {
             Answer::HasKeys(has_keys) => Some(has_keys),
             Answer::Applied(_) | Answer::Address(_) | Answer::TimeMs(_) | Answer::Hash(_) => None,
         }
+    }
+
+    async fn ask(&self, member: MemberId, errand: Errand) -> Option<Answer> {
+        let request = peer::Errand { errand: Some(errand) }.encode_to_vec();
+        peer::ErrandReply::decode(self.node.ask(member, request.into()).await.ok()?).ok()?.answer
     }
 
     async fn run_errand(&self, errand: Errand) -> Result<Answer, ErrorDetail> {
         let request = peer::Errand { errand: Some(errand) }.encode_to_vec();
         let answer = self.node.forward(request.into()).await.map_err(|error| of_transport(&error))?;
         let answer = peer::ErrandReply::decode(answer).ok().and_then(|reply| reply.answer);
-        answer.ok_or_else(|| detail(ErrorCode::UnknownOutcome, "the leader's answer cannot be read"))
+        answer.ok_or_else(|| detail(ErrorCode::OutcomeUnknown, "the leader's answer cannot be read"))
     }
 }
 

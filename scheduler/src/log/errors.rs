@@ -14,12 +14,9 @@ const QUEUE_RETRY_MS: u64 = 200;
 pub(super) fn of_propose(error: &ProposeError) -> ErrorDetail {
     match error {
         ProposeError::NotLeader { .. } => detail(ErrorCode::NotLeader, error.to_string()),
-        ProposeError::Busy { retry_after_ms } => ErrorDetail {
-            retry_after_ms: Some(*retry_after_ms),
-            ..detail(ErrorCode::Overloaded, error.to_string())
-        },
+        ProposeError::Busy { retry_after_ms } => overloaded(error, *retry_after_ms),
         ProposeError::TooLarge { .. } => detail(ErrorCode::Invalid, error.to_string()),
-        ProposeError::Unknown | ProposeError::Stopped => detail(ErrorCode::UnknownOutcome, error.to_string()),
+        ProposeError::Unknown | ProposeError::Stopped => detail(ErrorCode::OutcomeUnknown, error.to_string()),
     }
 }
 
@@ -28,10 +25,7 @@ pub(super) fn of_read(error: &ReadError) -> ErrorDetail {
         ReadError::NotLeader { leader: Some(_) } => detail(ErrorCode::NotLeader, "the leader did not answer"),
         ReadError::NotLeader { leader: None } => detail(ErrorCode::NoLeader, "no leader is known here"),
         ReadError::Timeout | ReadError::Stopped => detail(ErrorCode::NoLeader, error.to_string()),
-        ReadError::Busy { retry_after_ms } => ErrorDetail {
-            retry_after_ms: Some(*retry_after_ms),
-            ..detail(ErrorCode::Overloaded, error.to_string())
-        },
+        ReadError::Busy { retry_after_ms } => overloaded(error, *retry_after_ms),
     }
 }
 
@@ -40,14 +34,15 @@ pub(super) fn of_transport(error: &transport::Error) -> ErrorDetail {
         transport::Error::NoLeader | transport::Error::UnknownMember(_) => {
             detail(ErrorCode::NoLeader, "no leader is known here; nothing was applied")
         }
-        transport::Error::Overloaded { .. } => ErrorDetail {
-            retry_after_ms: Some(QUEUE_RETRY_MS),
-            ..detail(ErrorCode::Overloaded, error.to_string())
-        },
-        transport::Error::Unanswered { .. } => detail(ErrorCode::UnknownOutcome, UNANSWERED),
+        transport::Error::Overloaded { .. } => overloaded(error, QUEUE_RETRY_MS),
+        transport::Error::Unanswered { .. } => detail(ErrorCode::OutcomeUnknown, UNANSWERED),
         transport::Error::Failed { status, .. } => status::from_status(status).unwrap_or_else(|| {
             // The connection may have broken after the leader accepted the request.
-            detail(ErrorCode::UnknownOutcome, "the leader did not answer")
+            detail(ErrorCode::OutcomeUnknown, "the leader did not answer")
         }),
     }
+}
+
+fn overloaded(why: &impl ToString, retry_after_ms: u64) -> ErrorDetail {
+    ErrorDetail { retry_after_ms: Some(retry_after_ms), ..detail(ErrorCode::Overloaded, why.to_string()) }
 }

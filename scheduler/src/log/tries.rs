@@ -17,7 +17,7 @@ impl Tries {
 
     /// Notes the error of a failed try, and returns whether another try is safe.
     pub(super) fn failed(&mut self, error: &ErrorDetail) -> bool {
-        let unknown = error.error() == ErrorCode::UnknownOutcome;
+        let unknown = error.error() == ErrorCode::OutcomeUnknown;
         self.in_doubt |= unknown;
         match error.error() {
             // Nothing was applied.
@@ -30,8 +30,8 @@ impl Tries {
     /// The error for the client if there is no other try. If an earlier try has an unknown outcome, so has
     /// the write.
     pub(super) fn answer(self, last: ErrorDetail) -> ErrorDetail {
-        match self.in_doubt && last.error() != ErrorCode::UnknownOutcome {
-            true => detail(ErrorCode::UnknownOutcome, last.message),
+        match self.in_doubt && last.error() != ErrorCode::OutcomeUnknown {
+            true => detail(ErrorCode::OutcomeUnknown, last.message),
             false => last,
         }
     }
@@ -43,7 +43,7 @@ mod tests {
 
     use super::*;
 
-    const UNKNOWN: ErrorCode = ErrorCode::UnknownOutcome;
+    const UNKNOWN: ErrorCode = ErrorCode::OutcomeUnknown;
 
     /// Whether another try is safe after each failure, and the error for the client after the last one.
     fn tried(keyed: bool, failures: &[ErrorCode]) -> (Vec<bool>, ErrorCode) {

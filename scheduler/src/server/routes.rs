@@ -26,36 +26,25 @@ use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
 use crate::access::{AccessLayer, HandOnLayer, Identify};
-use crate::api::{
-    AgentsService, AuditService, EntryService, JobsService, LogsService, Member, NodesService,
-    NoticesService, OperatorService, RunsService, SecretsService, TenantsService, TokensService,
-    VisitsService,
-};
+use crate::api::{AgentsService, Api, Parts};
 use crate::lead::Connections;
-use crate::log::Log;
-use crate::log_hub::LogHub;
-use crate::vault::Vault;
-use crate::visits::Visits;
 
 /// All services behind the access layer.
 pub(super) type Guarded = Router<Stack<HandOnLayer, Stack<AccessLayer, tower_layer::Identity>>>;
 
 pub(super) fn routes(
-    tasks: &Tasks,
-    log: &Log,
-    hub: LogHub,
+    parts: Parts,
     connections: Connections,
-    (member, entry, vault): (Member, EntryService, Option<Arc<Vault>>),
     health: &Health,
-    (identify, hand_on): (Arc<dyn Identify>, HandOnLayer),
+    identify: Arc<dyn Identify>,
+    hand_on: HandOnLayer,
 ) -> Guarded {
-    let (authority, known_agents) = (entry.authority(), member.known_agents());
-    let visits = Visits::new(hub.clone());
+    let Parts { log, hub, visits, known_agents, vault, tasks, .. } = &parts;
     let agents = AgentsService::new(
         log.clone(),
         connections,
         (hub.clone(), visits.clone()),
-        (known_agents, vault.clone()),
+        (known_agents.clone(), vault.clone()),
         tasks.clone(),
     );
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -64,6 +53,7 @@ pub(super) fn routes(
         .register_encoded_file_descriptor_set(berth_proto::DESCRIPTORS)
         .build_v1()
         .expect("the descriptors are those that the services were made of");
+    let api = Arc::new(Api::new(parts));
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
@@ -71,18 +61,18 @@ pub(super) fn routes(
         .layer(hand_on)
         .add_service(health_service)
         .add_service(reflection)
-        .add_service(JobsServer::new(JobsService::new(log.clone(), member.channels())))
-        .add_service(RunsServer::new(RunsService::new(log.clone())))
-        .add_service(TenantsServer::new(TenantsService::new(log.clone())))
-        .add_service(TokensServer::new(TokensService::new(log.clone(), authority, member.clone())))
-        .add_service(AuditServer::new(AuditService::new(log.clone())))
-        .add_service(SecretsServer::new(SecretsService::new(log.clone(), vault.clone())))
-        .add_service(NoticesServer::new(NoticesService::new(log.clone())))
-        .add_service(NodesServer::new(NodesService::new(log.clone())))
-        .add_service(LogsServer::new(LogsService::new(log.clone(), hub, vault)))
-        .add_service(VisitsServer::new(VisitsService::new(log.clone(), visits, tasks.clone())))
-        .add_service(OperatorServer::new(OperatorService::new(member)))
-        .add_service(EntryServer::new(entry))
+        .add_service(JobsServer::from_arc(Arc::clone(&api)))
+        .add_service(RunsServer::from_arc(Arc::clone(&api)))
+        .add_service(TenantsServer::from_arc(Arc::clone(&api)))
+        .add_service(TokensServer::from_arc(Arc::clone(&api)))
+        .add_service(AuditServer::from_arc(Arc::clone(&api)))
+        .add_service(SecretsServer::from_arc(Arc::clone(&api)))
+        .add_service(NoticesServer::from_arc(Arc::clone(&api)))
+        .add_service(NodesServer::from_arc(Arc::clone(&api)))
+        .add_service(LogsServer::from_arc(Arc::clone(&api)))
+        .add_service(VisitsServer::from_arc(Arc::clone(&api)))
+        .add_service(OperatorServer::from_arc(Arc::clone(&api)))
+        .add_service(EntryServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

@@ -11,6 +11,7 @@ use berth_proto::convert::job_spec;
 use berth_proto::v1::{ErrorDetail, SubmitRequest};
 use berth_scheduler::access::{Action, Everyone, Identify, Resource, authorize};
 use berth_scheduler::door::Peer;
+use berth_scheduler::log::Bounds;
 use berth_scheduler::server::Server;
 
 /// A job of the tenant `default` with tasks of these names. The tasks end quickly.
@@ -39,5 +40,5 @@ pub(crate) async fn write(
 ) -> Result<(u64, Reply), ErrorDetail> {
     let everyone = Everyone.identify(&http::HeaderMap::new(), Peer::Local { user: 0 }).unwrap();
     let grant = authorize(&everyone, Action::Operate, Resource::Cluster).unwrap();
-    server.log().write(&grant, key, command).await
+    server.log().write(Bounds::from_now(), &grant, key, command).await
 }

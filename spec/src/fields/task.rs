@@ -69,7 +69,7 @@ object! {
         /// whose agent is not root use the node's network.
         optional network: NetworkWord, aka "net", aka "network_mode", aka "networking";
         /// What becomes of it while its node has no contact to the servers. `{ stop_after: 10m }`: it is stopped after
-        /// this long and started elsewhere when it must be gone. `keep`: it goes on, and is started elsewhere only when
+        /// this long and started elsewhere when it must be gone. `keep_running`: it goes on, and is started elsewhere only when
         /// its machine is known to be dead. `replace`: it is started elsewhere at once, and both may run at the same
         /// time. Without it, the rule of the cluster holds, which is `{ stop_after: 10m }` at first.
         optional on_disconnect: OnDisconnectShape;

@@ -412,7 +412,7 @@ pub(crate) fn acknowledged_and_absent(state: &State, command: &Command, reply: &
         let active = state
             .run_with_id(*run)
             .map(|run| state.run(run))
-            .is_some_and(|run| run.state == RunState::Active && run.repeats.is_none());
+            .is_some_and(|run| run.state == RunState::Active && run.retries.is_none());
         return active.then(|| format!("the cancelled run {run} is active"));
     }
     None

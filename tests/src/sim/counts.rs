@@ -67,7 +67,7 @@ counts! {
     repeated_requests,
     runs,
     /// Runs that began again after their end.
-    repeated_runs,
+    retried_runs,
     /// Due instants decided.
     fires,
     /// Attempts placed.

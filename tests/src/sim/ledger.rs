@@ -202,7 +202,7 @@ impl Ledger {
             Event::RunCreated { .. } => counts.runs += 1,
             Event::FireDecided { .. } => counts.fires += 1,
             Event::AttemptPlaced { .. } => counts.attempts += 1,
-            Event::RunRetried { .. } => counts.repeated_runs += 1,
+            Event::RunRetried { .. } => counts.retried_runs += 1,
             Event::TenantApplied(_)
             | Event::JobApplied { .. }
             | Event::JobStopped(_)

@@ -74,7 +74,7 @@ impl Simulation {
         let allowed = match spec.on_disconnect {
             Some(OnDisconnect::Replace) => true,
             Some(OnDisconnect::StopAfter(_)) | None => !watched,
-            Some(OnDisconnect::Keep) => false,
+            Some(OnDisconnect::KeepRunning) => false,
         };
         match allowed {
             true => Ok(()),

@@ -325,7 +325,7 @@ impl Simulation {
         self.go_on(id, taken.err());
     }
 
-    fn go_on(&mut self, id: u64, error: Option<berth_replica::member::Error>) {
+    fn go_on(&mut self, id: u64, error: Option<berth_replica::recovery::Error>) {
         match error {
             None => self.settle(id),
             Some(_) if self.server(id).doomed => self.server_loses_power(id),

@@ -98,7 +98,7 @@ fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Count) -> TaskS
     };
     let on_disconnect = match random.below(10) {
         0..=3 => Some(OnDisconnect::StopAfter(Millis(random.between(STOP_AFTER_MIN.0, 9_000)))),
-        4..=5 => Some(OnDisconnect::Keep),
+        4..=5 => Some(OnDisconnect::KeepRunning),
         6..=7 => Some(OnDisconnect::Replace),
         _ => None,
     };

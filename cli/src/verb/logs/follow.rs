@@ -137,7 +137,7 @@ impl<'a> Follower<'a> {
     /// Adds all present tasks, and returns whether the run has ended.
     async fn catch_up(&mut self) -> Result<bool, Failure> {
         let run = self.client.run(self.run).await?;
-        let filter = TaskFilter { step: self.step.clone(), index: self.index, ..TaskFilter::default() };
+        let filter = TaskFilter { task: self.step.clone(), index: self.index, ..TaskFilter::default() };
         let mut tasks = self.client.tasks(self.run, filter);
         while let Some(task) = tasks.next().await {
             self.take(task?);

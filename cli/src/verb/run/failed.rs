@@ -19,7 +19,7 @@ pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTa
     let failed_steps = run.steps.iter().filter(|step| step.failed > 0 || step.state() == StepState::Failed);
     let mut failed = Vec::new();
     for step in failed_steps.take(STEPS_SHOWN) {
-        let filter = TaskFilter { step: Some(step.name.clone()), failed_only: true, ..TaskFilter::default() };
+        let filter = TaskFilter { task: Some(step.name.clone()), failed_only: true, ..TaskFilter::default() };
         let mut tasks = client.tasks(&run.id, filter).take(TASKS_SHOWN);
         let mut is_first = true;
         while let Some(Ok(task)) = tasks.next().await {

@@ -106,7 +106,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         },
         on_disconnect: match shape % 4 {
             0 => None,
-            1 => Some(OnDisconnect::Keep),
+            1 => Some(OnDisconnect::KeepRunning),
             2 => Some(OnDisconnect::Replace),
             _ => Some(OnDisconnect::StopAfter(Millis(7000))),
         },

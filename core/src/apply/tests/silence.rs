@@ -77,7 +77,7 @@ fn what_may_be_replaced_goes_elsewhere_with_the_lease_and_what_is_kept_when_its_
     assert!(!cluster.state.attempt(attempt).is_live());
     assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
 
-    let (mut cluster, [lost, other], run, attempt) = running(with(Some(OnDisconnect::Keep)));
+    let (mut cluster, [lost, other], run, attempt) = running(with(Some(OnDisconnect::KeepRunning)));
     cluster.lose(lost);
     cluster.give_up(lost, u64::MAX);
     assert!(cluster.state.attempt(attempt).is_live());
@@ -131,7 +131,7 @@ fn another_machine_may_take_the_name_while_the_first_one_may_still_run_tasks() {
 
 #[test]
 fn a_machine_that_returns_after_its_name_was_taken_keeps_its_tasks() {
-    let (mut cluster, [first, _], run, attempt) = running(with(Some(OnDisconnect::Keep)));
+    let (mut cluster, [first, _], run, attempt) = running(with(Some(OnDisconnect::KeepRunning)));
     cluster.lose(first);
     let Reply::Registered { node: second, .. } = cluster.wiped("n1", 2) else { panic!() };
     let Reply::Registered { node: back, .. } = cluster.wiped("n1", 1) else { panic!() };

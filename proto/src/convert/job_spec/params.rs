@@ -6,8 +6,8 @@ use berth_core::job_spec::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, TaskSp
 use berth_core::name::Named;
 use berth_core::template::{Template, Variable};
 
-use crate::convert::field::{choice, each, length, name, text};
-use crate::convert::{Error, Fault};
+use crate::convert::field::{each, length, name, text};
+use crate::convert::{Choice, Error, Fault};
 use crate::v1;
 
 pub(super) fn from_proto(params: Vec<v1::Param>) -> Result<Vec<Param>, Error> {
@@ -26,13 +26,7 @@ fn param(param: v1::Param) -> Result<Param, Error> {
     let default = param.default_value.map(|default| default_value(&default)).transpose()?;
     Ok(Param {
         name: param.name,
-        kind: match choice::<v1::ParamKind>(param.kind, "kind")? {
-            v1::ParamKind::Unspecified => return Err(Error::at("kind", Fault::Unspecified)),
-            v1::ParamKind::Text => ParamKind::Text,
-            v1::ParamKind::Integer => ParamKind::Integer,
-            v1::ParamKind::Bool => ParamKind::Bool,
-            v1::ParamKind::Date => ParamKind::Date,
-        },
+        kind: ParamKind::from_proto(param.kind, "kind")?,
         default,
         description: param.description,
     })
@@ -66,15 +60,9 @@ pub(super) fn check_uses(tasks: &[TaskSpec], params: &[Param]) -> Result<(), Err
 }
 
 pub(super) fn to_proto(param: &Param) -> v1::Param {
-    let kind = match param.kind {
-        ParamKind::Text => v1::ParamKind::Text,
-        ParamKind::Integer => v1::ParamKind::Integer,
-        ParamKind::Bool => v1::ParamKind::Bool,
-        ParamKind::Date => v1::ParamKind::Date,
-    };
     v1::Param {
         name: param.name.clone(),
-        kind: kind.into(),
+        kind: param.kind.to_proto(),
         default_value: param.default.as_ref().map(Template::to_string),
         description: param.description.clone(),
     }

@@ -115,7 +115,7 @@ fn settings_from_proto(
     })
 }
 
-fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvTemplate> {
+pub(super) fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvTemplate> {
     let setting =
         |(name, value): &(String, Template)| v1::EnvTemplate { name: name.clone(), value: value.to_string() };
     settings.iter().map(setting).collect()

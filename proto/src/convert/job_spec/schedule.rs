@@ -7,8 +7,8 @@ use berth_core::job_spec::{
 use berth_core::time::{Millis, Timestamp};
 
 use super::SPAN_MS_MAX;
-use crate::convert::field::{choice, each, length, required, text, within};
-use crate::convert::{Error, Fault};
+use crate::convert::field::{each, length, required, text, within};
+use crate::convert::{Choice, Error, Fault};
 use crate::v1;
 
 /// The last instant that a spec can name: the end of the year 9999.
@@ -21,14 +21,7 @@ const ZONE_BYTES_MAX: usize = 100;
 /// The first error, with the path of its field.
 pub fn from_proto(schedule: v1::Schedule) -> Result<Schedule, Error> {
     let when = when(required(schedule.when, "when")?).map_err(|error| error.inside("when"))?;
-    let overlap = match choice::<v1::Overlap>(schedule.overlap, "overlap")? {
-        v1::Overlap::Unspecified => return Err(Error::at("overlap", Fault::Unspecified)),
-        v1::Overlap::Skip => Overlap::Skip,
-        v1::Overlap::AllowAll => Overlap::AllowAll,
-        v1::Overlap::BufferOne => Overlap::BufferOne,
-        v1::Overlap::BufferAll => Overlap::BufferAll,
-        v1::Overlap::CancelOther => Overlap::CancelOther,
-    };
+    let overlap = Overlap::from_proto(schedule.overlap, "overlap")?;
     within(u64::from(schedule.max_parallel), 1, u64::from(u32::MAX), "max_parallel")?;
     Ok(Schedule {
         when,
@@ -55,11 +48,7 @@ fn when(when: v1::When) -> Result<When, Error> {
         patterns: each(when.patterns, "patterns", pattern)?,
         except: each(when.except, "except", pattern)?,
         timezone: when.timezone,
-        dst: match choice::<v1::Dst>(when.dst, "dst")? {
-            v1::Dst::Unspecified => return Err(Error::at("dst", Fault::Unspecified)),
-            v1::Dst::Vixie => Dst::Vixie,
-            v1::Dst::Literal => Dst::Literal,
-        },
+        dst: Dst::from_proto(when.dst, "dst")?,
         not_before: instant(when.not_before_ms, "not_before_ms")?,
         not_after: instant(when.not_after_ms, "not_after_ms")?,
     })
@@ -80,12 +69,7 @@ fn pattern(pattern: v1::Pattern) -> Result<Pattern, Error> {
 
 fn catch_up(catch_up: v1::CatchUp) -> Result<CatchUp, Error> {
     Ok(CatchUp {
-        missed: match choice::<v1::Missed>(catch_up.missed, "missed")? {
-            v1::Missed::Unspecified => return Err(Error::at("missed", Fault::Unspecified)),
-            v1::Missed::Latest => Missed::Latest,
-            v1::Missed::Skip => Missed::Skip,
-            v1::Missed::All => Missed::All,
-        },
+        missed: Missed::from_proto(catch_up.missed, "missed")?,
         window: catch_up
             .window_ms
             .map(|span| within(span, 0, SPAN_MS_MAX, "window_ms").map(Millis))
@@ -95,36 +79,20 @@ fn catch_up(catch_up: v1::CatchUp) -> Result<CatchUp, Error> {
 }
 
 pub fn to_proto(schedule: &Schedule) -> v1::Schedule {
-    let overlap = match schedule.overlap {
-        Overlap::Skip => v1::Overlap::Skip,
-        Overlap::AllowAll => v1::Overlap::AllowAll,
-        Overlap::BufferOne => v1::Overlap::BufferOne,
-        Overlap::BufferAll => v1::Overlap::BufferAll,
-        Overlap::CancelOther => v1::Overlap::CancelOther,
-    };
-    let missed = match schedule.catch_up.missed {
-        Missed::Latest => v1::Missed::Latest,
-        Missed::Skip => v1::Missed::Skip,
-        Missed::All => v1::Missed::All,
-    };
     let When { patterns, except, timezone, dst, not_before, not_after } = &schedule.when;
-    let dst = match dst {
-        Dst::Vixie => v1::Dst::Vixie,
-        Dst::Literal => v1::Dst::Literal,
-    };
     v1::Schedule {
-        overlap: overlap.into(),
+        overlap: schedule.overlap.to_proto(),
         when: Some(v1::When {
             patterns: patterns.iter().map(pattern_to_proto).collect(),
             except: except.iter().map(pattern_to_proto).collect(),
             timezone: timezone.clone(),
-            dst: dst.into(),
+            dst: dst.to_proto(),
             not_before_ms: not_before.map(|at| at.0),
             not_after_ms: not_after.map(|at| at.0),
         }),
         max_parallel: schedule.max_parallel,
         catch_up: Some(v1::CatchUp {
-            missed: missed.into(),
+            missed: schedule.catch_up.missed.to_proto(),
             window_ms: schedule.catch_up.window.map(|span| span.0),
             max: schedule.catch_up.max,
         }),

@@ -2,17 +2,17 @@ use std::collections::BTreeSet;
 
 use berth_core::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Cause, Constraint, Container, Count,
-    FILES_MAX, FileContent, Handling, Network, OnDisconnect, Retry, Rights, TASKS_MAX, TaskFile, TaskSpec,
-    Trigger, VOLUMES_MAX, VolumeUse,
+    Handling, Network, OnDisconnect, Retry, Rights, TASKS_MAX, TaskFile, TaskSpec, Trigger, VOLUMES_MAX,
+    VolumeUse,
 };
 use berth_core::name::Named;
 use berth_core::resources::MEMORY;
 use berth_core::template::Template;
 use berth_core::time::Millis;
 
-use super::{program, span_of, template};
+use super::{file, program, span_of, template};
 use crate::convert::facts::resources_from_proto;
-use crate::convert::field::{each, length, name, narrow, required, text, within};
+use crate::convert::field::{each, length, name, narrow, required, text, within, worded};
 use crate::convert::{Error, Fault};
 use crate::v1;
 
@@ -44,13 +44,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, place: u16) -> Result<TaskSpec, Err
     let task = TaskSpec {
         name: task.name,
         after,
-        trigger: match task.when.as_str() {
-            "" => Trigger::default(),
-            word => Trigger::ALL
-                .into_iter()
-                .find(|trigger| trigger.word() == word)
-                .ok_or_else(|| Error::at("when", Fault::Wrong("is not a known rule")))?,
-        },
+        trigger: worded(&task.when, &Trigger::ALL, Trigger::word, "when")?.unwrap_or_default(),
         count: count_from_proto(required(task.count, "count")?, place)?,
         program: program::from_proto(program)?,
         resources,
@@ -60,15 +54,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, place: u16) -> Result<TaskSpec, Err
         handling: Handling {
             timeout: task.timeout_ms.map(|span| span_of(span, 1, "timeout_ms")).transpose()?,
             stop_grace: span_of(task.stop_grace_ms, 0, "stop_grace_ms")?,
-            network: match task.network.as_str() {
-                "" => None,
-                word => Some(
-                    Network::ALL
-                        .into_iter()
-                        .find(|network| network.word() == word)
-                        .ok_or_else(|| Error::at("network", Fault::Wrong("is not a known network")))?,
-                ),
-            },
+            network: worded(&task.network, &Network::ALL, Network::word, "network")?,
         },
         on_disconnect: task
             .on_disconnect
@@ -78,7 +64,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, place: u16) -> Result<TaskSpec, Err
         constraints: constraints_from_proto(task.constraints)?,
         volumes: volumes_from_proto(task.volumes)?,
         container,
-        files: files_from_proto(task.files)?,
+        files: file::from_proto(task.files)?,
         one_per_node: task.one_per_node,
         cpu_max: task.cpu_max_milli,
         disk_max: task.disk_max_bytes,
@@ -115,11 +101,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         program: Some(program::to_proto(task)),
         resources: task.resources.clone(),
         memory_max_bytes: task.memory_max,
-        env: task
-            .env
-            .iter()
-            .map(|(name, value)| v1::EnvTemplate { name: name.clone(), value: value.to_string() })
-            .collect(),
+        env: program::settings_to_proto(&task.env),
         retry: Some(v1::Retry {
             max_attempts: task.retry.max_attempts,
             initial_ms: task.retry.initial.0,
@@ -135,44 +117,12 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         on_disconnect: task.on_disconnect.map(disconnect_to_proto),
         constraints: task.constraints.iter().map(Constraint::to_string).collect(),
         volumes: task.volumes.iter().map(volume_to_proto).collect(),
-        files: task.files.iter().map(file_to_proto).collect(),
+        files: task.files.iter().map(file::to_proto).collect(),
         one_per_node: task.one_per_node,
         cpu_max_milli: task.cpu_max,
         disk_max_bytes: task.disk_max,
         rights: (!task.rights.is_usual()).then(|| rights_to_proto(&task.rights)),
     }
-}
-
-fn files_from_proto(files: Vec<v1::TaskFile>) -> Result<Vec<TaskFile>, Error> {
-    length(files.len(), FILES_MAX, "files")?;
-    each(files, "files", |file| {
-        if let Some(mistake) = TaskFile::path_mistake(&file.path) {
-            return Err(Error::at("path", Fault::Wrong(mistake)));
-        }
-        let content = match required(file.content, "content")? {
-            v1::task_file::Content::Text(text) => FileContent::Text(template(&text, "text")?),
-            v1::task_file::Content::Download(download) => {
-                if !TaskFile::is_sha256(&download.sha256) {
-                    return Err(Error::at("download.sha256", Fault::Wrong("is not 64 hexadecimal digits")));
-                }
-                let url = template(&download.url, "download.url")?;
-                FileContent::Download { url, sha256: download.sha256, unpack: download.unpack }
-            }
-        };
-        Ok(TaskFile { path: file.path, executable: file.executable, content })
-    })
-}
-
-fn file_to_proto(file: &TaskFile) -> v1::TaskFile {
-    let content = match &file.content {
-        FileContent::Text(text) => v1::task_file::Content::Text(text.to_string()),
-        FileContent::Download { url, sha256, unpack } => v1::task_file::Content::Download(v1::Download {
-            url: url.to_string(),
-            sha256: sha256.clone(),
-            unpack: *unpack,
-        }),
-    };
-    v1::TaskFile { path: file.path.clone(), executable: file.executable, content: Some(content) }
 }
 
 fn rights_from_proto(rights: v1::Rights) -> Rights {
@@ -292,7 +242,7 @@ fn causes_from_proto(causes: Vec<String>, field: &str) -> Result<Vec<Cause>, Err
 fn disconnect_from_proto(policy: v1::OnDisconnect) -> Result<OnDisconnect, Error> {
     match required(policy.policy, "policy")? {
         v1::on_disconnect::Policy::Replace(v1::Replace {}) => Ok(OnDisconnect::Replace),
-        v1::on_disconnect::Policy::Keep(v1::Keep {}) => Ok(OnDisconnect::Keep),
+        v1::on_disconnect::Policy::KeepRunning(v1::KeepRunning {}) => Ok(OnDisconnect::KeepRunning),
         v1::on_disconnect::Policy::StopAfterMs(span) => {
             span_of(span, 0, "stop_after_ms").map(OnDisconnect::StopAfter)
         }
@@ -303,7 +253,7 @@ fn disconnect_to_proto(policy: OnDisconnect) -> v1::OnDisconnect {
     let policy = match policy {
         OnDisconnect::Replace => v1::on_disconnect::Policy::Replace(v1::Replace {}),
         OnDisconnect::StopAfter(Millis(span)) => v1::on_disconnect::Policy::StopAfterMs(span),
-        OnDisconnect::Keep => v1::on_disconnect::Policy::Keep(v1::Keep {}),
+        OnDisconnect::KeepRunning => v1::on_disconnect::Policy::KeepRunning(v1::KeepRunning {}),
     };
     v1::OnDisconnect { policy: Some(policy) }
 }

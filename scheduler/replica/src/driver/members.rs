@@ -1,11 +1,11 @@
-//! Changes of the membership, and transfers of leadership.
+//! Changes of the membership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft::ProgressState;
 
-use super::{Answer, ChangeDone, ChangeError, ChangeRequest, Driver, MemberId, PeerProgress, TransferError};
+use super::{Answer, ChangeDone, ChangeError, ChangeRequest, Driver, MemberId, PeerProgress};
 use crate::entry::EntryId;
 use crate::membership::{Change, Membership, Standing};
 
@@ -206,41 +206,6 @@ impl<O> Driver<O> {
         }
     }
 
-    pub(super) fn on_transfer(&mut self, request: u64, to: Option<MemberId>) {
-        let result = self.transfer(to);
-        self.out.answers.push(Answer::Transfer { request, result });
-    }
-
-    fn transfer(&mut self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
-        if !self.is_leader() {
-            return Err(TransferError::NotLeader { leader: self.leader() });
-        }
-        let successor = self
-            .membership
-            .voters()
-            .filter(|id| *id != self.member && self.is_live(*id) && to.is_none_or(|to| to == *id))
-            .max_by_key(|id| self.raw.raft.prs().get(*id).map_or(0, |progress| progress.matched))
-            .ok_or(TransferError::NoSuccessor)?;
-        // Proposals taken before the transfer go into the log first. From now on proposals are refused.
-        self.flush_proposals();
-        self.with_raw(|raw| raw.transfer_leader(successor));
-        Ok(successor)
-    }
-
-    /// Hands leadership over when the leader's disk stalls. Such a leader would go on leading, because its
-    /// followers commit without it, but nothing that it applies would be durable on its own disk.
-    pub(super) fn watch_disk(&mut self) {
-        let stalled = self
-            .pipeline
-            .oldest_write()
-            .is_some_and(|since| self.tick.saturating_sub(since) > self.settings.disk_stall_ticks);
-        if stalled && self.raw.raft.lead_transferee.is_none() {
-            tracing::warn!(member = self.member, "the disk has stalled; handing leadership over");
-            // Without a successor this member stays the leader, and the next tick tries again.
-            let _ = self.transfer(None);
-        }
-    }
-
     /// Updates `Status::peers`.
     pub(super) fn look_at_peers(&mut self) {
         if !self.tick.is_multiple_of(LOOK_AT_PEERS_TICKS) {
@@ -275,7 +240,7 @@ impl<O> Driver<O> {
         live.map(|(_, progress)| progress.matched.max(progress.pending_snapshot)).min()
     }
 
-    fn is_live(&self, id: MemberId) -> bool {
+    pub(super) fn is_live(&self, id: MemberId) -> bool {
         let lately = u64::from(self.settings.election_ticks) * 2;
         id == self.member
             || self.members.heard.get(&id).is_some_and(|heard| self.tick.saturating_sub(*heard) <= lately)

@@ -120,9 +120,9 @@ fn installing() -> (Cluster, u64, Manifest) {
     cluster.machines.get_mut(&3).unwrap().restart_at = 0;
     for _ in 0..10_000 {
         cluster.run(5, &CALM, false);
-        if cluster.member(3).driver().is_installing() {
+        if cluster.member(3).driver.is_installing() {
             let (leader, _) = cluster.leader().unwrap();
-            let manifest = cluster.member(3).snapshots().newest().unwrap().unwrap();
+            let manifest = cluster.member(3).snapshots.newest().unwrap().unwrap();
             return (cluster, leader, manifest);
         }
     }
@@ -137,7 +137,7 @@ fn a_snapshot_offered_again_while_it_is_installed_is_not_fetched_again() {
     member.step(Input::Message(again));
     member.turn().unwrap();
     assert_eq!(member.wants_chunk(), None);
-    assert!(member.driver().is_installing());
+    assert!(member.driver.is_installing());
     cluster.heal_and_check();
 }
 
@@ -152,7 +152,7 @@ fn a_newer_snapshot_waits_until_the_one_before_is_installed() {
     member.turn().unwrap();
     assert_eq!(member.wants_chunk(), None);
     member.settle(&mut ()).unwrap();
-    assert!(!member.driver().is_installing());
+    assert!(!member.driver.is_installing());
     assert_eq!(member.wants_chunk(), Some((leader, newer.header.entry, 0)));
     cluster.heal_and_check();
 }

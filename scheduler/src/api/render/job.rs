@@ -1,10 +1,11 @@
 use berth_calendar::Plan;
 use berth_core::due::Owner;
 use berth_core::id::{JobHandle, RunId};
-use berth_core::job_spec::{After, JobKind, JobSpec};
+use berth_core::job_spec::{After, JobSpec};
 use berth_core::model::{OutcomeKind, RunState};
 use berth_core::state::State;
 use berth_core::time::Timestamp;
+use berth_proto::convert::Choice;
 use berth_proto::convert::job_spec;
 use berth_proto::v1;
 
@@ -26,10 +27,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         name: job.name.clone(),
         version: job.version,
         enabled: job.enabled,
-        kind: match spec.kind {
-            JobKind::Job => v1::JobKind::Job.into(),
-            JobKind::Service => v1::JobKind::Service.into(),
-        },
+        kind: spec.kind.to_proto(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(job_spec::schedule_to_proto),
         schedule_text: starts(spec),

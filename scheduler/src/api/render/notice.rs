@@ -1,6 +1,6 @@
 use berth_core::id::NoticeHandle;
 use berth_core::model::{Notice, NoticeState};
-use berth_proto::convert::notify::occasion_to_proto;
+use berth_proto::convert::Choice;
 use berth_proto::v1;
 
 /// A message to people, with what became of it.
@@ -13,7 +13,7 @@ pub(in crate::api) fn notice(handle: NoticeHandle, notice: &Notice) -> v1::Notic
     v1::NoticeView {
         id: handle.into(),
         channel: notice.channel.clone(),
-        occasion: notice.news.occasion().map(|occasion| occasion_to_proto(occasion).into()),
+        occasion: notice.news.occasion().map(Choice::to_proto),
         tenant: notice.tenant.clone(),
         job: notice.job.clone(),
         run: notice.news.run().map(|run| run.to_string()).unwrap_or_default(),

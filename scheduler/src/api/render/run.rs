@@ -54,15 +54,14 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
             .map(|run| run.id.to_string())
             .unwrap_or_default(),
         params: run.params.iter().flat_map(|params| (**params).clone()).collect(),
-        retries: run.repeats.as_ref().map(|repeats| v1::RunRetries {
-            count: repeats.count,
-            at_ms: repeats.at.0,
-            by: repeats.by.clone(),
+        retries: run.retries.as_ref().map(|retries| v1::RunRetries {
+            count: retries.count,
+            at_ms: retries.at.0,
+            by: retries.by.clone(),
         }),
     }
 }
 
-/// A run with its steps.
 pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::RunView {
     let steps = state.run(handle).step_handles().filter(|handle| state.tables().steps.get(*handle).is_some());
     let steps = steps.map(|handle| step(state, handle)).collect();
@@ -156,7 +155,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         size: known_size(step, &spec.count),
         ready: step.ready(),
         live: step.live,
-        backoff: step.backoff + step.to_repeat(),
+        backoff: step.backoff + step.to_retry(),
         succeeded: step.succeeded,
         failed: step.failed,
         wait: explain::step_waits(state, handle).as_ref().map(reason::wait_to_proto),

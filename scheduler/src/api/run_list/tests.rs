@@ -25,7 +25,7 @@ fn a_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         output_bytes: 0,
         params: None,
         stale: false,
-        repeats: None,
+        retries: None,
         begun: None,
         follows: None,
         alone: false,

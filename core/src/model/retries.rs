@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 
 /// The times that a run began again after its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RunRepeats {
+pub struct RunRetries {
     /// Rises each time. As long as it does not rise, nothing of a run that is over changes.
     pub count: u32,
     /// When the run began again for the last time, and in whose name.
@@ -16,14 +16,14 @@ pub struct RunRepeats {
     pub by: String,
     /// How many times the run got a new directory in place of the one before.
     pub new_dirs: u32,
-    /// True if tasks that were not repeated have used the run's directory. A node without this directory then
+    /// True if tasks that were not retried have used the run's directory. A node without this directory then
     /// starts no task that uses it.
     pub needs_dir: bool,
-    /// True if runs of other jobs that stand on this one are repeated after it.
+    /// True if runs of other jobs that stand on this one are retried after it.
     pub downstream: bool,
 }
 
-canonical!(RunRepeats { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream });
+canonical!(RunRetries { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream });
 
 /// What a person has said about the end of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ canonical!(Mark { 1: by, 2: note, 3: at });
 
 /// What a step keeps from the time before its run began again.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StepRepeats {
+pub struct StepRetries {
     /// How many failed indexes are still to be made ready. A timer continues with them.
     pub left: u32,
     /// None of these indexes is below this one.
@@ -47,7 +47,7 @@ pub struct StepRepeats {
     pub earlier: Vec<EarlierTasks>,
 }
 
-canonical!(StepRepeats { 1: left, 2: from, 3: earlier });
+canonical!(StepRetries { 1: left, 2: from, 3: earlier });
 
 /// Tasks that were replaced by new ones with the same indexes. Their records and attempts are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

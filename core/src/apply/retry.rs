@@ -4,7 +4,7 @@
 //!   step succeeded            stays as it is
 //!   some of its tasks failed  opens again; these tasks get new tries, the others stay
 //!   it never opened           waits again for the steps before it
-//!   repeated as a whole       the same; its tasks get new records, and its outputs are removed
+//!   retried as a whole        the same; its tasks get new records, and its outputs are removed
 //! ```
 
 mod mark;
@@ -17,12 +17,12 @@ use super::Change;
 use crate::command::RetryRun;
 use crate::event::Event;
 use crate::id::{RunHandle, RunId, StepHandle, TaskHandle};
-use crate::model::{EarlierTasks, RunCause, RunRepeats, RunState, Step, StepState, TaskState, Timer};
+use crate::model::{EarlierTasks, RunCause, RunRetries, RunState, Step, StepState, TaskState, Timer};
 use crate::reply::{Refusal, Reply};
 use crate::transition::Phased;
 
 /// How often a run can begin again.
-const REPEATS_MAX: u32 = 1_000;
+const RETRIES_MAX: u32 = 1_000;
 /// Looking at this many tasks takes about as long as changing one.
 const LOOKS_A_CHANGE: u32 = 16;
 
@@ -34,9 +34,9 @@ impl Change<'_> {
         Ok(Reply::Done)
     }
 
-    /// Repeats a run as a whole, because a run before it was repeated. Leaves it as it is if that is not possible:
+    /// Retries a run as a whole, because a run before it was retried. Leaves it as it is if that is not possible:
     /// it stays marked as stale.
-    pub(super) fn repeat_downstream(&mut self, run: RunId) {
+    pub(super) fn retry_downstream(&mut self, run: RunId) {
         let Ok(handle) = self.run_that_is_over(run) else { return };
         let record = self.state.run(handle);
         let first = self.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
@@ -62,8 +62,8 @@ impl Change<'_> {
             let tenant = self.state.tenant(job.tenant).name.clone();
             return Err(Refusal::UnknownJob { tenant, job: job.name.clone() });
         }
-        if run.repeats.as_ref().is_some_and(|repeats| repeats.count >= REPEATS_MAX) {
-            return Err(Refusal::Full { what: "retries of a run".into(), limit: REPEATS_MAX.into() });
+        if run.retries.as_ref().is_some_and(|retries| retries.count >= RETRIES_MAX) {
+            return Err(Refusal::Full { what: "retries of a run".into(), limit: RETRIES_MAX.into() });
         }
         self.check_room_for_run()?;
         Ok(handle)
@@ -73,17 +73,17 @@ impl Change<'_> {
         self.forget_end(handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
-        let repeated = plan.parts.iter().filter(|part| **part != Part::Stays).count();
+        let retried = plan.parts.iter().filter(|part| **part != Part::Stays).count();
         let (at, by) = (self.now, self.actor.clone());
         self.state.tables.runs.update(handle, |run| {
             run.state.become_(RunState::Active);
             (run.spec, run.version) = (plan.spec, plan.version);
-            run.steps_open = u16::try_from(repeated).expect("a run has at most 5,000 steps");
+            run.steps_open = u16::try_from(retried).expect("a run has at most 5,000 steps");
             if plan.directory == Directory::New {
                 run.files = None;
             }
-            let before = run.repeats.as_deref();
-            run.repeats = Some(Arc::new(RunRepeats {
+            let before = run.retries.as_deref();
+            run.retries = Some(Arc::new(RunRetries {
                 count: before.map_or(0, |before| before.count) + 1,
                 at,
                 by,
@@ -100,7 +100,7 @@ impl Change<'_> {
         self.state.index.bind_run(handle, &run);
         self.emit(Event::RunRetried { run: handle, id: run.id });
         self.limit_run(handle);
-        self.spend_all(repeated);
+        self.spend_all(retried);
         // `open_steps` begins with the last one of its list, and the first steps should be opened first.
         for (step, part) in run.step_handles().rev().zip(plan.parts.iter().rev()) {
             match part {
@@ -133,40 +133,40 @@ impl Change<'_> {
             step.failed = 0;
             step.first_failure = None;
             (step.lacking, step.lacking_everywhere) = (None, false);
-            step.set_to_repeat(with_record, 0);
+            step.set_to_retry(with_record, 0);
             step.first_task
         });
         self.state.index.open_steps.insert(first_task, handle);
         self.state.index.requeue(&self.state.tables, handle);
         self.emit(Event::StepOpened(handle));
-        self.go_on_repeating(handle);
+        self.go_on_retrying(handle);
     }
 
     /// Lets a step begin anew, once the steps before it have succeeded.
     fn wait_again(&mut self, handle: StepHandle, waits_for: u16) {
         self.state.tables.steps.update(handle, |step| {
-            let mut repeats = step.repeats.take();
+            let mut retries = step.retries.take();
             if step.opened > 0 {
                 let earlier = EarlierTasks { first: step.first_task, opened: step.opened };
-                Arc::make_mut(repeats.get_or_insert_default()).earlier.push(earlier);
+                Arc::make_mut(retries.get_or_insert_default()).earlier.push(earlier);
             }
             let (attempts, done) = (step.attempts, step.done);
-            *step = Step { repeats, attempts, done, ..Step::new(step.run, step.position, waits_for) };
+            *step = Step { retries, attempts, done, ..Step::new(step.run, step.position, waits_for) };
         });
         if waits_for == 0 {
             self.to_open.push(handle);
         }
-        self.go_on_repeating(handle);
+        self.go_on_retrying(handle);
     }
 
     /// Removes the outputs of earlier tasks of a step, and makes its failed tasks ready. A timer continues if
     /// this entry has no more room.
-    pub(super) fn go_on_repeating(&mut self, handle: StepHandle) {
+    pub(super) fn go_on_retrying(&mut self, handle: StepHandle) {
         let Some(run) = self.state.tables.steps.get(handle).map(|step| step.run) else { return };
         let done = self.remove_earlier_outputs(run, handle)
             && (self.state.run(run).state != RunState::Active || self.ready_failed_tasks(handle));
         if !done {
-            self.arm(self.now, Timer::Repeat(handle));
+            self.arm(self.now, Timer::RetryStep(handle));
         }
     }
 
@@ -202,8 +202,8 @@ impl Change<'_> {
     /// before, even if others have failed again by now.
     fn ready_failed_tasks(&mut self, handle: StepHandle) -> bool {
         let step = self.state.step(handle).clone();
-        let Some(repeats) = step.repeats.filter(|repeats| repeats.left > 0) else { return true };
-        let (mut left, mut index) = (repeats.left, repeats.from);
+        let Some(retries) = step.retries.filter(|retries| retries.left > 0) else { return true };
+        let (mut left, mut index) = (retries.left, retries.from);
         while left > 0 {
             let task = TaskHandle(step.first_task.0 + u64::from(index));
             // A task with a small record has succeeded.
@@ -212,18 +212,18 @@ impl Change<'_> {
                 break;
             }
             if failed {
-                self.repeat_task(task);
+                self.retry_failed_task(task);
                 left -= 1;
             }
             index += 1;
         }
-        self.state.tables.steps.update(handle, |step| step.set_to_repeat(left, index));
+        self.state.tables.steps.update(handle, |step| step.set_to_retry(left, index));
         self.state.index.requeue(&self.state.tables, handle);
         left == 0
     }
 
     /// Makes a failed task ready, with new tries. Its next attempt has the next number.
-    fn repeat_task(&mut self, handle: TaskHandle) {
+    fn retry_failed_task(&mut self, handle: TaskHandle) {
         self.state.tables.tasks.update(handle, |task| {
             task.state.become_(TaskState::Ready);
             (task.blameless, task.lacked) = (task.attempts, 0);

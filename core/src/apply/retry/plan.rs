@@ -14,18 +14,18 @@ const NAMED_MAX: usize = 10;
 /// What becomes of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
-    /// The step succeeded and is not repeated.
+    /// The step succeeded and is not retried.
     Stays,
-    /// Its failed tasks are repeated.
+    /// Its failed tasks are retried.
     OpensAgain,
-    /// It begins anew, after this number of steps that are repeated too.
+    /// It begins anew, after this number of steps that are retried too.
     WaitsAgain { waits_for: u16 },
 }
 
 /// What becomes of the run's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Directory {
-    /// It stays, and tasks that are not repeated have used it.
+    /// It stays, and tasks that are not retried have used it.
     Needed,
     /// It stays, and may be made again where it is missing.
     Stays,
@@ -41,7 +41,7 @@ pub(super) struct Plan {
     pub(super) spec: SpecHandle,
     /// The version of the job.
     pub(super) version: u64,
-    /// True if runs of other jobs that stand on this one are repeated after it.
+    /// True if runs of other jobs that stand on this one are retried after it.
     pub(super) downstream: bool,
     /// True if nothing is left of what the run did before.
     pub(super) from_start: bool,
@@ -67,13 +67,13 @@ impl Plan {
         let mut parts: Vec<Part> = Vec::with_capacity(tasks.len());
         for (place, task) in (0u16..).zip(tasks) {
             let step = state.step(run.step(place));
-            let repeated = task.after.iter().filter(|&&at| parts[usize::from(at)] != Part::Stays).count();
+            let retried = task.after.iter().filter(|&&at| parts[usize::from(at)] != Part::Stays).count();
             let never_began = step.opened == 0 && (step.state == StepState::Skipped || of_others(step));
             let goes_on = place != marked
                 && never_began
-                && (repeated > 0 || task.after.contains(&marked))
-                && (repeated > 0 || task.trigger.after_all(state.endings_before(step)) == Verdict::Start);
-            let waits_for = u16::try_from(repeated).expect("a spec has at most 5,000 tasks");
+                && (retried > 0 || task.after.contains(&marked))
+                && (retried > 0 || task.trigger.after_all(state.endings_before(step)) == Verdict::Start);
+            let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
             parts.push(if goes_on { Part::WaitsAgain { waits_for } } else { Part::Stays });
         }
         let directory = match parts.iter().all(|part| *part == Part::Stays) {
@@ -94,11 +94,11 @@ fn parts(state: &State, run: &Run, tasks: &[TaskSpec], from: &[String]) -> Resul
     let mut parts: Vec<Part> = Vec::with_capacity(tasks.len());
     for ((place, task), before) in (0u16..).zip(tasks).zip(before) {
         let step = state.step(run.step(place));
-        let repeated = task.after.iter().filter(|&&before| parts[usize::from(before)] != Part::Stays).count();
-        let waits_for = u16::try_from(repeated).expect("a spec has at most 5,000 tasks");
+        let retried = task.after.iter().filter(|&&before| parts[usize::from(before)] != Part::Stays).count();
+        let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
         let goes_on = step.size > 0 && step.mark.is_none() && task.count == before.count;
         parts.push(match step.state {
-            _ if repeated > 0 || from.contains(&task.name) => Part::WaitsAgain { waits_for },
+            _ if retried > 0 || from.contains(&task.name) => Part::WaitsAgain { waits_for },
             StepState::Succeeded | StepState::Skipped => Part::Stays,
             StepState::Failed if goes_on => Part::OpensAgain,
             // The step never opened, a person has said that it failed, or its array has another size in the newest
@@ -152,14 +152,14 @@ fn out_of_reach(state: &State, files: &Files) -> Option<String> {
 /// Names the first of these tasks on each path through the spec, as arguments of the command line. All others
 /// come after them.
 fn roots(spec: &JobSpec, needed: &[bool]) -> String {
-    let mut repeated: Vec<bool> = Vec::with_capacity(needed.len());
+    let mut retried: Vec<bool> = Vec::with_capacity(needed.len());
     let mut names = Vec::new();
     for (task, needed) in spec.tasks.iter().zip(needed) {
-        let follows = task.after.iter().any(|before| repeated[usize::from(*before)]);
+        let follows = task.after.iter().any(|before| retried[usize::from(*before)]);
         if *needed && !follows {
             names.push(format!("--from {}", task.name));
         }
-        repeated.push(*needed || follows);
+        retried.push(*needed || follows);
     }
     names.truncate(NAMED_MAX);
     names.join(" ")

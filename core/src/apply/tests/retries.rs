@@ -192,7 +192,7 @@ fn a_run_that_is_cancelled_while_its_tasks_are_made_ready_ends() {
     }
     cluster.state.ceilings.transitions = 3;
     assert_eq!(cluster.retry(run, &[]), Reply::Done);
-    assert!(cluster.state.step(cluster.step(run, 0)).to_repeat() > 0);
+    assert!(cluster.state.step(cluster.step(run, 0)).to_retry() > 0);
     cluster.ask(Command::CancelRun { run: cluster.state.run(run).id });
     cluster.advance_all();
     assert_eq!(cluster.end_of(run), Some(EndReason::Cancelled("ann".into())));
