@@ -198,6 +198,7 @@ impl Sections for Tree {
         ("agent.registry_logins", Kind::String),
         ("agent.resources", Kind::Map),
         ("agent.attributes", Kind::Map),
+        ("policy.image_dir", Kind::String),
     ];
 
     /// The variable with which users' verbs find the cluster also works for agents.

@@ -67,7 +67,12 @@ impl Transfer {
                     let task = tasks.iter().find(|task| task.name == name && !task.array)?;
                     task.outputs.get("seal")?.values.first().cloned()
                 };
-                let spec = only_copies(registered(&client, &run.tenant, &run.job).await?, "verify", seal)?;
+                let spec = match client.spec_of_run(&run.id).await? {
+                    Some(spec) => spec,
+                    // An old run has only its summary left.
+                    None => registered(&client, &run.tenant, &run.job).await?,
+                };
+                let spec = only_copies(spec, "verify", seal)?;
                 let how = |mut submit: berth_client::Submit| {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);

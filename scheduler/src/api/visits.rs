@@ -95,10 +95,15 @@ impl VisitsApi for Api {
         let (source, run) = admitted.source(request.task.take().unwrap_or_default()).await?;
         let files = Files { attempt: source.attempt.0, run_dir: run.dir_name(), wanted: Some(request) };
         let visit = admitted.visit(&source.node, Purpose::Files(files)).await?;
-        let parts = unfold(Some(visit), |visit| async {
-            let mut visit = visit?;
-            match visit.next().await {
-                Some(Answer::File(part)) => Some((Ok(part), Some(visit))),
+        let parts = unfold(Some((visit, admitted.revoked())), |open| async {
+            let (mut visit, mut revoked) = open?;
+            let answer = tokio::select! {
+                answer = visit.next() => answer,
+                // A plain end would look like a whole file.
+                () = &mut revoked => return Some((Err(Status::unauthenticated("the token is not valid any more")), None)),
+            };
+            match answer {
+                Some(Answer::File(part)) => Some((Ok(part), Some((visit, revoked)))),
                 Some(Answer::Error(error)) => Some((Err(refusal(error)), None)),
                 Some(_) | None => None,
             }

@@ -66,8 +66,8 @@ fn file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
     };
     let content = match (fields.text.value(), fields.url.value(), fields.checksum.value()) {
         (None, None, None) if !unpack && secret.is_some() => FileContent::Text(secret?),
-        (Some(text), None, None) if !unpack => FileContent::Text(text.0.clone()),
-        (None, Some(url), Some(checksum)) => {
+        (Some(text), None, None) if !unpack && secret.is_none() => FileContent::Text(text.0.clone()),
+        (None, Some(url), Some(checksum)) if secret.is_none() => {
             FileContent::Download { url: url.0.clone(), sha256: checksum.0.clone(), unpack }
         }
         (None, Some(_), None) => {
@@ -76,7 +76,9 @@ fn file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
         }
         _ => {
             return reader.refuse(
-                reader.illegal(node.span, "a file has either `text`, or `url` and `checksum`").help(HOW),
+                reader
+                    .illegal(node.span, "a file has one of these: `text`, `secret`, or `url` and `checksum`")
+                    .help(HOW),
             );
         }
     };
