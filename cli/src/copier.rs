@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_core::job_spec::STORES;
-use berth_tls::write_private_file;
 
 use crate::contexts;
 use crate::exit::Exit;
@@ -30,7 +29,8 @@ pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
     Ok(contexts::path().ok_or_else(none)?.with_file_name("connections"))
 }
 
-/// Copies this user's connections that these places name into a directory.
+/// Puts this user's connections that these places name into a directory. They are links, so that a copy that is killed
+/// leaves no key there.
 pub(crate) fn lend(places: &[&str], dir: &Path) -> Result<(), Failure> {
     let addresses = places.iter().filter_map(|place| place.split_once("://"));
     let in_stores = addresses.filter(|(scheme, _)| STORES.contains(scheme));
@@ -44,7 +44,10 @@ pub(crate) fn lend_one(name: &str, dir: &Path) -> Result<(), Failure> {
         let help = format!("berth connection set {name} --local --account ACCOUNT");
         Failure::new(Exit::NotFound, None, message).help(help)
     };
-    let text = fs::read(local_dir()?.join(name)).map_err(missing)?;
-    write_private_file(&dir.join(format!("{name}.connection")), &text)?;
+    let own = fs::canonicalize(local_dir()?.join(name)).map_err(missing)?;
+    let link = dir.join(format!("{name}.connection"));
+    if !link.exists() {
+        std::os::unix::fs::symlink(own, link)?;
+    }
     Ok(())
 }

@@ -68,6 +68,8 @@ fn maps(schema: &Value) -> Vec<&Value> {
     let branches = ["oneOf", "anyOf"].iter().filter_map(|kind| schema.get(kind)?.as_array()).flatten();
     let inner = ["items", "additionalProperties"].iter().filter_map(|kind| schema.get(kind));
     found.extend(branches.chain(inner).flat_map(maps));
+    // A value that is one map or a list of them names the map twice.
+    found.dedup();
     found
 }
 

@@ -20,7 +20,7 @@ use crate::fault::{Fault, Kind, Refusals};
 use crate::options::Options;
 use crate::order::Order;
 use crate::progress::Counts;
-use crate::stop;
+use crate::{compressed, stop};
 use write::compress;
 
 mod write;
@@ -66,7 +66,18 @@ pub fn unpack(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
     } else {
         PathBuf::from(&order.from)
     };
-    extract(&path, &files)?;
+    let address = order.from.split('?').next().unwrap_or_default();
+    let name = address.rsplit('/').next().unwrap_or_default();
+    match compressed::inner_name(name) {
+        Some(inner) => {
+            let (file, mut scale) = open(&path)?;
+            let modified =
+                file.metadata().and_then(|found| found.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
+            let mut from = compressed::reader(name, BufReader::new(file)).map_err(|error| damaged(&error))?;
+            scale.put(&files, Path::new(inner), modified, &mut from)?;
+        }
+        None => extract(&path, &files)?,
+    }
     let to = if order.to.ends_with('/') { order.to.clone() } else { format!("{}/", order.to) };
     copy::files(&Order { from: format!("{}/", files.display()), to, ..order.clone() }, counts)
 }
@@ -147,11 +158,14 @@ fn damaged(error: &io::Error) -> Fault {
     }
 }
 
+fn open(archive: &Path) -> Result<(File, Scale), Fault> {
+    let file = File::open(archive).map_err(|error| Fault::of_disk("open the archive", &error))?;
+    let left = file.metadata().map_or(0, |found| found.len()).saturating_mul(GROWTH_MAX).max(ALWAYS);
+    Ok((file, Scale { files: 0, left, refused: Refusals::default() }))
+}
+
 fn extract(archive: &Path, to: &Path) -> Result<(), Fault> {
-    let mut file = File::open(archive).map_err(|error| Fault::of_disk("open the archive", &error))?;
-    let size = file.metadata().map_or(0, |found| found.len());
-    let left = size.saturating_mul(GROWTH_MAX).max(ALWAYS);
-    let mut scale = Scale { files: 0, left, refused: Refusals::default() };
+    let (mut file, mut scale) = open(archive)?;
     let mut first = Vec::new();
     let begun = Read::by_ref(&mut file).take(4).read_to_end(&mut first).and_then(|_| file.rewind());
     begun.map_err(|error| damaged(&error))?;
@@ -345,6 +359,28 @@ mod tests {
         assert_eq!(unpacked("c", "1.0.1", constant), unpacked("d", "1.0.1", constant));
         // As tar writes what is from before 1970.
         unpacked("e", "old", u64::MAX - 1000);
+    }
+
+    #[test]
+    fn one_compressed_file_comes_out_again_unless_it_is_cut_short() {
+        let home = tempfile::tempdir().unwrap();
+        let place = |name: &str| home.path().join(name).display().to_string();
+        let order = |from, to| Order {
+            from: place(from),
+            to: place(to),
+            options: Options::default(),
+            dir: "/".into(),
+        };
+        fs::write(place("a.csv"), "id\n1\n").unwrap();
+        for (name, inner) in [("b.csv.gz", "out/b.csv"), ("c.zst", "out/c")] {
+            pack(&order("a.csv", name), &Counts::default()).unwrap();
+            unpack(&order(name, "out/"), &Counts::default()).unwrap();
+            assert_eq!(fs::read_to_string(place(inner)).unwrap(), "id\n1\n");
+            let bytes = fs::read(place(name)).unwrap();
+            fs::write(place(name), &bytes[..bytes.len() - 2]).unwrap();
+            assert_eq!(unpack(&order(name, "cut/"), &Counts::default()).unwrap_err().kind, Kind::Refused);
+        }
+        assert!(pack(&order("out/", "two.gz"), &Counts::default()).unwrap_err().text.contains("one file"));
     }
 
     #[test]

@@ -5,6 +5,8 @@
 
 pub mod archive;
 pub mod copy;
+mod compressed;
+mod sandbox;
 mod digest;
 pub mod fault;
 mod gate;

@@ -11,10 +11,7 @@ use crate::order::Order;
 use crate::progress::Counts;
 use crate::select::Select;
 use crate::store::Entry;
-use crate::{generation, index, pipe, place, progress, table_copy};
-
-/// Where a task in a sandbox says how far it is.
-const SOCKET_IN_SANDBOX: &str = "/berth/sock";
+use crate::{generation, index, pipe, place, progress, sandbox, table_copy};
 
 /// What has come of an order.
 #[derive(Debug)]
@@ -54,7 +51,7 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
             "`rows`, `query`, `newer_by`, `bad_rows`, `lookup`, `mask`, `drop`, `rename` and `add` are for tables, and none of the places is one: nothing was copied",
         ));
     }
-    if vanishes(&order.to) {
+    if sandbox::mount_of(&order.to).as_deref() == Some("/tmp") {
         let why = "is the task's own, and goes with it: write to ${run.dir}, to a volume, or where the policy of the node lets tasks write";
         return Err(Fault::order(format!("{} {why}", order.to)));
     }
@@ -108,18 +105,6 @@ pub fn perform(order: &Order) -> Result<Outcome, Fault> {
         })?
     };
     Ok(Outcome::Copied(summary))
-}
-
-/// Whether a place is in the `/tmp` that a task in a sandbox has for itself.
-fn vanishes(place: &str) -> bool {
-    let is_own = std::env::var("BERTH_SOCK").is_ok_and(|socket| socket == SOCKET_IN_SANDBOX);
-    if !is_own || !place.starts_with("/tmp/") {
-        return false;
-    }
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    let covers = |point: &&str| place.strip_prefix(*point).is_some_and(|rest| rest.starts_with('/'));
-    points.filter(covers).max_by_key(|point| point.len()) == Some("/tmp")
 }
 
 /// The files of the source.

@@ -21,7 +21,7 @@ use crate::store::{Entry, Source};
 use crate::table::bad::Bad;
 use crate::table::column::{self, Column};
 use crate::table::{Export, Import, Table};
-use crate::{place, stop};
+use crate::{compressed, place, stop};
 use change::Known;
 pub(crate) use file::{is_json, reader};
 use lookup::learn;
@@ -86,9 +86,10 @@ pub(crate) fn copy(order: &Order) -> Result<Summary, Fault> {
             let source = place::source(order)?;
             let entries = file::entries(Select::new(options)?.of(&*source))?;
             let (files, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.size).sum());
+            let is_plain = entries.iter().all(|entry| compressed::inner_name(&entry.path).is_none());
             let expected = options.changes.sources(&columns);
             let mut rows = BufReader::new(file::rows(&*source, entries, &expected));
-            fill((order, &known), (&mut rows, Some(bytes)), (columns, false), &mut *into)
+            fill((order, &known), (&mut rows, is_plain.then_some(bytes)), (columns, false), &mut *into)
                 .map(|summary| Summary { files, ..summary })
         }
         (Some(_), None) if options.newer_by.is_some() => {
@@ -98,7 +99,7 @@ pub(crate) fn copy(order: &Order) -> Result<Summary, Fault> {
             "a table becomes csv or ndjson: end the name of {to} with .csv or .ndjson"
         ))),
         (Some(mut table), None) => {
-            in_file((order, &known), &mut *table, is_json(to), |order| copy::files(order, &Counts::default()))
+            in_file((order, &known), &mut *table, to, |order| copy::files(order, &Counts::default()))
         }
         (None, None) => Err(Fault::order("none of the places is a table")),
     }
@@ -123,6 +124,7 @@ fn is_taken_as_kept(
 /// Whether the name of a file is one for rows. A folder and a name without an ending are for csv.
 fn has_form_of_rows(place: &str) -> bool {
     let name = place.rsplit('/').next().unwrap_or_default();
+    let name = compressed::inner_name(name).unwrap_or(name);
     !name.contains('.') || name.ends_with(".csv") || is_json(name)
 }
 
@@ -207,18 +209,20 @@ pub(crate) fn each_file(
         Ok(Summary { files, bytes, copied: files, ..Summary::default() })
     };
     match place::table(&order.dir, &order.from, order.options.query.as_deref())? {
-        Some(mut from) => in_file((order, &learn(order)?), &mut *from, true, each),
+        Some(mut from) => in_file((order, &learn(order)?), &mut *from, ".ndjson", each),
         None => each(order),
     }
 }
 
-/// Writes the rows to a file here first, so that the copy of the file can go on where it stopped.
+/// Writes the rows to a file here first, so that the copy of the file can go on where it stopped. The end of `name`
+/// says their form.
 fn in_file<T>(
     (order, known): (&Order, &[Known]),
     from: &mut dyn Table,
-    json: bool,
+    name: &str,
     next: impl FnOnce(&Order) -> Result<T, Fault>,
 ) -> Result<T, Fault> {
+    let json = is_json(compressed::inner_name(name).unwrap_or(name));
     let table = order.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
     let failed = |error: io::Error| Fault::of_disk("keep the rows for now", &error);
     // Nobody else can read what is in it.
@@ -230,10 +234,8 @@ fn in_file<T>(
     stream::export(from, &Export { json, ..Export::default() }, |rows| {
         let rows = BufReader::new(Told::new(rows, None, order.options.rate));
         let changed = changes.apply(rows, known)?;
-        match json {
-            true => pour(file::to_json(BufReader::new(changed), &columns), &mut file),
-            false => pour(changed, &mut file),
-        }
+        let text = if json { Box::new(file::to_json(BufReader::new(changed), &columns)) } else { changed };
+        pour(compressed::bytes(name, text).map_err(failed)?, &mut file)
     })?;
     file.flush().map_err(failed)?;
     let options = Options { changes: Changes::default(), ..order.options.clone() };

@@ -19,8 +19,9 @@ use crate::fault::{Fault, Kind};
 use crate::http;
 use crate::options::Options;
 use crate::order::{Line, Order};
+use crate::select::Select;
 use crate::store::now_ns;
-use crate::{place, shell, stop};
+use crate::{place, sandbox, shell, stop};
 
 /// The name of the file that says what to wait for.
 pub const WAIT: &str = "wait";
@@ -186,6 +187,11 @@ impl Condition {
             }
             Subject::Command(command) => run(command, COMMAND_MAX),
             Subject::Connection(name) => place::reach(dir, name).map(|()| None),
+            Subject::Absent(place) if matches!(sandbox::mount_of(place).as_deref(), Some("/" | "/tmp")) => {
+                Ok(Some(format!(
+                    "tasks do not see {place}: `host_paths` in the node's policy can name its folder"
+                )))
+            }
             Subject::Absent(place) => {
                 Ok((look(dir, place)?.count > 0).then(|| format!("{place} is still there")))
             }
@@ -243,11 +249,18 @@ fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
         return Ok(Seen { count, ..Seen::default() });
     }
-    let options = Options { at_once: 1, patience: PATIENCE, ..Options::default() };
-    let order = Order { from: place.to_owned(), to: String::new(), options, dir: dir.to_owned() };
+    // The pattern begins at the last slash before the first star. Its own slash ties it to that folder.
+    let star = place.find('*').filter(|_| !place.starts_with("http"));
+    let (from, include) = match star.map(|star| place[..star].rfind('/')) {
+        Some(Some(slash)) => (&place[..=slash], vec![place[slash..].to_owned()]),
+        Some(None) => ("./", vec![format!("/{place}")]),
+        None => (place, Vec::new()),
+    };
+    let options = Options { at_once: 1, patience: PATIENCE, include, ..Options::default() };
+    let order = Order { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
     let source = place::source(&order)?;
     let mut seen = Seen::default();
-    for entry in source.list() {
+    for entry in Select::new(&order.options)?.of(&*source) {
         let entry = entry?;
         seen.count += 1;
         seen.bytes += entry.size;
@@ -298,6 +311,19 @@ mod tests {
             told[0].ends_with("is not there yet") && told.last().unwrap().ends_with("has just changed"),
             "{told:?}"
         );
+    }
+
+    #[test]
+    fn a_star_stands_for_names_in_one_folder_and_two_for_all_below() {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("deep")).unwrap();
+        for name in ["a.csv", "b.txt", "deep/c.csv"] {
+            fs::write(home.path().join(name), "").unwrap();
+        }
+        for (pattern, count) in [("*.csv", 1), ("**/*.csv", 2), ("d*/c.csv", 1), ("*.zip", 0), ("no/*", 0)] {
+            let place = format!("{}/{pattern}", home.path().display());
+            assert_eq!(look(home.path(), &place).unwrap().count, count, "{pattern}");
+        }
     }
 
     #[test]

@@ -22,7 +22,8 @@ object! {
     ExecFields, "exec" {
         /// The program and its arguments; no shell looks at them.
         required command: Command, aka "cmd", aka "args", aka "argv", aka "script", aka "run";
-        /// An image in the node's `image_dir`, which the task sees in place of the node's own programs and settings.
+        /// An image in the node's `image_dir`, which the task sees in place of the node's own programs and settings: a
+        /// root file system or an OCI layout. Under `berth dev`, images are in the folder `images`.
         optional image: Name, aka "rootfs", aka "chroot";
     }
 }

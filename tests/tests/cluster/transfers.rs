@@ -328,6 +328,14 @@ fn a_table_comes_whole_or_not_at_all() {
         fs::write(cluster.path().join("bad.csv"), csv + "x,y,z\n")?;
         says(&berth(&["cp", "bad.csv", "pg://dwh/orders"])?, 1, &["invalid input syntax", "line"])?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "nothing has changed");
+        for file in ["orders.csv.gz", "orders.ndjson.zst"] {
+            says(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 1 file"])?;
+            says(&berth(&["cp", file, "pg://dwh/orders"])?, 0, &["20000 rows"])?;
+            let bytes = fs::read(cluster.path().join(file))?;
+            fs::write(cluster.path().join(file), &bytes[..bytes.len() / 2])?;
+            ensure!(!berth(&["cp", file, "pg://dwh/orders"])?.status.success(), "half of {file} was taken");
+            ensure!(sql("dwh", sum)? == wanted, "{file}");
+        }
         says(&berth(&["cp", "pg://crm/none", "out/"])?, 4, &["does not exist"])
     });
 }

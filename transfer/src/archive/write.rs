@@ -11,6 +11,7 @@ use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
 use super::not_kept;
+use crate::compressed;
 use crate::fault::Fault;
 use crate::store::files::Files;
 use crate::store::{Entry, Source};
@@ -27,8 +28,13 @@ pub(super) fn compress(name: &str, folder: &Path, mut to: impl Write + Seek) -> 
         zstd::Encoder::new(&mut to, 0).and_then(|to| tar(folder, &entries, to)?.finish())
     } else if ends(".tar") {
         tar(folder, &entries, &mut to)
+    } else if let (Some(_), [only]) = (compressed::inner_name(name), &entries[..]) {
+        let bytes = File::open(folder.join(&only.path)).and_then(|file| compressed::bytes(name, file));
+        bytes.and_then(|mut bytes| io::copy(&mut bytes, &mut to)).map(|_| &mut to)
     } else {
-        let why = format!("`{name}` is no name of an archive: it ends with .zip, .tar, .tar.gz or .tar.zst");
+        let why = format!(
+            "`{name}` is no name of an archive: it ends with .zip, .tar, .tar.gz or .tar.zst, or for one file with .gz or .zst"
+        );
         return Err(Fault::order(why));
     };
     written.and_then(Write::flush).map_err(|error| not_kept(&error))

@@ -31,7 +31,7 @@ pub struct Plan {
     pub refusal: Option<String>,
     /// The first files by their names, and how many others there are.
     pub named: Vec<String>,
-    /// How many bytes of the source can be read in a second, if there was something to try it with.
+    /// How many bytes of the source can and may be read in a second, if there was something to try it with.
     pub rate: Option<u64>,
 }
 
@@ -65,6 +65,8 @@ impl Transfer<'_> {
         let deleted = found.surplus.iter().take(PLANNED_MAX).map(|entry| format!("{DELETE}{}", entry.path));
         let named = deleted.chain(others(DELETE, surplus)).chain(named).chain(others(COPY, given)).collect();
         let (files, refusal, rate) = (found.files, self.too_many(&found), self.try_reading(&largest)?);
+        let most = Some(self.options.own_rate()).filter(|most| *most > 0).unwrap_or(u64::MAX);
+        let rate = rate.map(|rate| rate.min(most));
         Ok(Plan { files, missing, bytes, surplus, refusal, named, rate })
     }
 

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use serde_json::value::RawValue;
 
+use crate::compressed;
 use crate::fault::Fault;
 use crate::store::{Entries, Entry, Source};
 use crate::table::column::{Column, Kind};
@@ -39,6 +40,7 @@ pub(super) fn rows<'a>(
 ) -> Box<dyn Read + 'a> {
     if let [only] = &entries[..]
         && !is_json(&only.path)
+        && compressed::inner_name(&only.path).is_none()
     {
         return reader(source, only.clone());
     }
@@ -92,8 +94,8 @@ impl<'a> Lines<'a> {
         expected: &'a [Column],
     ) -> io::Result<(Lines<'a>, Vec<String>)> {
         let path = entry.path.clone();
-        let from = reader(source, entry);
-        let (form, names) = if is_json(&path) {
+        let from = compressed::reader(&path, reader(source, entry))?;
+        let (form, names) = if is_json(compressed::inner_name(&path).unwrap_or(&path)) {
             let names = expected.iter().map(|column| column.name.clone()).collect();
             (Form::Json { from, columns: expected, line: String::new(), at: 0 }, names)
         } else {
