@@ -38,7 +38,7 @@ pub use published::Published;
 pub use retries::{EarlierTasks, Mark, RunRetries, StepRetries};
 pub use run::{Files, Run, RunCause, RunState, RunSummary, RunWait};
 pub(crate) use secret::EARLIER_MAX;
-pub use secret::{SECRET_NAME_MAX, Secret, is_secret_name};
+pub use secret::Secret;
 pub use step::{LACKING_MAX, Step, StepState};
 pub use task::{Task, TaskState};
 pub(crate) use tenant::unmet;

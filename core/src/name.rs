@@ -36,6 +36,17 @@ impl Named {
     }
 }
 
+/// The longest name of a secret, in bytes.
+const SECRET_NAME_MAX: usize = 128;
+
+/// Whether a text is the name of a secret, such as `db/password`.
+pub fn is_secret_name(text: &str) -> bool {
+    let word = |part: &str| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+    };
+    text.len() <= SECRET_NAME_MAX && text.split('/').all(word)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

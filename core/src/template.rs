@@ -4,7 +4,7 @@
 use std::fmt;
 
 use crate::canonical::canonical;
-use crate::model::is_secret_name;
+use crate::name::is_secret_name;
 
 /// Text with variables, parsed. `$${` stands for a literal `${`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

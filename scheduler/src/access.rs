@@ -7,14 +7,11 @@
 //!               path in METHODS? role?                            role? scope?
 //! ```
 //!
-//! Callers are known by their tokens, and on the socket of the machine by their users ([`Bearers`]). With `--insecure`,
-//! everyone who reaches the listener may do everything ([`Everyone`]). Peers use another listener, which this module does not
+//! Callers are known by their tokens, and on the socket of the machine by their users (`door::Bearers`). With `--insecure`,
+//! everyone who reaches the listener may do everything (`door::Everyone`). Peers use another listener, which this module does not
 //! protect.
 
 mod grant;
-mod hand_on;
-mod identify;
-mod layer;
 mod methods;
 
 use berth_core::command::Origin;
@@ -22,11 +19,10 @@ use berth_core::id::TokenHash;
 pub use berth_core::model::Role;
 pub use berth_tls::Who;
 
+pub(crate) use grant::check_role;
 pub use grant::{Grant, authorize};
-pub use hand_on::{HandOn, HandOnLayer};
-pub use identify::{Bearers, Everyone, Identify, Stranger};
-pub use layer::{Access, AccessLayer, AccessService};
 pub use methods::METHODS;
+pub(crate) use methods::{Entry, entry};
 
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

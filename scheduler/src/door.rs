@@ -11,6 +11,14 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::access::Way;
 
+pub use hand_on::{HandOn, HandOnLayer};
+pub use identify::{Bearers, Everyone, Identify, Stranger};
+pub use layer::{Access, AccessLayer, AccessService};
+
+mod hand_on;
+mod identify;
+mod layer;
+
 /// Who is at the other end of a connection, as far as the connection tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {

@@ -25,7 +25,6 @@ use berth_tls::{Keys, Peering};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{Bearers, HandOnLayer, Identify};
 use crate::addresses::Addresses;
 use crate::agreement::{self, Agreement};
 use crate::api::Parts;
@@ -34,6 +33,7 @@ use crate::config::{self, Birth, Config};
 use crate::courier::Courier;
 use crate::disk::Prober;
 use crate::door;
+use crate::door::{Bearers, HandOnLayer, Identify};
 use crate::known_agents::KnownAgents;
 use crate::lead::Lead;
 use crate::log::{Forwarded, Log};

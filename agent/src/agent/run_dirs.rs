@@ -2,13 +2,19 @@
 //!
 //! They can be on a mount that does not answer, so nothing else of the agent waits for this work.
 
-use std::fs;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+use nix::unistd::geteuid;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -24,7 +30,7 @@ const IDLE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The most names in one question to the servers.
 const NAMES_MAX: usize = 1024;
 /// Directories of runs have their own trash, because they can be on another file system than the agent's data.
-const TRASH: &str = ".trash";
+const TRASH: &str = ".berth-trash";
 
 #[derive(Debug, Clone)]
 pub(super) struct RunDirs {
@@ -46,16 +52,18 @@ impl RunDirs {
             let (path, line, session) = (self.path.clone(), line.clone(), session.clone());
             let work = move || {
                 *due = Instant::now() + SWEEP_EVERY;
-                sweep(&path, AgentsClient::new(line), &session);
+                if let Err(error) = sweep(&path, AgentsClient::new(line), &session) {
+                    tracing::warn!(path = %path.display(), %error, "the directories of old runs stay");
+                }
             };
             let _ = spawn_blocking(work).await;
         }
     }
 }
 
-fn sweep(dir: &Path, mut servers: AgentsClient<Line>, session: &CancellationToken) {
-    let (trash, stop) = (dir.join(TRASH), || session.is_cancelled());
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+fn sweep(dir: &Path, mut servers: AgentsClient<Line>, session: &CancellationToken) -> io::Result<()> {
+    let stop = || session.is_cancelled();
+    let entries = fs::read_dir(dir)?.flatten();
     let mut all = entries.filter_map(|entry| entry.file_name().into_string().ok()).peekable();
     while all.peek().is_some() {
         let names: Vec<String> = all.by_ref().take(NAMES_MAX).collect();
@@ -67,11 +75,40 @@ fn sweep(dir: &Path, mut servers: AgentsClient<Line>, session: &CancellationToke
         for name in names.iter().filter(|name| unused.get_ref().names.contains(name)) {
             let path = dir.join(name);
             if measure::is_idle(&path, IDLE_MIN, &stop)
-                && let Err(error) = trash::discard(&path, &trash)
+                && let Err(error) = in_trash(dir, |trash| trash::discard(&path, trash))?
             {
                 tracing::warn!(path = %path.display(), %error, "the directory of an old run stays");
             }
         }
     }
-    trash::empty(&trash, stop);
+    if dir.join(TRASH).exists() {
+        in_trash(dir, |trash| trash::empty(trash, stop))?;
+    }
+    Ok(())
+}
+
+/// Gives `work` a path to the trash that nobody can turn elsewhere. Others may write to a shared directory, and a link
+/// in the place of the trash must not make the agent empty a directory of its machine.
+fn in_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Result<T> {
+    let (path, flags) = (dir.join(TRASH), OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    let trash = File::from(open(&path, flags, Mode::empty())?);
+    let found = trash.metadata()?;
+    if found.uid() != geteuid().as_raw() || found.mode() & 0o077 != 0 {
+        return Err(io::Error::other(format!("{TRASH} does not belong to the agent alone")));
+    }
+    Ok(work(Path::new(&format!("/proc/self/fd/{}", trash.as_raw_fd()))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_no_trash() {
+        let (honest, hostile) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        in_trash(honest.path(), |_| ()).unwrap();
+        std::os::unix::fs::symlink(honest.path().join(TRASH), hostile.path().join(TRASH)).unwrap();
+        assert!(in_trash(hostile.path(), |_| ()).is_err());
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,8 +22,8 @@ pub(crate) fn of_live(
     let deleted = deleted_and_open(attempts);
     let measure = |(attempt, dir): &(AttemptHandle, PathBuf)| {
         let mut bytes = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
-        let too_deep = walk(&dir.join(OWN_DIR), stop, |found| bytes += space(found));
-        (*attempt, if too_deep { u64::MAX } else { bytes })
+        let missed = walk(&dir.join(OWN_DIR), stop, |found| bytes += space(found));
+        (*attempt, if missed.too_deep { u64::MAX } else { bytes })
     };
     attempts.iter().map(measure).collect()
 }
@@ -39,8 +39,8 @@ pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
 pub(crate) fn is_idle(path: &Path, span: Duration, stop: &impl Fn() -> bool) -> bool {
     let mut idle = true;
     let age = |found: &Metadata| found.modified().ok()?.elapsed().ok();
-    walk(path, stop, |found| idle &= age(found).is_none_or(|age| age >= span));
-    idle && !stop()
+    let missed = walk(path, stop, |found| idle &= age(found).is_none_or(|age| age >= span));
+    idle && !missed.unreadable && !stop()
 }
 
 /// The bytes of files without a name that tasks have open, by attempt and inode. In sandboxes and in containers, a
@@ -69,26 +69,45 @@ fn space(found: &Metadata) -> u64 {
     found.blocks() * 512
 }
 
-/// Calls `show` for a directory and for everything below it, and follows no links. Returns true if something was too
-/// deep for that.
-fn walk(path: &Path, stop: &impl Fn() -> bool, mut show: impl FnMut(&Metadata)) -> bool {
-    let Ok(top) = fs::symlink_metadata(path).inspect(&mut show) else { return false };
-    let mut open: Vec<fs::ReadDir> = fs::read_dir(path).into_iter().filter(|_| top.is_dir()).collect();
-    let mut too_deep = false;
+/// What a walk has not seen.
+#[derive(Default)]
+struct Missed {
+    too_deep: bool,
+    /// The disk or the mount has failed.
+    unreadable: bool,
+}
+
+impl Missed {
+    fn note<T>(&mut self, result: io::Result<T>) -> Option<T> {
+        match result.as_ref().map_err(io::Error::kind) {
+            // A task can remove and close its own directories.
+            Ok(_) | Err(ErrorKind::NotFound | ErrorKind::PermissionDenied) => {}
+            Err(ErrorKind::InvalidFilename) => self.too_deep = true,
+            Err(_) => self.unreadable = true,
+        }
+        result.ok()
+    }
+}
+
+/// Calls `show` for a directory and for everything below it, and follows no links.
+fn walk(path: &Path, stop: &impl Fn() -> bool, mut show: impl FnMut(&Metadata)) -> Missed {
+    let (mut missed, mut open) = (Missed::default(), Vec::new());
+    if missed.note(fs::symlink_metadata(path)).inspect(&mut show).is_some_and(|top| top.is_dir()) {
+        open.extend(missed.note(fs::read_dir(path)));
+    }
     while let Some(dir) = open.last_mut().filter(|_| !stop()) {
-        let Some(Ok(entry)) = dir.next() else {
+        let Some(entry) = dir.next().and_then(|entry| missed.note(entry)) else {
             open.pop();
             continue;
         };
-        if entry.metadata().inspect(&mut show).is_ok_and(|found| found.is_dir()) {
-            match fs::read_dir(entry.path()) {
-                Ok(below) if open.len() < DEPTH_MAX => open.push(below),
-                Ok(_) => too_deep = true,
-                Err(error) => too_deep |= error.kind() == ErrorKind::InvalidFilename,
+        if missed.note(entry.metadata()).inspect(&mut show).is_some_and(|found| found.is_dir()) {
+            match open.len() < DEPTH_MAX {
+                true => open.extend(missed.note(fs::read_dir(entry.path()))),
+                false => missed.too_deep = true,
             }
         }
     }
-    too_deep
+    missed
 }
 
 #[cfg(test)]

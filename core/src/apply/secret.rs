@@ -4,7 +4,8 @@ use std::iter;
 
 use super::Change;
 use crate::id::TenantHandle;
-use crate::model::{EARLIER_MAX, Secret, is_secret_name};
+use crate::model::{EARLIER_MAX, Secret};
+use crate::name::is_secret_name;
 use crate::reply::{Refusal, Reply};
 use crate::upload::Bytes;
 

@@ -21,14 +21,3 @@ canonical!(Secret { 1: sealed, 2: version, 3: changed, 4: by, 5: earlier });
 
 /// The most earlier values that are kept.
 pub(crate) const EARLIER_MAX: usize = 4;
-
-/// The longest name of a secret, in bytes.
-pub const SECRET_NAME_MAX: usize = 128;
-
-/// Whether a text is the name of a secret, such as `db/password`.
-pub fn is_secret_name(text: &str) -> bool {
-    let word = |part: &str| {
-        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
-    };
-    text.len() <= SECRET_NAME_MAX && text.split('/').all(word)
-}

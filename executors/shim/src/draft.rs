@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::record::{self, Record};
+use crate::fields::{self, Record};
 
 /// The bytes that are reserved for a record; more than any record has.
 const ROOM: i64 = 4096;
@@ -28,7 +28,7 @@ impl Draft {
     /// The file cannot be made, or the disk has no space for it. There is no file then.
     pub(crate) fn new(path: impl Into<PathBuf>) -> io::Result<Draft> {
         let path = path.into();
-        let file = record::create(&path)?;
+        let file = fields::create(&path)?;
         match fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, ROOM) {
             // A file system that cannot reserve space is no reason not to run the task.
             Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {}
@@ -57,6 +57,6 @@ impl Draft {
         self.write(record)?;
         self.file.sync_data()?;
         fs::rename(&self.path, path)?;
-        record::sync_parent(path)
+        fields::sync_parent(path)
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::record::Fields;
+use crate::fields::Fields;
 
 #[cfg(test)]
 mod tests;

@@ -67,6 +67,8 @@ pub(crate) enum Error {
     /// In words.
     #[error("{0}")]
     Volume(io::Error),
+    #[error("cannot build the task's root directory with its image and volumes: {0}")]
+    Root(Errno),
     #[error("cannot write the task's files: {0}")]
     Files(io::Error),
     #[error("the task's secrets are gone: {0}")]
@@ -86,7 +88,7 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn fault(&self) -> Fault {
         match self {
-            Error::NotInPath { .. } | Error::Hidden(_) | Error::Volume(_) => Fault::Lacking,
+            Error::NotInPath { .. } | Error::Hidden(_) | Error::Volume(_) | Error::Root(_) => Fault::Lacking,
             Error::Fetch(failure) if failure.elsewhere => Fault::Lacking,
             Error::Fetch(_) | Error::RunDir(run_dir::Error::Gone(_)) | Error::Nul(_) => Fault::Task,
             Error::Exec { errno, .. } => match errno {
@@ -377,6 +379,12 @@ fn read_failure(failure: OwnedFd, order: &ShimOrder) -> Option<Error> {
         Some(Step::Fork) => "fork in the new namespace".to_owned(),
         Some(Step::WorkDir) => format!("enter the working directory `{WORK_DIR}`"),
         Some(Step::Exec) => return Some(Error::Exec { program: order.command[0].clone(), errno }),
+        // What a spec has chosen must not set the node aside.
+        Some(Step::Root)
+            if order.sandbox.iter().any(|own| own.image.is_some() || !own.volumes.is_empty()) =>
+        {
+            return Some(Error::Root(errno));
+        }
         Some(Step::Root) => "build the task's root directory".to_owned(),
         Some(Step::User) => "become the task's user".to_owned(),
         Some(Step::Filter) => "limit the task's system calls".to_owned(),

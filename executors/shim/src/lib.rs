@@ -29,6 +29,7 @@ pub mod control;
 mod draft;
 mod entry;
 mod fetch;
+mod fields;
 pub mod files;
 mod filter;
 pub mod group;

@@ -166,7 +166,7 @@ impl Root {
             // The places of all pieces lie over the image, so no link of the image leads a mount astray.
             let is_place =
                 |piece: &&Piece| matches!(piece, Piece::Dir(_) | Piece::File(_) | Piece::Link { .. });
-            self.fixed.iter().filter(is_place).try_for_each(Piece::make)?;
+            make_all(self.fixed.iter().filter(is_place))?;
             let kind = Some(c"overlay");
             mount(kind, self.at.as_c_str(), kind, MsFlags::MS_RDONLY, Some(options.as_c_str()))?;
         }
@@ -188,8 +188,8 @@ impl Root {
     }
 }
 
-fn make_all(pieces: &[Piece]) -> Result<(), Errno> {
-    pieces.iter().map(Piece::make).filter(|made| *made != Err(Errno::EEXIST)).collect()
+fn make_all<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Result<(), Errno> {
+    pieces.into_iter().map(Piece::make).filter(|made| *made != Err(Errno::EEXIST)).collect()
 }
 
 impl Piece {

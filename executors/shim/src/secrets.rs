@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::record::{Error, Fields, Record};
+use crate::fields::{Error, Fields, Record};
 use crate::run_dir::give;
 
 /// Stands before and after the name of a secret in a text.

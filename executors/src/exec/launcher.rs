@@ -98,9 +98,14 @@ impl Launcher {
     pub(super) fn run(self, queue: &Queue) {
         while let Some(Work { launch, stopped }) = queue.next() {
             let attempt = launch.attempt;
-            // This comes first, because somebody may stop the task while its image is unpacked.
-            let image = images::of(&self.machine, &launch).map_err(Error::Refused);
-            let command = if stopped.load(Ordering::Acquire) {
+            // Somebody may also stop the task while its image is unpacked.
+            let is_stopped = || stopped.load(Ordering::Acquire);
+            let image = if is_stopped() {
+                Ok(None)
+            } else {
+                images::of(&self.machine, &launch).map_err(Error::Refused)
+            };
+            let command = if is_stopped() {
                 let reason = EndReason::Cancelled("a stop before it began".into());
                 Request::NotStarted { attempt, reason, fault: Fault::Task, leaves_group: false }
             } else {

@@ -48,7 +48,7 @@ pub fn authorize(caller: &Caller, action: Action, resource: Resource<'_>) -> Res
     Ok(Grant { caller: caller.clone(), action, scope })
 }
 
-pub(super) fn check_role(caller: &Caller, action: Action) -> Result<(), Denied> {
+pub(crate) fn check_role(caller: &Caller, action: Action) -> Result<(), Denied> {
     let needed = action.needs();
     match caller.role.includes(needed) {
         true => Ok(()),

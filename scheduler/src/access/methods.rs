@@ -76,7 +76,7 @@ const PUBLIC: &[&str] = &[
 
 /// Who may call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(crate) enum Entry {
     /// Everyone.
     Public,
     /// Callers who may do this.
@@ -84,7 +84,7 @@ pub(super) enum Entry {
 }
 
 /// Who may call the method with this path, `/package.Service/Method`; `None` if there is no such method.
-pub(super) fn entry(path: &str) -> Option<Entry> {
+pub(crate) fn entry(path: &str) -> Option<Entry> {
     let name = path.strip_prefix('/')?;
     // Most names differ in length, so this search costs less than hashing the name.
     let action = METHODS.iter().find(|(known, _)| *known == name).map(|(_, action)| Entry::Action(*action));

@@ -10,7 +10,8 @@ use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
 
 use super::{failed, unknown};
-use crate::access::{Access, Grant, Resource, Role, Scope, Way, Who};
+use crate::access::{Grant, Resource, Role, Scope, Way, Who};
+use crate::door::Access;
 use crate::log::{Bounds, Log};
 use crate::publish::View;
 

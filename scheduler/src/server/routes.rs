@@ -25,8 +25,8 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
-use crate::access::{AccessLayer, HandOnLayer, Identify};
 use crate::api::{AgentsService, Api, Parts};
+use crate::door::{AccessLayer, HandOnLayer, Identify};
 use crate::lead::Connections;
 
 /// All services behind the access layer.

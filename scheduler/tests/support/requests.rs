@@ -9,8 +9,9 @@ use berth_core::job_spec::{JobSpec, TaskSpec};
 use berth_core::reply::Reply;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::{ErrorDetail, SubmitRequest};
-use berth_scheduler::access::{Action, Everyone, Identify, Resource, authorize};
+use berth_scheduler::access::{Action, Resource, authorize};
 use berth_scheduler::door::Peer;
+use berth_scheduler::door::{Everyone, Identify};
 use berth_scheduler::log::Bounds;
 use berth_scheduler::server::Server;
 

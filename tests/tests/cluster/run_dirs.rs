@@ -24,7 +24,7 @@ fn only_idle_directories_of_runs_that_the_servers_have_forgotten_go() {
         };
         let stay = [make(known, 40)?, make("of-a-person".into(), 40)?, make(RunId(1).to_string(), 6)?];
         let go = [make(RunId(2).to_string(), 8)?, make(format!("{}.1", RunId(2)), 8)?];
-        let trash = cluster.shared().join(".trash");
+        let trash = cluster.shared().join(".berth-trash");
         cluster.add_agent("a", "4")?;
         until("the end of the sweep", Duration::from_secs(60), async || {
             let is_over = go.iter().all(|path| !path.exists()) && fs::read_dir(&trash)?.count() == 0;

@@ -1,3 +1,5 @@
+use std::fs;
+
 use super::*;
 use crate::group::Groups;
 use crate::process::Process;

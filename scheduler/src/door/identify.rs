@@ -12,7 +12,7 @@ use berth_tls::Newcomer;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 
-use super::{Caller, Scope, Way, Who};
+use crate::access::{Caller, Scope, Way, Who};
 use crate::door::Peer;
 use crate::log::Log;
 

@@ -8,10 +8,9 @@ use tonic::Status;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::grant::check_role;
-use super::methods::{Entry, entry};
-use super::{Action, Caller, Denied, Grant, Identify, Resource, Stranger, authorize};
+use crate::access::{Action, Caller, Denied, Entry, Grant, Resource, authorize, check_role, entry};
 use crate::door::Peer;
+use crate::door::{Identify, Stranger};
 
 /// Guards every public service. Refuses unknown methods and callers whose role is too low. Adds an [`Access`]
 /// to all other requests.
@@ -157,7 +156,8 @@ mod tests {
     use futures_util::future::Ready;
 
     use super::*;
-    use crate::access::{Everyone, Role};
+    use crate::access::Role;
+    use crate::door::Everyone;
 
     /// Answers every request with the action that the layer found.
     #[derive(Debug, Clone)]
