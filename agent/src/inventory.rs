@@ -96,7 +96,7 @@ impl Inventory {
 
 /// Returns what the disk of a directory lacks, if it is almost full. The text has no amounts: whenever it
 /// changes, the node is registered again.
-fn shortage(dir: &Path) -> Option<String> {
+pub(crate) fn shortage(dir: &Path) -> Option<String> {
     let disk = statvfs(dir).ok()?;
     let little = |free: u64, all: u64, least, enough| all > 0 && free < (all / 100).clamp(least, enough);
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());

@@ -26,7 +26,7 @@ use berth_shim::record::LogSizes;
 
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;
-use crate::executor::{EventSink, Executor, Found, Health, Kind, Launch};
+use crate::executor::{EventSink, Executor, Found, Health, Kind, Launch, Program};
 use crate::networks;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
@@ -130,7 +130,9 @@ impl Machine {
 pub struct ExecExecutor {
     machine: Arc<Machine>,
     health: Health,
-    launches: Arc<Queue>,
+    /// For tasks without and with an image. Each queue has its own launchers, so that only the latter wait while an image
+    /// is unpacked.
+    launches: [Arc<Queue>; 2],
     watcher: WatcherHandle,
     rogues: SyncSender<String>,
     /// The attempts that this executor knows, until they are removed.
@@ -158,7 +160,7 @@ impl ExecExecutor {
         let nursery = Nursery::start(&config.shim_program)
             .inspect_err(|error| tracing::warn!(%error, "tasks start more slowly"))
             .ok();
-        let launches = Arc::new(Queue::default());
+        let launches: [Arc<Queue>; 2] = Default::default();
         let machine = Arc::new(Machine {
             config,
             isolation,
@@ -168,9 +170,9 @@ impl ExecExecutor {
         });
         let (watcher, handle) = Watcher::new(Arc::clone(&machine), sink);
         spawn("exec-watch", move || watcher.run());
-        for number in 0..launchers {
+        for number in 0..2 * launchers {
             let (launcher, queue) =
-                (Launcher::new(Arc::clone(&machine), handle.clone()), Arc::clone(&launches));
+                (Launcher::new(Arc::clone(&machine), handle.clone()), Arc::clone(&launches[number % 2]));
             spawn(&format!("exec-launch-{number}"), move || launcher.run(&queue));
         }
         let (rogues, queue) = sync_channel(ROGUES_QUEUED);
@@ -287,7 +289,8 @@ impl Executor for ExecExecutor {
             return;
         }
         self.known.insert(launch.attempt, launch.name.clone());
-        self.launches.push(self.watcher.expect(launch));
+        let has_image = matches!(launch.what.program, Program::Exec { image: Some(_), .. });
+        self.launches[usize::from(has_image)].push(self.watcher.expect(launch));
     }
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
@@ -329,7 +332,7 @@ impl Drop for ExecExecutor {
     /// Ends the launchers. Removes the empty control groups, but only when no attempt is known, because a
     /// launcher may be about to use them.
     fn drop(&mut self) {
-        self.launches.close();
+        self.launches.iter().for_each(|queue| queue.close());
         if self.known.is_empty()
             && self.owns_groups()
             && let Some(cgroups) = self.machine.cgroups()

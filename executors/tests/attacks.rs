@@ -14,7 +14,7 @@ use std::process::Command;
 
 use berth_core::job_spec::Rights;
 use berth_core::orders::Volume;
-use berth_core::reason::EndReason;
+use berth_core::reason::{EndReason, Fault};
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::Policy;
@@ -99,6 +99,7 @@ fn a_task_cannot_change_the_machine() {
         "ls /var/run/docker.sock",
         "kill -9 1",
         "su -c true",
+        "python3 -c 'import socket; socket.socket(socket.AF_VSOCK)'",
         "cat /proc/1/environ | grep -q .",
         "ls /proc/1/root/",
     ] {
@@ -276,6 +277,34 @@ fn what_a_run_leaves_in_a_directory_of_the_node_belongs_to_the_next_run_of_its_t
 }
 
 #[test]
+fn no_link_of_a_tenant_leads_a_volume_onto_the_machine() {
+    let Some((mut ground, agent)) = ground() else { return };
+    drop(agent);
+    let share = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/", share.path().join("link")).unwrap();
+    ground.policy.writable_paths = vec![share.path().to_owned()];
+    let mut agent = ground.start();
+    let with = |paths: &[&str]| {
+        let mut launch = script(&ground, A, "ln -s / /var/run/a/link");
+        let volume = |(number, path): (usize, &&str)| Volume {
+            dir: number.to_string(),
+            path: (*path).into(),
+            read_only: false,
+        };
+        launch.what.volumes = paths.iter().enumerate().map(volume).collect();
+        launch
+    };
+    assert_eq!(agent.end_of(&with(&["/var/run/a"])).reason, EndReason::Succeeded);
+    for hostile in
+        [with(&["/run/a", "/var/run/a/link/mnt"]), with(&[&format!("{}/link/mnt", share.path().display())])]
+    {
+        agent.executor.start(hostile.clone());
+        let end = agent.wait_ended(&hostile);
+        assert!(end.reason.text().contains("volume") && end.fault == Fault::Lacking, "{end:?}");
+    }
+}
+
+#[test]
 fn a_volume_that_cannot_be_shown_is_named() {
     let Some((ground, mut agent)) = ground() else { return };
     let mut launch = script(&ground, A, "true");
@@ -403,11 +432,13 @@ mkdir plain/tools; ln -s /bin/sh plain/tools/shell
 touch plain/gone plain/old/a outside/file upper/.wh.gone upper/.wh... upper/old/.wh..wh..opq upper/old/b upper/out/.wh.file upper/out/new
 for name in out var berth; do ln -s "$PWD/outside" plain/$name; done
 echo 'app:x:7:7::/:/bin/sh' > plain/etc/passwd; ln -s /etc/shadow upper/etc/passwd
-tar -C plain -czf layers/blobs/sha256/01 .; tar -C upper -cf layers/blobs/sha256/02 .
 cd layers; touch oci-layout
-echo '{"config": {"Env": ["PATH=/tools", "WORD=of the image"]}}' > blobs/sha256/03
-echo '{"config": {"digest": "sha256:03"}, "layers": [{"digest": "sha256:01"}, {"digest": "sha256:02"}]}' > blobs/sha256/04
-echo '{"manifests": [{"digest": "sha256:04"}, {"digest": "sha256:05", "platform": {"architecture": "unknown"}}]}' > index.json
+blob() { cat > new; sum=$(sha256sum new | cut -c-64); mv new blobs/sha256/$sum; echo "{\"digest\": \"sha256:$sum\"}"; }
+layers="$(tar -C ../plain -cz . | blob), $(tar -C ../upper -c . | blob)"
+config=$(echo '{"config": {"Env": ["PATH=/tools", "WORD=of the image"]}}' | blob)
+manifest=$(echo "{\"config\": $config, \"layers\": [$layers]}" | blob)
+echo "{\"manifests\": [$manifest, {\"platform\": {\"architecture\": \"unknown\"}}]}" > index.json
+cp -r . ../damaged; echo | tee -a ../damaged/blobs/sha256/*
 "#;
 
 #[test]
@@ -437,11 +468,12 @@ fn a_task_sees_its_image_in_place_of_the_machine_and_no_image_reaches_out() {
     let names =
         |dir: PathBuf| Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()));
     assert_eq!(names(images.path().join("outside")), ["file"]);
-    for refused in ["absent", "..", "/"].map(|name| launch(name, "sh")) {
+    for (name, why) in [("absent", "is not in"), ("..", "is not in"), ("damaged", "another checksum")] {
+        let refused = launch(name, "sh");
         agent.executor.start(refused.clone());
-        assert!(agent.wait_ended(&refused).reason.text().contains("it is not in"));
+        assert!(agent.wait_ended(&refused).reason.text().contains(why));
     }
-    assert_eq!(names(ground.path().join("unpacked")), ["03"]);
+    assert_eq!(names(ground.path().join("unpacked")).len(), 1);
     drop(agent);
     ground.start().executor.recover(Vec::new());
     assert!(names(ground.path().join("unpacked")).is_empty());

@@ -13,17 +13,15 @@ use berth_shim::{OWN_DIR, TMP_DIR};
 /// The most directories that a walk has open, one for each level.
 const DEPTH_MAX: usize = 256;
 
-/// The bytes that each of these live attempts has on the disk, by its directory. What is too deep to be measured
-/// counts as more than any limit, so that a task cannot hide files there.
+/// The bytes that each of these live attempts has on the disk, by its directory.
 pub(crate) fn of_live(
     attempts: &[(AttemptHandle, PathBuf)],
     stop: &impl Fn() -> bool,
 ) -> BTreeMap<AttemptHandle, u64> {
     let deleted = deleted_and_open(attempts);
     let measure = |(attempt, dir): &(AttemptHandle, PathBuf)| {
-        let mut bytes = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
-        let missed = walk(&dir.join(OWN_DIR), stop, |found| bytes += space(found));
-        (*attempt, if missed.too_deep { u64::MAX } else { bytes })
+        let open = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
+        (*attempt, at_most(&dir.join(OWN_DIR), stop).saturating_add(open))
     };
     attempts.iter().map(measure).collect()
 }
@@ -33,6 +31,12 @@ pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
     let mut bytes = 0;
     walk(path, stop, |found| bytes += space(found));
     bytes
+}
+
+/// As [`bytes_in`], but what is too deep to be measured counts as more than any limit, so that a task cannot hide files there.
+pub(crate) fn at_most(path: &Path, stop: &impl Fn() -> bool) -> u64 {
+    let mut bytes = 0;
+    if walk(path, stop, |found| bytes += space(found)).too_deep { u64::MAX } else { bytes }
 }
 
 /// True if nothing in a directory has changed for so long. Dates in the future, as archives bring them, do not count.
@@ -64,9 +68,9 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
     files
 }
 
-/// A file can have holes, which take no space.
+/// A file can have holes, which take no space, and several names, which share it.
 fn space(found: &Metadata) -> u64 {
-    found.blocks() * 512
+    found.blocks() * 512 / if found.is_dir() { 1 } else { found.nlink().max(1) }
 }
 
 /// What a walk has not seen.

@@ -98,11 +98,15 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         sum.update(&part[..count]);
         file.write_all(&part[..count]).map_err(cannot_write)?;
     }
-    let found: String = sum.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let found = digits(sum);
     if found == sha256 {
         return Ok(draft.into());
     }
     Err(Failure { text: format!("what is at {url} has another checksum: sha256:{found}"), elsewhere: false })
+}
+
+pub(crate) fn digits(sum: Context) -> String {
+    sum.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn finish(path: &Path, draft: &Path, executable: bool) -> io::Result<()> {

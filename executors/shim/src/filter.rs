@@ -24,6 +24,8 @@ const NAMESPACES: i32 = libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS;
 /// `personality` with this value only asks.
 const ASK: u32 = 0xFFFF_FFFF;
+/// A call of Linux 6.15, with the same number on all architectures.
+const OPEN_TREE_ATTR: i64 = 467;
 
 /// The calls that fail with `EPERM`.
 const DENIED: &[i64] = &[
@@ -40,12 +42,15 @@ const DENIED: &[i64] = &[
     libc::SYS_fspick,
     libc::SYS_move_mount,
     libc::SYS_open_tree,
+    OPEN_TREE_ATTR,
     libc::SYS_mount_setattr,
     // Other processes.
     libc::SYS_ptrace,
     libc::SYS_process_vm_readv,
     libc::SYS_process_vm_writev,
     libc::SYS_kcmp,
+    libc::SYS_pidfd_getfd,
+    libc::SYS_process_madvise,
     // Much code of the kernel for few programs.
     libc::SYS_bpf,
     libc::SYS_perf_event_open,
@@ -68,6 +73,7 @@ const DENIED: &[i64] = &[
     libc::SYS_swapoff,
     libc::SYS_acct,
     libc::SYS_quotactl,
+    libc::SYS_quotactl_fd,
     libc::SYS_open_by_handle_at,
     libc::SYS_settimeofday,
     libc::SYS_clock_settime,
@@ -117,17 +123,16 @@ pub(crate) fn program() -> Vec<sock_filter> {
         // A filter cannot read the flags of `clone3`. Without it, programs use `clone`.
         step(EQUALS, 0, 1, number(libc::SYS_clone3)),
         step(RETURN, 0, 0, absent),
-        step(EQUALS, 0, 4, number(libc::SYS_clone)),
-        step(LOAD, 0, 0, FIRST_ARGUMENT),
-        step(HAS_ANY, 0, 1, NAMESPACES.unsigned_abs()),
-        step(RETURN, 0, 0, deny),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-        step(EQUALS, 0, 4, number(libc::SYS_personality)),
-        step(LOAD, 0, 0, FIRST_ARGUMENT),
-        step(EQUALS, 1, 0, ASK),
-        step(RETURN, 0, 0, deny),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ]);
+    for (call, test) in [
+        (libc::SYS_clone, step(HAS_ANY, 0, 1, NAMESPACES.unsigned_abs())),
+        (libc::SYS_personality, step(EQUALS, 1, 0, ASK)),
+        // Such a socket leads to the host of a virtual machine, past all rules of the network.
+        (libc::SYS_socket, step(EQUALS, 0, 1, libc::AF_VSOCK.unsigned_abs())),
+    ] {
+        program.extend([step(EQUALS, 0, 4, number(call)), step(LOAD, 0, 0, FIRST_ARGUMENT), test]);
+        program.extend([deny, libc::SECCOMP_RET_ALLOW].map(|answer| step(RETURN, 0, 0, answer)));
+    }
     let mut denied: Vec<u32> = DENIED.iter().copied().map(number).collect();
     denied.sort_unstable();
     program.extend(search(&denied, deny));

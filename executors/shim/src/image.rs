@@ -4,14 +4,15 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use ring::digest::{Context, SHA256};
 use serde_json::Value;
 
-use crate::fetch::unpack_to;
+use crate::fetch::{digits, unpack_to};
 
 /// In a layer, the file `.wh.NAME` deletes `NAME` of the layers below.
 const WHITEOUT: &str = ".wh.";
@@ -20,6 +21,7 @@ const OPAQUE: &str = ".wh..wh..opq";
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 /// The most indexes on the way to a manifest.
 const INDEXES_MAX: usize = 4;
+const DEPTH_MAX: usize = 128;
 
 #[derive(Debug)]
 pub struct Image {
@@ -38,14 +40,12 @@ impl Image {
         if !dir.join("oci-layout").try_exists()? {
             return Ok(Image { root: dir, environment: Vec::new() });
         }
-        let manifest = manifest(&dir)?;
-        // The digest of the configuration covers the layers, too.
-        let config = blob(&dir, &manifest["config"])?;
-        let root = unpacked.join(config.file_name().unwrap_or_default());
+        let (digest, manifest) = manifest(&dir)?;
+        let root = unpacked.join(digest);
         if !root.exists() {
             unpack(&dir, &manifest, &root, unpacked)?;
         }
-        let config = json(&config)?;
+        let config = json(&blob(&dir, &manifest["config"])?)?;
         let variables = list(&config["config"]["Env"]).filter_map(|line| line.as_str()?.split_once('='));
         Ok(Image { root, environment: variables.map(|(key, value)| (key.into(), value.into())).collect() })
     }
@@ -61,16 +61,17 @@ pub(crate) fn find(root: &Path, path: &Path) -> Option<File> {
     Some(File::from(found?.ok()?)).filter(|file| file.metadata().is_ok_and(|found| found.is_file()))
 }
 
-/// The newest manifest of a layout that fits this machine.
-fn manifest(layout: &Path) -> io::Result<Value> {
+/// The newest manifest of a layout that fits this machine, and its digest.
+fn manifest(layout: &Path) -> io::Result<(OsString, Value)> {
     let fits =
         |entry: &&Value| entry["platform"]["architecture"].as_str().is_none_or(|of| of == ARCHITECTURE);
     let mut found = json(&layout.join("index.json"))?;
     for _ in 0..INDEXES_MAX {
         let Some(entry) = list(&found["manifests"]).filter(fits).last() else { break };
-        found = json(&blob(layout, entry)?)?;
+        let file = blob(layout, entry)?;
+        found = json(&file)?;
         if found["layers"].is_array() {
-            return Ok(found);
+            return Ok((file.file_name().unwrap_or_default().to_owned(), found));
         }
     }
     Err(io::Error::other(format!("its index.json names no image for {ARCHITECTURE}")))
@@ -87,15 +88,20 @@ fn unpack(layout: &Path, manifest: &Value, root: &Path, unpacked: &Path) -> io::
     remove(&work)?;
     let (layer, draft) = (work.join("layer"), work.join("root"));
     let made = list(&manifest["layers"]).try_for_each(|entry| {
-        unpack_to(&layer, &blob(layout, entry)?)?;
-        merge(&layer, &draft)?;
+        // The error itself names only the entry.
+        let with_kind = |error: io::Error| io::Error::other(format!("{error}: {}", error.kind()));
+        unpack_to(&layer, &blob(layout, entry)?).map_err(with_kind)?;
+        merge(&layer, &draft, 0)?;
         remove(&layer)
     });
     made.and_then(|()| fs::rename(&draft, root)).and(remove(&work))
 }
 
 /// Moves the content of a directory of a layer over that of the layers below.
-fn merge(layer: &Path, below: &Path) -> io::Result<()> {
+fn merge(layer: &Path, below: &Path, depth: usize) -> io::Result<()> {
+    if depth > DEPTH_MAX {
+        return Err(io::Error::other(format!("it has more than {DEPTH_MAX} levels of directories")));
+    }
     let open_to_all = |dir| fs::set_permissions(dir, Permissions::from_mode(0o755));
     open_to_all(layer)?;
     if layer.join(OPAQUE).exists() || !fs::symlink_metadata(below).is_ok_and(|found| found.is_dir()) {
@@ -112,7 +118,7 @@ fn merge(layer: &Path, below: &Path) -> io::Result<()> {
     for name in names.iter().filter(|name| deletes(name).is_none()) {
         let (from, to) = (layer.join(name), below.join(name));
         if fs::symlink_metadata(&from)?.is_dir() {
-            merge(&from, &to)?;
+            merge(&from, &to, depth + 1)?;
         } else {
             remove(&to)?;
             fs::rename(from, to)?;
@@ -129,16 +135,31 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The file that an entry of an index or of a manifest names.
+/// The file that an entry of an index or of a manifest names, if it is what its digest says.
 fn blob(layout: &Path, entry: &Value) -> io::Result<PathBuf> {
-    let digits = entry["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:"));
-    let digits = digits.filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    let file = digits.map(|digits| layout.join("blobs/sha256").join(digits)).filter(|file| file.is_file());
-    file.ok_or_else(|| io::Error::other(format!("it has no blob {}", entry["digest"])))
+    let digest = entry["digest"].as_str().unwrap_or_default();
+    let path = layout.join("blobs").join(digest.replace(':', "/"));
+    let (mut file, mut sum, mut part) = (open(&path)?, Context::new(&SHA256), vec![0; 16 << 10]);
+    while let count @ 1.. = file.read(&mut part)? {
+        sum.update(&part[..count]);
+    }
+    match digest.strip_prefix("sha256:") == Some(&digits(sum)) {
+        true => Ok(path),
+        false => Err(io::Error::other(format!("its blob {digest} has another checksum"))),
+    }
+}
+
+/// Opens a plain file: a pipe might never end.
+fn open(path: &Path) -> io::Result<File> {
+    if path.is_file() {
+        File::open(path)
+    } else {
+        Err(io::Error::other(format!("{} is no file", path.display())))
+    }
 }
 
 fn json(path: &Path) -> io::Result<Value> {
-    Ok(serde_json::from_slice(&fs::read(path)?)?)
+    Ok(serde_json::from_reader(BufReader::new(open(path)?))?)
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {

@@ -67,7 +67,9 @@ pub(crate) enum Error {
     /// In words.
     #[error("{0}")]
     Volume(io::Error),
-    #[error("cannot build the task's root directory with its image and volumes: {0}")]
+    #[error(
+        "cannot build the task's root directory with its image and volumes, whose paths may have no links: {0}"
+    )]
     Root(Errno),
     #[error("cannot write the task's files: {0}")]
     Files(io::Error),

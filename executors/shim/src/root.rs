@@ -11,10 +11,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::AT_FDCWD;
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
-use nix::unistd::{chdir, mkdir, pivot_root, symlinkat};
+use nix::unistd::{chdir, fchdir, mkdir, pivot_root, symlinkat};
 
 use crate::progress_socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::record::{SandboxOrder, ShimOrder};
@@ -71,6 +71,13 @@ enum Piece {
         view: View,
         at: CString,
     },
+    /// Shows a volume at a path that a spec has chosen, from the directory `root` on. Tenants make links in their
+    /// volumes and shares, and these would still lead to the machine here. So the path may have no link.
+    Volume {
+        view: View,
+        root: CString,
+        at: CString,
+    },
     /// A file system of its own.
     Mount {
         kind: &'static CStr,
@@ -112,7 +119,7 @@ impl Root {
         for path in ["/run", "/var"] {
             plan.dir(Path::new(path))?;
         }
-        // Volumes can be below these. While the root directory is built, `/run` would be that of the machine.
+        // Other places can be below these. While the root directory is built, `/run` would be that of the machine.
         plan.link("/var/tmp", "../tmp")?;
         plan.link("/var/run", "../run")?;
         plan.share(wanted)?;
@@ -204,6 +211,12 @@ impl Piece {
                 mount(Some(from.as_c_str()), at.as_c_str(), none, flags, none)
             }
             Piece::Attach { view, at } => view.attach(at),
+            Piece::Volume { view, root, at } => {
+                let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+                let inside = how.resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS);
+                fchdir(openat2(openat2(AT_FDCWD, root.as_c_str(), how)?, at.as_c_str(), inside)?)?;
+                view.attach(c".")
+            }
             Piece::Mount { kind, at, flags, options } => {
                 mount(Some(*kind), at.as_c_str(), Some(*kind), *flags, Some(*options))
             }

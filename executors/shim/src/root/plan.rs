@@ -17,6 +17,7 @@ use crate::view::{Users, View};
 
 /// The users of the machine.
 const USERS: &str = "/etc/passwd";
+const USERS_BYTES_MAX: u64 = 1 << 20;
 const NAME_SERVERS: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
 
@@ -147,8 +148,9 @@ impl Plan {
     /// Gives the task's user a name in its own copy of the list of users. Programs such as ssh refuse to run without.
     pub(super) fn name_user(&mut self, user: u32, dir: &Path, image: Option<&Path>) -> io::Result<()> {
         let read = |file: fs::File| fs::read(format!("/proc/self/fd/{}", file.as_raw_fd())).ok();
+        let is_small = |file: &fs::File| file.metadata().is_ok_and(|found| found.len() <= USERS_BYTES_MAX);
         let users = match image {
-            Some(image) => image::find(image, Path::new(USERS)).and_then(read),
+            Some(image) => image::find(image, Path::new(USERS)).filter(is_small).and_then(read),
             None => fs::read(USERS).ok(),
         };
         let mut users = users.unwrap_or_default();
@@ -188,16 +190,22 @@ impl Plan {
 
     pub(super) fn volume(&mut self, order: &VolumeOrder, user: Option<u32>) -> io::Result<()> {
         let Some(user) = user else { return Err(io::Error::other("the agent is not root")) };
-        if self.is_shown(&order.at) && !order.at.is_dir() {
+        // These two are links in every root directory.
+        let in_var = order
+            .at
+            .strip_prefix("/var")
+            .ok()
+            .filter(|rest| rest.starts_with("run") || rest.starts_with("tmp"));
+        let at = Path::new("/").join(in_var.unwrap_or(&order.at));
+        if self.is_shown(&at) && !at.is_dir() {
             return Err(io::Error::other(
                 "tasks see the directory above it as it is on the node, and it has no such directory",
             ));
         }
-        self.dir(&order.at)?;
-        let at = self.inside(&order.at)?;
+        self.dir(&at)?;
         let view = View::of_volume(order, (user, user))?;
-        self.root.writable.push(Piece::Attach { view, at });
-        self.root.shown.push(order.at.clone());
+        self.root.writable.push(Piece::Volume { view, root: self.root.at.clone(), at: c_string(&at)? });
+        self.root.shown.extend([at, order.at.clone()]);
         Ok(())
     }
 
