@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -201,7 +202,11 @@ fn untar(from: impl Read, to: &Path, scale: &mut Scale) -> Result<(), Fault> {
                 }
             }
             // Other links can lead anywhere.
-            _ => {}
+            _ => continue,
+        }
+        if let Some(mode) = entry.header().mode().ok().filter(|_| is_plain(&name)) {
+            // The copy has to read it, and a foreign archive must not let others write.
+            let _ = fs::set_permissions(to.join(name), fs::Permissions::from_mode((mode & 0o755) | 0o600));
         }
     }
     // Only at its end it is known whether what was compressed is undamaged.

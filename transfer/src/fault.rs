@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 
-/// How often something is sent again that arrives damaged.
+/// How often something is sent or read that arrives damaged.
 pub(crate) const DAMAGED_MAX: u32 = 5;
 /// The most that is told of what was refused, and the most that is kept to be told apart.
 const NAMED_MAX: usize = 10;
@@ -94,6 +94,15 @@ impl Fault {
             "{service} has got a damaged copy {DAMAGED_MAX} times: look at what is between here and there"
         );
         Fault::new(Kind::Away, why)
+    }
+
+    /// What was read has never had the checksum that its store names.
+    pub(crate) fn misread(name: &str) -> Fault {
+        let why = "it is damaged at the source, or by something between there and here";
+        Fault::new(
+            Kind::Refused,
+            format!("{name} does not fit its checksum after {DAMAGED_MAX} readings: {why}"),
+        )
     }
 
     /// What has ended a reading: a fault that the source has told, or else a broken source.

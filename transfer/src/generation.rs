@@ -97,7 +97,7 @@ impl Marks<'_> {
 /// Copies into a new generation, or goes on with the one that was begun, and deletes those that are older than the newest `keep`.
 ///
 /// # Errors
-/// The copy has failed. All older generations are there then.
+/// The source is empty, or the copy has failed. All older generations are there then.
 pub(crate) fn keep(
     order: &Order,
     keep: u64,
@@ -105,6 +105,8 @@ pub(crate) fn keep(
 ) -> Result<Summary, Fault> {
     let to = folder(&order.to)?;
     let plain = Order { options: Options::default(), ..order.clone() };
+    // Before anything is written: a run that is repeated would empty its own generation.
+    refuse_empty(order, place::source(order)?.list().next().transpose()?.is_none())?;
     let at = format!("{to}{LIST}");
     let sink = place::open(&Order { from: at.clone(), to: at, ..plain.clone() })?.sink;
     let marks = Marks { order: &plain, to, sink };
@@ -119,6 +121,7 @@ pub(crate) fn keep(
     // An earlier try may have left what the source does not have any more.
     let options = Options { mirror: Some(100), ..order.options.clone() };
     let mut summary = copy(&Order { to: format!("{to}{name}/"), options, ..order.clone() })?;
+    refuse_empty(order, summary.files == 0)?;
     let gone = || {
         Fault::new(Kind::Conflict, format!("{to}{name}/ was deleted or changed by somebody else meanwhile"))
     };
@@ -138,6 +141,18 @@ pub(crate) fn keep(
     }
     marks.sink.settle()?;
     Ok(summary)
+}
+
+/// Empty generations would take the places of the good ones.
+fn refuse_empty(order: &Order, is_empty: bool) -> Result<(), Fault> {
+    if !is_empty || order.options.mirror == Some(100) {
+        return Ok(());
+    }
+    let help = "is it mounted? `mirror: 100` (`--mirror 100`) allows an empty generation";
+    Err(Fault::new(
+        Kind::Absent,
+        format!("{} has no files to back up, so the older generations stay: {help}", order.from),
+    ))
 }
 
 /// The folder that an order has copied to, or would copy to.

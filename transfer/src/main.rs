@@ -70,7 +70,7 @@ fn main() -> ExitCode {
         Ok(last) => (ExitCode::SUCCESS, last, ""),
         Err(fault) => {
             let hint = match fault.kind {
-                Kind::Away | Kind::TimedOut => own_loopback(dir),
+                Kind::Away | Kind::TimedOut => own_loopback(dir, &fault.text),
                 Kind::Absent | Kind::Access if fault.text.starts_with("cannot ") => unseen(),
                 _ => None,
             };
@@ -88,8 +88,9 @@ fn main() -> ExitCode {
 
 /// Waits for conditions. As for the others here, the answer is what a person wants to know of the end.
 fn wait(dir: &Path) -> Result<String, Fault> {
-    let hint = own_loopback(dir).unwrap_or_default();
-    let missing = Wait::read(dir)?.run(dir, |missing| progress::note(&format!("{missing}{hint}")))?;
+    let hint = |missing: &str| own_loopback(dir, missing).unwrap_or_default();
+    let missing =
+        Wait::read(dir)?.run(dir, |missing| progress::note(&format!("{missing}{}", hint(missing))))?;
     Ok(match missing {
         Some(missing) => format!("goes on anyway: {missing}"),
         None => "all conditions hold".to_owned(),
@@ -105,8 +106,11 @@ fn follow(dir: &Path) -> Result<String, Fault> {
     Ok(ended)
 }
 
-/// What to say to those whose service is at an address such as 127.0.0.1, if this is a task.
-fn own_loopback(dir: &Path) -> Option<&'static str> {
+/// What to say to those whose service is at an address such as 127.0.0.1, if this is a task and `why` says that no answer came.
+fn own_loopback(dir: &Path, why: &str) -> Option<&'static str> {
+    let silences =
+        ["cannot be reached", "does not answer", "does not accept connections", "Connection refused"];
+    silences.iter().find(|silence| why.contains(**silence))?;
     std::env::var_os("BERTH_TASK")?;
     let files = fs::read_dir(dir).ok()?.flatten().filter_map(|file| fs::read_to_string(file.path()).ok());
     let is_loopback =

@@ -157,8 +157,8 @@ fn verify(order: &Order) -> Result<Proof, Fault> {
     let proof =
         Transfer::new(&ends, &order.options, &counts)?.prove(&*place::back(order)?, seal.is_none())?;
     if seal.is_some() && seal != proof.seal().as_ref() {
-        let text =
-            format!("{} is not as it was after the copy: {} files are there now", order.to, proof.files);
+        let why = "at least one file was changed, renamed, added or deleted";
+        let text = format!("{} is not as it was after the copy: {why}", order.to);
         return Err(Fault::new(Kind::Refused, text));
     }
     Ok(proof)

@@ -7,9 +7,11 @@ use std::time::SystemTime;
 use blake3::hazmat::ChainingValue;
 
 use crate::fault::{Fault, Kind};
+use checksum::Checksum;
 
 pub(crate) mod aztable;
 pub mod azure;
+pub mod checksum;
 pub mod files;
 pub(crate) mod mysql;
 mod objects;
@@ -31,6 +33,8 @@ pub struct Entry {
     pub modified_ns: u64,
     /// The version of the source that a copy has noted beside it; empty if it comes from elsewhere.
     pub copied_from: String,
+    /// The permission bits, if it is a file of this machine.
+    pub mode: Option<u32>,
 }
 
 impl Entry {
@@ -79,6 +83,11 @@ pub trait Source: fmt::Debug + Send + Sync {
 
     /// Fills the buffer with what is from `offset` on. `None` if the file is another one by now, or gone.
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault>;
+
+    /// The checksum of a large file whose parts [`Source::read`] cannot check one by one.
+    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Fault> {
+        Ok(None)
+    }
 }
 
 /// What became of a write.
@@ -122,6 +131,11 @@ pub trait Parts: fmt::Debug + Send + Sync {
     fn kept(&self) -> BTreeMap<u32, ChainingValue>;
 
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault>;
+
+    /// Fills the buffer with a part that was written. False if the store cannot do that.
+    fn read(&self, _number: u32, _buffer: &mut [u8]) -> bool {
+        false
+    }
 
     /// Makes one file of all parts.
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault>;

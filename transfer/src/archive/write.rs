@@ -40,7 +40,7 @@ fn tar<W: Write>(folder: &Path, entries: &[Entry], to: W) -> io::Result<W> {
     for entry in entries {
         let mut header = tar::Header::new_gnu();
         header.set_size(entry.size);
-        header.set_mode(0o644);
+        header.set_mode(entry.mode.unwrap_or(0o644));
         header.set_mtime(entry.modified_ns / 1_000_000_000);
         archive.append_data(&mut header, &entry.path, File::open(folder.join(&entry.path))?)?;
     }

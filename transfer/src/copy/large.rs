@@ -6,10 +6,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
-use crate::digest;
-use crate::fault::Fault;
+use super::pace::Pace;
+use crate::fault::{DAMAGED_MAX, Fault};
 use crate::options::Share;
-use crate::store::{Entry, Parts, Sink, Written};
+use crate::store::checksum::{Checksum, md5_of};
+use crate::store::{Entry, Parts, Sink, Source, Written};
+use crate::{digest, stop};
 
 /// The most parts of a file that every store takes.
 const PARTS_MAX: u64 = 10_000;
@@ -53,6 +55,9 @@ pub(super) struct Large<'a> {
     /// Only these parts are copied by this process.
     share: Option<Share>,
     values: Mutex<BTreeMap<u32, ChainingValue>>,
+    /// What the source says of the whole, and the sums of the parts that this process has read, if they add up to that.
+    checksum: Option<Checksum>,
+    sums: Mutex<BTreeMap<u32, [u8; 16]>>,
     /// How many parts are under way or wait.
     left: AtomicU32,
     /// The source is another one by now.
@@ -62,7 +67,7 @@ pub(super) struct Large<'a> {
 impl<'a> Large<'a> {
     pub(super) fn begin(
         sink: &'a dyn Sink,
-        source: Entry,
+        (source, checksum): (Entry, Option<Checksum>),
         name: &str,
         there: Option<Entry>,
         (least, share): (u64, Option<Share>),
@@ -73,8 +78,8 @@ impl<'a> Large<'a> {
         let mut kept = parts.kept();
         kept.retain(|number, _| *number < cut.count);
         let (values, has_changed) = (Mutex::new(kept), AtomicBool::new(false));
-        let left = AtomicU32::new(0);
-        let large = Large { source, there, parts, cut, share, values, left, has_changed };
+        let (left, sums) = (AtomicU32::new(0), Mutex::default());
+        let large = Large { source, there, parts, cut, share, values, checksum, sums, left, has_changed };
         large.left.store(u32::try_from(large.missing().len()).expect("as many as parts"), Ordering::Relaxed);
         Ok(large)
     }
@@ -113,7 +118,45 @@ impl<'a> Large<'a> {
         let value = digest::part(offset, bytes);
         self.parts.put(number, bytes, value)?;
         self.values().insert(number, value);
+        if self.checksum.is_some_and(|sum| sum.part == Some(self.cut.part)) {
+            let sum = md5_of(bytes);
+            self.sums.lock().unwrap_or_else(PoisonError::into_inner).insert(number, sum);
+        }
         Ok(())
+    }
+
+    /// Compares all parts with the checksum of the source, and replaces damaged ones. `None` if the source is another one by now.
+    fn check(&self, from: &dyn Source, pace: &Pace, buffer: &mut Vec<u8>) -> Result<Option<()>, Fault> {
+        let sums: Vec<u8> =
+            self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().copied().collect();
+        let Some(sum) = self.checksum.filter(|sum| sum.md5 != md5_of(&sums)) else { return Ok(Some(())) };
+        'readings: for reading in 1..=DAMAGED_MAX {
+            let (mut adder, mut agrees) = (sum.begin(), reading > 1);
+            for number in 0..self.cut.count {
+                if stop::is_asked() {
+                    return Err(Fault::stopped());
+                }
+                let (offset, length) = self.range(number);
+                buffer.resize(length, 0);
+                // The first reading is at the destination already.
+                if reading > 1 {
+                    pace.take(length as u64)?;
+                    let read = |at, into: &mut [u8]| from.read(&self.source, offset + at, into);
+                    let Some(()) = sum.read_again(reading, buffer, read)? else { return Ok(None) };
+                } else if !self.parts.read(number, buffer) {
+                    continue 'readings;
+                }
+                if self.values().get(&number) != Some(&digest::part(offset, buffer)) {
+                    agrees = false;
+                    self.put(number, offset, buffer)?;
+                }
+                adder = adder.add(buffer);
+            }
+            if adder.fits() || (sum.is_tag && agrees) {
+                return Ok(Some(()));
+            }
+        }
+        Err(Fault::misread(&self.source.path))
     }
 
     /// Notes that the source is another one by now. The next look begins with the new one.
@@ -130,8 +173,14 @@ impl<'a> Large<'a> {
         self.has_changed.load(Ordering::Relaxed)
     }
 
-    /// Makes one file of all parts.
-    pub(super) fn finish(&self) -> Result<Written, Fault> {
+    /// Makes one file of all parts, if they are undamaged.
+    pub(super) fn finish(
+        &self,
+        from: &dyn Source,
+        pace: &Pace,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Written, Fault> {
+        let Some(()) = self.check(from, pace, buffer)? else { return Ok(Written::Changed) };
         let values: Vec<ChainingValue> = self.values().values().copied().collect();
         self.parts.finish(&values, &digest::whole(&values, self.cut.part, self.source.size))
     }

@@ -74,7 +74,8 @@ impl Transfer<'_> {
             true => Ok(proof),
             false => {
                 let (count, named) = (refusals.count(), refusals.named());
-                let text = format!("at the destination, {count} of the files differ:\n  {named}");
+                let help = "to repair them, delete them at the destination and copy again";
+                let text = format!("at the destination, {count} of the files differ:\n  {named}\n{help}");
                 Err(Fault::new(Kind::Refused, text))
             }
         }

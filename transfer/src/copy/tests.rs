@@ -74,6 +74,7 @@ impl Store {
                 version: object.version.to_string(),
                 modified_ns: 0,
                 copied_from: object.origin,
+                mode: None,
             })
         }))
     }

@@ -14,7 +14,7 @@ impl<'a> Transfer<'a> {
         while let Some(job) = work.next() {
             let size = job.size();
             let done = self.perform(job, &mut buffer, work);
-            if size > self.part {
+            if buffer.capacity() as u64 > self.part {
                 buffer = Vec::new();
             }
             work.done(done, size);
@@ -28,7 +28,7 @@ impl<'a> Transfer<'a> {
                 self.count(large.kept_bytes());
                 let missing = large.missing();
                 if missing.is_empty() {
-                    return self.finish(&large);
+                    return self.finish(&large, buffer);
                 }
                 let large = std::sync::Arc::new(large);
                 work.add_first(missing.into_iter().map(|number| Job::Part(large.clone(), number)));
@@ -57,27 +57,29 @@ impl<'a> Transfer<'a> {
                     large.put(number, offset, buffer)?;
                     self.count(length as u64);
                 }
-                if large.is_last() { self.finish(&large) } else { Ok(Done::Part) }
+                if large.is_last() { self.finish(&large, buffer) } else { Ok(Done::Part) }
             }
         }
     }
 
     fn begin(&self, source: Entry, there: Option<Entry>) -> Result<Large<'a>, Fault> {
         let (name, share) = (self.name_there(&source), self.share_of(&source).1);
-        Large::begin(&*self.ends.sink, source, &name, there, (self.part, share))
+        let checksum = self.ends.source.checksum(&source)?;
+        Large::begin(&*self.ends.sink, (source, checksum), &name, there, (self.part, share))
     }
 
-    fn finish(&self, large: &Large<'_>) -> Result<Done, Fault> {
+    fn finish(&self, large: &Large<'_>, buffer: &mut Vec<u8>) -> Result<Done, Fault> {
+        let from = &*self.ends.source;
         if large.has_changed() {
             return Ok(Done::Changed);
         }
         if large.missing_of_all() == 0 {
-            return large.finish().map(|written| self.of_file(written));
+            return large.finish(from, &self.pace, buffer).map(|written| self.of_file(written));
         }
         // Others have the rest. They may have sent it meanwhile.
         let again = self.begin(large.source.clone(), large.there.clone())?;
         match again.missing_of_all() {
-            0 => again.finish().map(|written| self.of_file(written)),
+            0 => again.finish(from, &self.pace, buffer).map(|written| self.of_file(written)),
             missing => Ok(Done::Own(missing)),
         }
     }

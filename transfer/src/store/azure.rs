@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use blake3::hazmat::ChainingValue;
 use ureq::http::Method;
 
+use super::checksum::{self, Checksum};
 use super::objects::{Extent, Objects, Page, Query, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
 use crate::digest::VALUE;
@@ -29,6 +30,8 @@ const DIGEST: &str = "x-ms-meta-berth_blake3";
 /// The name of a block begins with this. Its other parts are the origin (16 bytes), the number (4) and the value (32).
 const OURS: &[u8; 4] = b"brth";
 const BLOCK_NAME: usize = 4 + 16 + 4 + VALUE;
+/// The longest range of which the service tells the MD5 sum.
+const RANGE_MAX: usize = 4 << 20;
 
 /// What is below a path of a container, or one blob.
 #[derive(Debug)]
@@ -106,6 +109,8 @@ impl Azure {
             let answer = self.api.ask(&Method::PUT, path, query, headers, body)?;
             match code(&answer) {
                 "Md5Mismatch" => {}
+                // Azurite says it in this way.
+                "InvalidOperation" if String::from_utf8_lossy(&answer.text).contains("MD5") => {}
                 "ContainerNotFound" => self.make_container()?,
                 _ => return Ok(answer),
             }
@@ -141,7 +146,14 @@ impl Source for Azure {
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
-        self.api.read(&self.blob(&entry.path), entry, offset, buffer)
+        let path = self.blob(&entry.path);
+        for (offset, range) in (offset..).step_by(RANGE_MAX).zip(buffer.chunks_mut(RANGE_MAX)) {
+            let get = |at, into: &mut [u8]| self.api.read(&path, entry, offset + at, into);
+            if checksum::read(&entry.path, range, get, |answer| Ok(Checksum::of_header(answer)))?.is_none() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(()))
     }
 }
 

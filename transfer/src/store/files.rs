@@ -4,9 +4,9 @@
 //! large file are in a draft beside it, with a list of those that are on the disk.
 
 use std::ffi::OsString;
-use std::fs::{self, File, FileTimes};
+use std::fs::{self, File, FileTimes, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -69,7 +69,8 @@ impl Files {
 
 fn entry(path: String, found: &fs::Metadata) -> Entry {
     let modified_ns = found.mtime().max(0).unsigned_abs() * 1_000_000_000 + found.mtime_nsec().unsigned_abs();
-    Entry { path, size: found.len(), version: modified_ns.to_string(), modified_ns, ..Entry::default() }
+    let mode = Some(found.mode() & 0o777);
+    Entry { path, size: found.len(), version: modified_ns.to_string(), modified_ns, mode, ..Entry::default() }
 }
 
 impl Files {
@@ -147,11 +148,12 @@ impl Sink for Files {
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<Written, Fault> {
         let path = self.place(&source.path)?;
         let draft = beside(&path, DRAFT);
+        let create = || drafting(source).truncate(true).open(&draft);
         let write = || {
-            let mut file = match File::create(&draft) {
+            let mut file = match create() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-                    File::create(&draft)?
+                    create()?
                 }
                 file => file?,
             };
@@ -203,11 +205,21 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Gives a complete draft its time and its name.
+/// Opens a draft, which allows others no more than its source does.
+fn drafting(source: &Entry) -> OpenOptions {
+    File::options().read(true).write(true).create(true).mode(source.mode.unwrap_or(0o666) | 0o600).clone()
+}
+
+/// Gives a complete draft its time, its name and its mode.
 fn become_whole(file: &File, draft: &Path, path: &Path, source: &Entry) -> io::Result<()> {
     let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(source.modified_ns);
     file.set_times(FileTimes::new().set_modified(modified))?;
-    fs::rename(draft, path)
+    fs::rename(draft, path)?;
+    if let Some(mode) = source.mode {
+        // This comes last, because the next attempt could not write to a read-only draft. Some file systems have no modes.
+        let _ = file.set_permissions(Permissions::from_mode(mode));
+    }
+    Ok(())
 }
 
 fn unwritten(path: &Path, draft: &Path, error: &io::Error) -> Fault {

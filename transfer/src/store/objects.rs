@@ -15,8 +15,8 @@ pub(super) type Query<'a> = &'a [(&'a str, &'a str)];
 
 /// What differs between services.
 pub(super) trait Dialect {
-    /// The header that asks for a part of an object.
-    const RANGE: &'static str;
+    /// The headers that ask for a part of an object.
+    fn range(bytes: String) -> Headers;
 
     /// Makes a request for what is at `path`, signed now.
     fn call<'a>(
@@ -67,17 +67,20 @@ impl<A: Dialect> Objects<A> {
         if answer.is_good() { Ok(answer.text) } else { Err(self.refusal(what, &answer)) }
     }
 
-    /// As [`super::Source::read`].
-    pub(super) fn read(&self, path: &str, of: &Entry, at: u64, into: &mut [u8]) -> Result<Option<()>, Fault> {
-        if into.is_empty() {
-            return Ok(Some(()));
-        }
-        let headers =
-            vec![(A::RANGE, format!("bytes={at}-{}", at + into.len() as u64 - 1)), condition(Some(of))];
+    /// Fills a buffer that is not empty, and checks nothing. `None` if the object is another one by now.
+    pub(super) fn read(
+        &self,
+        path: &str,
+        of: &Entry,
+        at: u64,
+        into: &mut [u8],
+    ) -> Result<Option<Answer>, Fault> {
+        let mut headers = A::range(format!("bytes={at}-{}", at + into.len() as u64 - 1));
+        headers.push(condition(Some(of)));
         let make = || self.account.call(&Method::GET, path, &[], headers.clone(), &[]);
         let answer = self.service.read(make, into)?;
         match answer.status {
-            200..300 => Ok(Some(())),
+            200..300 => Ok(Some(answer)),
             404 | 412 | 416 => Ok(None),
             _ => Err(self.refusal("read", &answer)),
         }

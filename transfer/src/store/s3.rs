@@ -13,6 +13,7 @@ use blake3::hazmat::ChainingValue;
 use md5::{Digest, Md5};
 use ureq::http::Method;
 
+use super::checksum::{self, Checksum};
 use super::objects::{Extent, Objects, Page, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
 use crate::fault::{DAMAGED_MAX, Fault, Kind};
@@ -99,13 +100,36 @@ impl S3 {
     }
 }
 
+/// The entity tag as a checksum: `"SUM"`, or `"SUM-3"` for three parts. `first` is an answer about the first or only part.
+fn checksum_of(entry: &Entry, first: &Answer) -> Option<Checksum> {
+    let has_own_key = first.header("x-amz-server-side-encryption").is_some_and(|kind| kind != "AES256")
+        || first.header("x-amz-server-side-encryption-customer-algorithm").is_some();
+    let (sum, rest) = entry.version.trim_matches('"').split_at_checked(32)?;
+    let md5 = u128::from_str_radix(sum, 16).ok()?.to_be_bytes();
+    let fits = |part: &u64| *part > 0 && rest == format!("-{}", entry.size.div_ceil(*part));
+    let part = first.header("content-length").and_then(|length| length.parse().ok()).filter(fits);
+    (!has_own_key && (rest.is_empty() || part.is_some())).then_some(Checksum { md5, part, is_tag: true })
+}
+
 impl Source for S3 {
     fn list(&self) -> Entries<'_> {
         self.extent.of_source(&self.api.service.name, self.entries())
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
-        self.api.read(&self.key(&entry.path), entry, offset, buffer)
+        let is_whole = buffer.len() as u64 == entry.size;
+        let get = |at, into: &mut [u8]| self.api.read(&self.key(&entry.path), entry, offset + at, into);
+        checksum::read(&entry.path, buffer, get, |answer| match is_whole {
+            true if entry.version.contains('-') => self.checksum(entry),
+            true => Ok(checksum_of(entry, answer)),
+            false => Ok(None),
+        })
+    }
+
+    fn checksum(&self, entry: &Entry) -> Result<Option<Checksum>, Fault> {
+        let query: &[_] = if entry.version.contains('-') { &[("partNumber", "1")] } else { &[] };
+        let answer = self.api.ask(&Method::HEAD, &self.key(&entry.path), query, &Vec::new(), &[])?;
+        Ok(checksum_of(entry, &answer))
     }
 }
 

@@ -4,9 +4,10 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 use ureq::http::Method;
 
+use super::checksum::{self, Checksum};
 use super::{Entries, Entry, Source};
 use crate::fault::{Fault, Kind};
-use crate::http::{Call, Service, refusal};
+use crate::http::{Answer, Call, Service, refusal};
 use crate::options::Options;
 
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl Web {
             }
             (None, None) => (UNKNOWN.to_owned(), self.asked_ns),
         };
-        Ok(Entry { path: self.name.clone(), size, version, modified_ns, copied_from: String::new() })
+        Ok(Entry { path: self.name.clone(), size, version, modified_ns, ..Entry::default() })
     }
 }
 
@@ -82,9 +83,19 @@ impl Source for Web {
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
-        if buffer.is_empty() {
-            return Ok(Some(()));
-        }
+        // With a part, some servers send the sum of the part and others that of the file.
+        let told = |answer: &Answer| Ok(Checksum::of_header(answer).filter(|_| answer.status == 200));
+        checksum::read(&self.shown, buffer, |at, into| self.get(entry, offset + at, into), told)
+    }
+
+    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Fault> {
+        let answer = self.service.ask(|| self.call(Method::HEAD, Vec::new()))?;
+        Ok(Checksum::of_header(&answer).filter(|_| answer.is_good()))
+    }
+}
+
+impl Web {
+    fn get(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Answer>, Fault> {
         let is_whole = buffer.len() as u64 == entry.size;
         let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
         let mut headers = vec![];
@@ -107,11 +118,11 @@ impl Source for Web {
         }
         let answer = self.service.read(|| self.call(Method::GET, headers.clone()), buffer)?;
         match answer.status {
-            206 => Ok(Some(())),
+            206 => Ok(Some(answer)),
             // It may have grown.
             200 if is_whole => {
                 let length = answer.header("content-length").and_then(|length| length.parse().ok());
-                Ok(length.is_none_or(|length: u64| length == entry.size).then_some(()))
+                Ok(length.is_none_or(|length: u64| length == entry.size).then_some(answer))
             }
             200 => Err(Fault::new(
                 Kind::Refused,

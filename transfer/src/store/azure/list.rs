@@ -38,6 +38,7 @@ fn entry(blob: Node<'_, '_>, prefix: &str) -> Option<Entry> {
         copied_from: child(blob, "Metadata")
             .and_then(|notes| text(notes, "berth_origin"))
             .unwrap_or_default(),
+        mode: None,
     })
 }
 
@@ -87,6 +88,7 @@ mod tests {
             version: "\"0x8D\"".into(),
             modified_ns: 1_797_909_160_000_000_000,
             copied_from: "0a".into(),
+            mode: None,
         };
         assert_eq!(read.entries[0], first);
         assert_eq!((read.entries[1].path.as_str(), read.marker.as_deref()), ("\u{fc} ", Some("2!8")));

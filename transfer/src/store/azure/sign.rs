@@ -85,7 +85,9 @@ impl Account {
 }
 
 impl Dialect for Account {
-    const RANGE: &'static str = "x-ms-range";
+    fn range(bytes: String) -> Headers {
+        vec![("x-ms-range", bytes), ("x-ms-range-get-content-md5", "true".to_owned())]
+    }
 
     fn call<'a>(
         &self,

@@ -1,7 +1,7 @@
 //! A large file that is written in parts, with a list of those that are on the disk.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
-use super::{become_whole, beside, unwritten};
+use super::{become_whole, beside, drafting, unwritten};
 use crate::fault::Fault;
 use crate::store::walk::{DRAFT, LIST, line, read_line};
 use crate::store::{Entry, Parts, Written};
@@ -42,8 +42,7 @@ impl Draft {
     /// `None` if another process writes the same file.
     pub(super) fn open(path: &Path, source: &Entry, part: u64) -> io::Result<Option<Draft>> {
         let (draft, list_path) = (beside(path, DRAFT), beside(path, LIST));
-        let open =
-            |path: &Path| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        let open = |path: &Path| drafting(source).open(path);
         let mut list = open(&list_path)?;
         // Where locks are not known, nobody else is expected.
         if let Err(TryLockError::WouldBlock) = list.try_lock() {
@@ -100,6 +99,10 @@ impl Parts for Draft {
         // The draft stays, for the next attempt.
         let failed = |error| Fault::of_disk(format!("write {}", self.path.display()), &error);
         self.write(number, bytes, value).map_err(failed)
+    }
+
+    fn read(&self, number: u32, buffer: &mut [u8]) -> bool {
+        self.file.read_exact_at(buffer, u64::from(number) * self.part).is_ok()
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<Written, Fault> {

@@ -32,7 +32,7 @@ pub(super) fn page(answer: &[u8], prefix: &str) -> Option<Page> {
             size: text_in(object, "Size")?.parse().ok()?,
             version: text_in(object, "ETag")?,
             modified_ns: u64::try_from(modified.as_nanosecond()).ok()?,
-            copied_from: String::new(),
+            ..Entry::default()
         })
     });
     let entries = entries.collect::<Option<Vec<Entry>>>()?;

@@ -100,7 +100,9 @@ impl Account {
 }
 
 impl Dialect for Account {
-    const RANGE: &'static str = "range";
+    fn range(bytes: String) -> Headers {
+        vec![("range", bytes)]
+    }
 
     fn call<'a>(
         &self,
