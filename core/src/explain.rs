@@ -44,7 +44,7 @@ fn run_waits(state: &State, run: &Run, wait: RunWait) -> Option<WaitReason> {
         RunWait::Window { from } => {
             let (job, succeeded, runs) = state.window_lacks(run.job, from, run.nominal)?;
             let what = format!("{succeeded} of {runs} runs of job {job} in its window have succeeded");
-            Some(WaitReason::Precondition { what })
+            Some(WaitReason::Window { what })
         }
         RunWait::Turn => {
             let first = state.runs_at_work(run.job).next()?;

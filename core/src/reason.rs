@@ -191,8 +191,8 @@ impl fmt::Display for EndReason {
 pub enum WaitReason {
     /// The tasks with these names have to succeed first.
     Dependency { steps: Vec<String> },
-    /// A precondition does not hold yet.
-    Precondition { what: String },
+    /// The runs of an earlier job in the window of this run have to succeed first.
+    Window { what: String },
     /// The tenant's limit is used up. The text names the limit and what is used.
     Quota { what: String },
     /// No node can take the task now. The text says what each kind of node lacks.
@@ -210,7 +210,7 @@ impl WaitReason {
     pub fn word(&self) -> &'static str {
         match self {
             WaitReason::Dependency { .. } => "dependency",
-            WaitReason::Precondition { .. } => "precondition",
+            WaitReason::Window { .. } => "window",
             WaitReason::Quota { .. } => "quota",
             WaitReason::Placement { .. } => "placement",
             WaitReason::Retry { .. } => "retry",
@@ -224,9 +224,9 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WaitReason::Dependency { steps } => write!(f, "comes after {}", steps.join(", ")),
-            WaitReason::Precondition { what }
-            | WaitReason::Quota { what }
-            | WaitReason::Placement { what } => f.write_str(what),
+            WaitReason::Window { what } | WaitReason::Quota { what } | WaitReason::Placement { what } => {
+                f.write_str(what)
+            }
             WaitReason::Retry { at, after, said } if said.is_empty() => {
                 write!(f, "{after}, tried again at {}", at.rfc3339())
             }

@@ -33,7 +33,7 @@ pub fn wait_word(wait: &WaitReason) -> &'static str {
     match wait.kind() {
         Kind::Unspecified => "unknown",
         Kind::Dependency => "dependency",
-        Kind::Precondition => "precondition",
+        Kind::Window => "window",
         Kind::Quota => "quota",
         Kind::Placement => "placement",
         Kind::Retry => "retry",

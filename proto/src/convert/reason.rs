@@ -89,7 +89,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
             tasks: steps.clone(),
             ..message(Kind::Dependency, format!("waits for {}", steps.join(", ")))
         },
-        WaitReason::Precondition { what } => message(Kind::Precondition, what.clone()),
+        WaitReason::Window { what } => message(Kind::Window, what.clone()),
         WaitReason::Quota { what } => message(Kind::Quota, what.clone()),
         WaitReason::Placement { what } => message(Kind::Placement, what.clone()),
         WaitReason::Retry { at, after, said } => {
