@@ -271,7 +271,7 @@ impl<D: Disk> Journal<D> {
     pub fn keep_folder(&mut self, part: FolderPart) {
         let dir = format!("{UPLOADS}/{}", part.name);
         let written = match part.part {
-            0 => self.disk.create(&[NewDir { dir, file: "0", bytes: part.data }]),
+            0 => self.disk.create(&[NewDir { dir, file: "0", bytes: part.data.into() }]),
             place => self.disk.write(&format!("{dir}/{place}"), &part.data, Durability::Later),
         };
         if let Err(error) = written {

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 
 use berth_core::id::AttemptHandle;
 use berth_core::time::Millis;
-
-pub use berth_shim::log::Stream;
+use berth_proto::agent::log_error::Code;
+use berth_proto::agent::log_frame::Message as Frame;
+use berth_proto::agent::{LogError, LogOpen};
 
 use crate::clock::Boot;
 use crate::supervisor::Located;
@@ -27,59 +28,6 @@ pub const OPEN_MAX: usize = 256;
 pub const IDLE_MAX: Millis = Millis(30_000);
 /// The most bytes of a log in one frame.
 pub const DATA_MAX: usize = 64 * 1024;
-
-/// A request to read a log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Open {
-    pub attempt: AttemptHandle,
-    pub streams: Vec<Stream>,
-    pub from: From,
-    /// Whether to go on until the attempt has ended.
-    pub follow: bool,
-    /// How many bytes may be sent before the reader gives more credit.
-    pub credit: u64,
-    /// Whether to say when the data was written.
-    pub times: bool,
-}
-
-/// Where reading begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum From {
-    #[default]
-    Start,
-    /// This many bytes after the beginning of the stream.
-    Offset(u64),
-    /// This many bytes before the end.
-    TailBytes(u64),
-    /// This many lines before the end.
-    TailLines(u64),
-    /// At what was written since this time, in milliseconds since the Unix epoch.
-    Since(u64),
-}
-
-/// A part of an answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Frame {
-    /// Bytes of a stream, from `offset` on.
-    Data { stream: Stream, offset: u64, bytes: Vec<u8>, written_ms: Option<u64> },
-    /// These bytes of the stream no longer exist.
-    Gap { stream: Stream, offset: u64, bytes: u64 },
-    /// Nothing more follows. `complete` is true when the attempt is over, so that the log is whole.
-    End { complete: bool },
-    /// Nothing more follows, for this reason.
-    Error { code: ErrorCode, message: String },
-}
-
-/// Why a log cannot be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorCode {
-    /// The node knows no such attempt, or its logs are gone.
-    UnknownAttempt,
-    /// Too many logs are being read.
-    Full,
-    /// The log could not be read, or the reader gave no credit for too long.
-    Io,
-}
 
 /// The result of [`LogServer::pump`].
 #[derive(Debug, Default)]
@@ -105,21 +53,22 @@ impl LogServer {
 
     /// Begins to read for the request `id`; `located` says where the attempt's directory is. Returns a frame
     /// only when nothing can be read.
-    pub fn open(&mut self, id: u64, open: &Open, located: Option<&Located>, now: Boot) -> Option<Frame> {
+    pub fn open(&mut self, id: u64, open: &LogOpen, located: Option<&Located>, now: Boot) -> Option<Frame> {
+        let Some(streams) = reading::streams(open) else { return Some(invalid()) };
         if self.open.len() >= self.open_max && !self.open.contains_key(&id) {
             let message = format!("the node reads {} logs already", self.open_max);
-            return Some(Frame::Error { code: ErrorCode::Full, message });
+            return Some(failure(Code::Full, message));
         }
         let Some(located) = located else {
             let message = "the node has no logs of this attempt".to_owned();
-            return Some(Frame::Error { code: ErrorCode::UnknownAttempt, message });
+            return Some(failure(Code::UnknownAttempt, message));
         };
-        match Reading::new(located, open, now) {
+        match Reading::new(located, open, streams, now) {
             Ok(reading) => {
                 self.open.insert(id, reading);
                 None
             }
-            Err(error) => Some(Frame::Error { code: ErrorCode::Io, message: error.to_string() }),
+            Err(error) => Some(failure(Code::Io, error.to_string())),
         }
     }
 
@@ -175,4 +124,13 @@ impl LogServer {
         }
         pumped
     }
+}
+
+/// The answer to a malformed request.
+pub fn invalid() -> Frame {
+    failure(Code::Invalid, "the request makes no sense".to_owned())
+}
+
+fn failure(code: Code, message: String) -> Frame {
+    Frame::Error(LogError { code: code.into(), message })
 }

@@ -7,6 +7,8 @@ use berth_core::model::NodeFacts;
 use berth_core::time::{Millis, Timestamp};
 
 pub use berth_core::orders::{Intent, Launch, Order, Program};
+pub use berth_proto::agent::FolderPart;
+pub use berth_proto::agent::refused::Code as RefusalCode;
 
 use crate::clock::Boot;
 
@@ -122,17 +124,6 @@ pub enum Said {
     Folder(FolderPart),
 }
 
-/// A part of a folder that came along with a spec.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FolderPart {
-    pub name: String,
-    /// Its place, from 0.
-    pub part: u32,
-    pub data: Vec<u8>,
-    /// Other folders may be deleted, except those of attempts that the agent has.
-    pub alone: bool,
-}
-
 /// A version of the attempts that a node should have, or a part of it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Desired {
@@ -175,35 +166,10 @@ pub struct LeaderSight {
     pub leaderless: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RefusalCode {
-    /// Another member leads.
-    NotLeader,
-    /// The agent belongs to another cluster.
-    WrongCluster,
-    /// Another agent with this name and another journal holds the lease.
-    NameTaken,
-    /// The hello is malformed.
-    Invalid,
-    /// The agent and the server have no version of the protocol in common.
-    Protocol,
-    /// A newer session of this node has begun.
-    Replaced,
-    /// A limit of the cluster is reached.
-    Full,
-    /// The node was removed or declared lost. The agent must send a new hello.
-    StaleEpoch,
-    /// The agent has not read for too long, or the server stops.
-    Closed,
-    /// An operator has removed the node. The agent stops what still runs, and asks at intervals whether the
-    /// node is admitted again.
-    Removed,
-}
-
-impl RefusalCode {
+impl Refusal {
     /// True when a new connection does not help until a person changes something.
-    pub fn is_lasting(self) -> bool {
-        match self {
+    pub fn is_lasting(&self) -> bool {
+        match self.code {
             RefusalCode::WrongCluster
             | RefusalCode::NameTaken
             | RefusalCode::Invalid
@@ -211,7 +177,10 @@ impl RefusalCode {
             | RefusalCode::Full
             | RefusalCode::Replaced
             | RefusalCode::Removed => true,
-            RefusalCode::NotLeader | RefusalCode::StaleEpoch | RefusalCode::Closed => false,
+            RefusalCode::Unspecified
+            | RefusalCode::NotLeader
+            | RefusalCode::StaleEpoch
+            | RefusalCode::Closed => false,
         }
     }
 }

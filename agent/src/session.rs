@@ -247,7 +247,7 @@ impl Session {
         if !self.is(id) {
             return;
         }
-        let lasting = refusal.is_some_and(|refusal| refusal.code.is_lasting());
+        let lasting = refusal.is_some_and(|refusal| refusal.is_lasting());
         if let (State::Greeting { since, .. }, Some(refusal)) = (&self.state, refusal)
             && let Some(at) = self.election.seen(refusal.sight, *since)
         {

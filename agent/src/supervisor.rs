@@ -172,10 +172,6 @@ impl Supervisor {
         self.reports.is_empty()
     }
 
-    pub fn journal(&self) -> JournalId {
-        self.journal
-    }
-
     pub fn known(&self) -> &HighestFence {
         &self.known
     }

@@ -10,6 +10,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use berth_proto::v1::file_part::Part;
+use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
 use berth_shim::{TMP_DIR, WORK_DIR};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
@@ -29,43 +31,6 @@ pub struct Places {
     pub attempt: PathBuf,
     /// The directory of the run.
     pub run: PathBuf,
-}
-
-/// What somebody wants to see.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
-    /// Begins with the name of a place: `work`, `tmp` or `run`. Empty for a list of the places.
-    pub path: String,
-    /// Also what is below the directory.
-    pub recursive: bool,
-    /// Also what is in the files.
-    pub data: bool,
-}
-
-/// An entry, or bytes of the file whose entry came last.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Part {
-    Entry(Entry),
-    Data(Vec<u8>),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
-    pub path: String,
-    pub kind: Kind,
-    pub size: u64,
-    pub modified_ms: u64,
-    pub executable: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
-    File,
-    Directory,
-    /// Leads to this path.
-    Link(String),
-    /// A pipe, socket or device.
-    Other,
 }
 
 /// Why something cannot be shown.
@@ -108,15 +73,15 @@ pub fn show(places: &Places, wanted: &Wanted, mut tell: impl FnMut(Part) -> bool
     let place = Place::open(name, above, dir)?;
     let shown = parts.join("/");
     let opened = place.find(&below.join("/"), &shown)?;
-    match opened.kind {
-        Kind::Directory if wanted.data && !wanted.recursive => Err(Error::Directory(shown)),
-        Kind::Directory => place.walk(below.join("/"), wanted, &mut tell),
-        Kind::File => {
-            let _ = tell(Part::Entry(opened.entry(shown.clone())))
+    match kind(&opened.metadata) {
+        FileKind::Directory if wanted.data && !wanted.recursive => Err(Error::Directory(shown)),
+        FileKind::Directory => place.walk(below.join("/"), wanted, &mut tell),
+        FileKind::File => {
+            let _ = tell(Part::Entry(entry(shown.clone(), &opened.metadata)))
                 && (!wanted.data || opened.read(&shown, &mut tell)?);
             Ok(())
         }
-        Kind::Link(_) | Kind::Other => Err(Error::NoFile(shown)),
+        FileKind::Link | FileKind::Other | FileKind::Unspecified => Err(Error::NoFile(shown)),
     }
 }
 
@@ -136,7 +101,7 @@ fn list_places(places: &Places, wanted: &Wanted, tell: &mut impl FnMut(Part) -> 
     for (name, above, dir) in places.all() {
         let Ok(place) = Place::open(name, above, dir) else { continue };
         let found = place.dir.metadata().map_err(|error| Error::Read(name.to_owned(), error))?;
-        if !tell(Part::Entry(entry(name.to_owned(), Kind::Directory, &found))) {
+        if !tell(Part::Entry(entry(name.to_owned(), &found))) {
             return Ok(());
         }
         if wanted.recursive {
@@ -155,7 +120,6 @@ struct Place {
 /// Something that was found. It stays the same thing, whatever the task does with its name.
 struct Found {
     handle: OwnedFd,
-    kind: Kind,
     metadata: Metadata,
 }
 
@@ -193,12 +157,7 @@ impl Place {
             Err(error) => return Err(read(error.into())),
         };
         let metadata = File::from(handle.try_clone().map_err(read)?).metadata().map_err(read)?;
-        let kind = match metadata.file_type() {
-            kind if kind.is_dir() => Kind::Directory,
-            kind if kind.is_file() => Kind::File,
-            _ => Kind::Other,
-        };
-        Ok(Found { handle, kind, metadata })
+        Ok(Found { handle, metadata })
     }
 
     /// Tells the entries of a directory, and as wanted what is below it and in its files.
@@ -225,28 +184,23 @@ impl Place {
                 // This looks at a link and not at what it leads to.
                 let Ok(metadata) = one.metadata() else { continue };
                 let (below, shown) = (join(&below, &name), join(&shown, &name));
-                let kind = match metadata.file_type() {
-                    kind if kind.is_dir() => Kind::Directory,
-                    kind if kind.is_file() => Kind::File,
-                    kind if kind.is_symlink() => {
-                        let target = fs::read_link(one.path()).unwrap_or_default();
-                        Kind::Link(target.to_string_lossy().into_owned())
-                    }
-                    _ => Kind::Other,
-                };
-                let (is_dir, is_file) = (kind == Kind::Directory, kind == Kind::File);
-                if !tell(Part::Entry(entry(shown.clone(), kind, &metadata))) {
+                let mut entry = entry(shown.clone(), &metadata);
+                if metadata.is_symlink() {
+                    entry.target =
+                        fs::read_link(one.path()).unwrap_or_default().to_string_lossy().into_owned();
+                }
+                if !tell(Part::Entry(entry)) {
                     return Ok(());
                 }
                 let is_out_of_reach = below.len() >= PATH_BYTES_MAX && !wanted.data;
-                if is_dir && wanted.recursive && !is_out_of_reach {
+                if metadata.is_dir() && wanted.recursive && !is_out_of_reach {
                     if pending.len() >= PENDING_MAX {
                         return Err(Error::TooMany(join(&self.name, &wanted.path)));
                     }
                     pending.push(below);
-                } else if is_file && wanted.data {
+                } else if metadata.is_file() && wanted.data {
                     match self.find(&below, &shown) {
-                        Ok(file) if file.kind == Kind::File => {
+                        Ok(file) if file.metadata.is_file() => {
                             if !file.read(&shown, tell)? {
                                 return Ok(());
                             }
@@ -267,10 +221,6 @@ impl Found {
         format!("/proc/self/fd/{}", self.handle.as_fd().as_raw_fd())
     }
 
-    fn entry(&self, path: String) -> Entry {
-        entry(path, self.kind.clone(), &self.metadata)
-    }
-
     /// Tells what is in the file, but not what is added to it meanwhile. Returns false when nobody listens any more.
     fn read(&self, shown: &str, tell: &mut impl FnMut(Part) -> bool) -> Result<bool, Error> {
         let read = |error| Error::Read(shown.to_owned(), error);
@@ -282,7 +232,7 @@ impl Found {
             if count == 0 {
                 return Ok(true);
             }
-            if !tell(Part::Data(bytes)) {
+            if !tell(Part::Data(bytes.into())) {
                 return Ok(false);
             }
         }
@@ -296,12 +246,22 @@ fn join(above: &str, name: &str) -> String {
     }
 }
 
-fn entry(path: String, kind: Kind, metadata: &Metadata) -> Entry {
+fn kind(metadata: &Metadata) -> FileKind {
+    match metadata.file_type() {
+        kind if kind.is_dir() => FileKind::Directory,
+        kind if kind.is_file() => FileKind::File,
+        kind if kind.is_symlink() => FileKind::Link,
+        _ => FileKind::Other,
+    }
+}
+
+fn entry(path: String, metadata: &Metadata) -> FileEntry {
     let modified = metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    Entry {
-        executable: kind == Kind::File && metadata.permissions().mode() & 0o111 != 0,
+    FileEntry {
+        executable: metadata.is_file() && metadata.permissions().mode() & 0o111 != 0,
         path,
-        kind,
+        kind: kind(metadata).into(),
+        target: String::new(),
         size: metadata.len(),
         modified_ms: modified.map_or(0, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX)),
     }

@@ -9,8 +9,7 @@ use berth_proto::convert::{facts, order, report};
 
 use crate::clock::Boot;
 use crate::message::{
-    Desired, Fence, FolderPart, FromAgent, Hello, Intent, LeaderSight, Order, Refusal, RefusalCode, Said,
-    ToAgent,
+    Desired, Fence, FromAgent, Hello, Intent, LeaderSight, Order, Refusal, RefusalCode, Said, ToAgent,
 };
 
 /// The version of the protocol that this agent speaks.
@@ -55,12 +54,7 @@ pub fn from_leader(message: wire::ToAgent) -> Result<ToAgent, Error> {
         Message::Folder(part) if !is_plain(&part.name) || part.name.contains('/') => {
             return Err(Error::Wrong("folder"));
         }
-        Message::Folder(part) => Said::Folder(FolderPart {
-            name: part.name,
-            part: part.part,
-            data: part.data.into(),
-            alone: part.alone,
-        }),
+        Message::Folder(part) => Said::Folder(part),
     };
     let fence = fence.ok_or(Error::Missing("fence"))?;
     let fence = Fence {
@@ -104,20 +98,10 @@ fn understood(order: wire::Order) -> Result<Order, berth_proto::convert::Error> 
 }
 
 fn refusal(refused: wire::Refused) -> Result<Refusal, Error> {
-    use wire::refused::Code;
-    let code = match Code::try_from(refused.code).map_err(|_| Error::Wrong("code"))? {
-        Code::Unspecified => return Err(Error::Missing("code")),
-        Code::NotLeader => RefusalCode::NotLeader,
-        Code::WrongCluster => RefusalCode::WrongCluster,
-        Code::NameTaken => RefusalCode::NameTaken,
-        Code::Invalid => RefusalCode::Invalid,
-        Code::Protocol => RefusalCode::Protocol,
-        Code::Replaced => RefusalCode::Replaced,
-        Code::Full => RefusalCode::Full,
-        Code::StaleEpoch => RefusalCode::StaleEpoch,
-        Code::Closed => RefusalCode::Closed,
-        Code::Removed => RefusalCode::Removed,
-    };
+    let code = RefusalCode::try_from(refused.code).map_err(|_| Error::Wrong("code"))?;
+    if code == RefusalCode::Unspecified {
+        return Err(Error::Missing("code"));
+    }
     Ok(Refusal {
         code,
         message: refused.message,

@@ -57,13 +57,6 @@ pub(super) struct Driver {
     upkeep_free: Arc<Semaphore>,
 }
 
-/// Why the loop goes on.
-enum Woken {
-    Request(Option<Request>),
-    Time,
-    Stop,
-}
-
 impl Driver {
     pub(super) fn new(deps: Deps) -> Driver {
         Driver {
@@ -82,17 +75,14 @@ impl Driver {
         self.handle(Input::Tick);
         loop {
             self.deps.meters.show(self.deps.supervisor.figures());
-            let woken = tokio::select! {
+            tokio::select! {
                 biased;
-                () = stop.cancelled() => Woken::Stop,
-                request = inbox.recv() => Woken::Request(request),
-                () = sleep_until(self.wake()) => Woken::Time,
-            };
-            match woken {
-                Woken::Stop => break,
-                Woken::Request(None) => break,
-                Woken::Request(Some(request)) => self.answer(request),
-                Woken::Time => self.time_has_passed(),
+                () = stop.cancelled() => break,
+                request = inbox.recv() => match request {
+                    Some(request) => self.answer(request),
+                    None => break,
+                },
+                () = sleep_until(self.wake()) => self.time_has_passed(),
             }
         }
         if self.deps.config.stop_tasks_at_end {

@@ -6,14 +6,13 @@ use berth_core::id::AttemptHandle;
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
-use berth_proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::line::Line;
 use super::seat::SessionParts;
 use crate::clock::Now;
-use crate::logs::{ErrorCode, Frame, From, LogServer, OPEN_MAX, Open, Pumped, Stream};
+use crate::logs::{LogServer, OPEN_MAX, Pumped, invalid};
 use crate::message::HighestFence;
 
 /// The most frames that wait to be sent. When the queue is full, no more logs are read.
@@ -83,7 +82,7 @@ pub(super) async fn serve(line: Line, known: HighestFence, seat: &SessionParts) 
         server = back;
         idle = if again { Duration::ZERO } else { LOOK_EVERY };
         for (id, frame) in answers {
-            if frames.send(to_wire(id, frame)).await.is_err() {
+            if frames.send(proto::LogFrame { id, message: Some(frame) }).await.is_err() {
                 return;
             }
         }
@@ -101,20 +100,17 @@ async fn take(
     let id = request.id;
     let now = Now::read().boot;
     let answer = match request.message {
-        Some(Message::Open(open)) => match opened(&open) {
-            Some(open) => {
-                let located = seat.handle.locate(open.attempt).await;
-                // To find the last lines, the file must be read, and the disk may not answer.
-                let opening = tokio::task::spawn_blocking(move || {
-                    let answer = server.open(id, &open, located.as_ref(), now);
-                    (server, answer)
-                });
-                let (back, answer) = opening.await.ok()?;
-                server = back;
-                answer.map(|frame| to_wire(id, frame))
-            }
-            None => Some(invalid(id)),
-        },
+        Some(Message::Open(open)) => {
+            let located = seat.handle.locate(AttemptHandle(open.attempt)).await;
+            // To find the last lines, the file must be read, and the disk may not answer.
+            let opening = tokio::task::spawn_blocking(move || {
+                let answer = server.open(id, &open, located.as_ref(), now);
+                (server, answer)
+            });
+            let (back, answer) = opening.await.ok()?;
+            server = back;
+            answer
+        }
         Some(Message::CreditBytes(bytes)) => {
             server.credit(id, bytes, now);
             None
@@ -131,73 +127,10 @@ async fn take(
             });
             None
         }
-        None => Some(invalid(id)),
+        None => Some(invalid()),
     };
     if let Some(frame) = answer {
-        frames.send(frame).await.ok()?;
+        frames.send(proto::LogFrame { id, message: Some(frame) }).await.ok()?;
     }
     Some(server)
-}
-
-/// Returns what the request asks for; `None` when the request is malformed.
-fn opened(open: &proto::LogOpen) -> Option<Open> {
-    let streams = match v1::LogStream::try_from(open.stream).ok()? {
-        v1::LogStream::Unspecified => return None,
-        v1::LogStream::Stdout => vec![Stream::Stdout],
-        v1::LogStream::Stderr => vec![Stream::Stderr],
-        v1::LogStream::Both => vec![Stream::Stdout, Stream::Stderr],
-    };
-    let from = match open.from {
-        None => From::Start,
-        Some(proto::log_open::From::Offset(0)) => From::Start,
-        Some(proto::log_open::From::Offset(_)) if streams.len() > 1 => return None,
-        Some(proto::log_open::From::Offset(offset)) => From::Offset(offset),
-        Some(proto::log_open::From::TailBytes(bytes)) => From::TailBytes(bytes),
-        Some(proto::log_open::From::TailLines(lines)) => From::TailLines(u64::from(lines)),
-        Some(proto::log_open::From::SinceMs(ms)) => From::Since(ms),
-    };
-    // Attempts are never restarted in place, so only incarnation 0 exists.
-    (open.incarnation == 0).then_some(Open {
-        attempt: AttemptHandle(open.attempt),
-        streams,
-        from,
-        follow: open.follow,
-        credit: open.credit_bytes,
-        times: open.times,
-    })
-}
-
-fn invalid(id: u64) -> proto::LogFrame {
-    let code = proto::log_error::Code::Invalid.into();
-    let error = proto::LogError { code, message: "the request makes no sense".to_owned() };
-    proto::LogFrame { id, message: Some(proto::log_frame::Message::Error(error)) }
-}
-
-fn to_wire(id: u64, frame: Frame) -> proto::LogFrame {
-    use proto::log_frame::Message;
-    let word = |stream| match stream {
-        Stream::Stdout => v1::LogStream::Stdout.into(),
-        Stream::Stderr => v1::LogStream::Stderr.into(),
-    };
-    let message = match frame {
-        Frame::Data { stream, offset, bytes, written_ms } => Message::Data(proto::LogData {
-            stream: word(stream),
-            offset,
-            data: bytes.into(),
-            written_ms: written_ms.unwrap_or(0),
-        }),
-        Frame::Gap { stream, offset, bytes } => {
-            Message::Gap(proto::LogGap { stream: word(stream), offset, bytes })
-        }
-        Frame::End { complete } => Message::End(proto::LogEnd { complete }),
-        Frame::Error { code, message } => {
-            let code = match code {
-                ErrorCode::UnknownAttempt => proto::log_error::Code::UnknownAttempt,
-                ErrorCode::Full => proto::log_error::Code::Full,
-                ErrorCode::Io => proto::log_error::Code::Io,
-            };
-            Message::Error(proto::LogError { code: code.into(), message })
-        }
-    };
-    proto::LogFrame { id, message: Some(message) }
 }

@@ -15,9 +15,8 @@ use berth_proto::agent::visit_error::Code;
 use berth_proto::agent::visit_open::Purpose;
 use berth_proto::agent::{Exec, Files, InputTaken, Measure, Measured, VisitAnswer, VisitError, VisitOpen};
 use berth_proto::v1::exec_output::Message as Written;
-use berth_proto::v1::file_part::Part as WirePart;
 use berth_proto::v1::{self, exec_input::Message as Typed};
-use berth_proto::v1::{ExecBegun, ExecInput, ExecOutput, FileEntry, FileKind, FilePart, TerminalSize, Usage};
+use berth_proto::v1::{ExecBegun, ExecInput, ExecOutput, FilePart, TerminalSize, Usage};
 use berth_shim::group::LiveUsage;
 use berth_shim::progress::Progress;
 use futures_util::StreamExt;
@@ -31,7 +30,7 @@ use super::AgentHandle;
 use super::line::Line;
 use crate::clock::Now;
 use crate::supervisor::Located;
-use crate::task_files::{self, Entry, Kind, Part, Places, Wanted};
+use crate::task_files::{self, Places};
 
 /// The most programs of visitors at a time.
 const VISITS_MAX: usize = 64;
@@ -171,12 +170,12 @@ impl Reception {
             return Err(unable("the run's directory has no valid name".to_owned()));
         }
         let places = Places { attempt: located.dir, run: self.run_dirs.join(name) };
-        let wanted = Wanted { path: wanted.path, recursive: wanted.recursive, data: wanted.data };
         let answers = answers.clone();
         // A directory on a mount that does not answer keeps one thread waiting.
         let shown = tokio::task::spawn_blocking(move || {
             task_files::show(&places, &wanted, |part| {
-                answers.blocking_send(VisitAnswer { message: Some(Answer::File(part_to_wire(part))) }).is_ok()
+                let answer = Answer::File(FilePart { part: Some(part) });
+                answers.blocking_send(VisitAnswer { message: Some(answer) }).is_ok()
             })
         });
         match shown.await {
@@ -277,22 +276,6 @@ fn progress(said: Progress) -> v1::Progress {
         per_1000_s: said.per_1000_s,
         changed_ms: Some(said.changed_ms),
     }
-}
-
-fn part_to_wire(part: Part) -> FilePart {
-    let part = match part {
-        Part::Data(bytes) => WirePart::Data(bytes.into()),
-        Part::Entry(Entry { path, kind, size, modified_ms, executable }) => {
-            let (kind, target) = match kind {
-                Kind::File => (FileKind::File, String::new()),
-                Kind::Directory => (FileKind::Directory, String::new()),
-                Kind::Link(target) => (FileKind::Link, target),
-                Kind::Other => (FileKind::Other, String::new()),
-            };
-            WirePart::Entry(FileEntry { path, kind: kind.into(), size, modified_ms, executable, target })
-        }
-    };
-    FilePart { part: Some(part) }
 }
 
 fn unable(message: String) -> VisitError {

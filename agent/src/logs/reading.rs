@@ -4,9 +4,12 @@ use std::collections::VecDeque;
 use std::io;
 
 use berth_core::id::AttemptHandle;
+use berth_proto::agent::log_open::From;
+use berth_proto::agent::{LogData, LogEnd, LogGap, LogOpen};
+use berth_proto::v1::LogStream;
 use berth_shim::log::{self, Chunk, Reader, Stream};
 
-use super::{DATA_MAX, ErrorCode, Frame, From, IDLE_MAX, Open};
+use super::{Code, DATA_MAX, Frame, IDLE_MAX, failure};
 use crate::clock::Boot;
 use crate::supervisor::Located;
 
@@ -32,26 +35,31 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn new(located: &Located, open: &Open, now: Boot) -> io::Result<Reading> {
+    pub(super) fn new(
+        located: &Located,
+        open: &LogOpen,
+        streams: &[Stream],
+        now: Boot,
+    ) -> io::Result<Reading> {
         let dir = &located.dir;
         let reader = |&stream: &Stream| {
             let offset = match open.from {
-                From::Start => 0,
-                From::Offset(offset) => offset,
-                From::TailBytes(bytes) => log::tail_bytes(dir, stream, bytes)?,
-                From::TailLines(lines) => log::tail_lines(dir, stream, lines)?,
-                From::Since(ms) => log::since(dir, stream, ms)?,
+                None => 0,
+                Some(From::Offset(offset)) => offset,
+                Some(From::TailBytes(bytes)) => log::tail_bytes(dir, stream, bytes)?,
+                Some(From::TailLines(lines)) => log::tail_lines(dir, stream, lines.into())?,
+                Some(From::SinceMs(ms)) => log::since(dir, stream, ms)?,
             };
             let reader = Reader::new(dir, stream, offset);
             Ok((stream, if open.times { reader.with_times() } else { reader }))
         };
         Ok(Reading {
-            attempt: open.attempt,
-            streams: open.streams.iter().map(reader).collect::<io::Result<_>>()?,
+            attempt: AttemptHandle(open.attempt),
+            streams: streams.iter().map(reader).collect::<io::Result<_>>()?,
             follow: open.follow,
             over: located.over,
-            credit: open.credit,
-            starved: (open.credit == 0).then_some(now),
+            credit: open.credit_bytes,
+            starved: (open.credit_bytes == 0).then_some(now),
         })
     }
 
@@ -78,7 +86,7 @@ impl Reading {
                 return Turn::Nothing;
             }
             let message = "the reader has taken nothing for too long".to_owned();
-            return Turn::Last(Frame::Error { code: ErrorCode::Io, message });
+            return Turn::Last(failure(Code::Io, message));
         }
         for _ in 0..self.streams.len() {
             let Some((stream, mut reader)) = self.streams.pop_front() else { break };
@@ -90,18 +98,22 @@ impl Reading {
                 Ok(None) if self.follow && !self.over => self.streams.push_back((stream, reader)),
                 Ok(None) => {}
                 Err(error) => {
-                    return Turn::Last(Frame::Error { code: ErrorCode::Io, message: error.to_string() });
+                    return Turn::Last(failure(Code::Io, error.to_string()));
                 }
             }
         }
         match self.streams.is_empty() {
-            true => Turn::Last(Frame::End { complete: self.over }),
+            true => Turn::Last(Frame::End(LogEnd { complete: self.over })),
             false => Turn::Nothing,
         }
     }
 
     /// Reads the next part of a stream; `None` at its present end.
     fn read(&mut self, stream: Stream, reader: &mut Reader, now: Boot) -> io::Result<Option<Frame>> {
+        let stream = match stream {
+            Stream::Stdout => LogStream::Stdout.into(),
+            Stream::Stderr => LogStream::Stderr.into(),
+        };
         let offset = reader.offset();
         let room = usize::try_from(self.credit).unwrap_or(usize::MAX).min(DATA_MAX);
         let mut bytes = vec![0; room];
@@ -110,9 +122,10 @@ impl Reading {
                 bytes.truncate(read);
                 self.credit -= u64::try_from(read).unwrap_or(0).min(self.credit);
                 self.starved = (self.credit == 0).then_some(now);
-                Some(Frame::Data { stream, offset, bytes, written_ms })
+                let written_ms = written_ms.unwrap_or(0);
+                Some(Frame::Data(LogData { stream, offset, data: bytes.into(), written_ms }))
             }
-            Chunk::Gap { bytes } => Some(Frame::Gap { stream, offset, bytes }),
+            Chunk::Gap { bytes } => Some(Frame::Gap(LogGap { stream, offset, bytes })),
             Chunk::Wait => None,
             Chunk::End => {
                 self.over = true;
@@ -120,4 +133,17 @@ impl Reading {
             }
         })
     }
+}
+
+/// The streams that a request asks for; `None` when the request is malformed.
+pub(super) fn streams(open: &LogOpen) -> Option<&'static [Stream]> {
+    let streams: &[Stream] = match open.stream() {
+        LogStream::Unspecified => return None,
+        LogStream::Stdout => &[Stream::Stdout],
+        LogStream::Stderr => &[Stream::Stderr],
+        LogStream::Both if matches!(open.from, Some(From::Offset(1..))) => return None,
+        LogStream::Both => &[Stream::Stdout, Stream::Stderr],
+    };
+    // Attempts are never restarted in place, so only incarnation 0 exists.
+    (open.incarnation == 0).then_some(streams)
 }

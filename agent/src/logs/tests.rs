@@ -3,6 +3,9 @@ use std::io::Write as _;
 use std::path::Path;
 
 use berth_core::job_spec::ExecutorKind;
+use berth_proto::agent::log_open::From;
+use berth_proto::agent::{LogEnd, LogGap};
+use berth_proto::v1::LogStream;
 
 use super::*;
 
@@ -31,15 +34,8 @@ fn located(dir: &Path, over: bool) -> Located {
     Located { name: "a".to_owned(), dir: dir.to_owned(), kind: ExecutorKind::Exec, over }
 }
 
-fn open(credit: u64) -> Open {
-    Open {
-        attempt: AttemptHandle(1),
-        streams: vec![Stream::Stdout],
-        from: From::Start,
-        follow: false,
-        credit,
-        times: false,
-    }
+fn open(credit: u64) -> LogOpen {
+    LogOpen { attempt: 1, stream: LogStream::Stdout.into(), credit_bytes: credit, ..LogOpen::default() }
 }
 
 /// Returns every frame that comes without more credit.
@@ -56,8 +52,8 @@ fn drain(server: &mut LogServer, now: Boot) -> Vec<Frame> {
 
 fn text(frames: &[Frame]) -> String {
     let data = frames.iter().filter_map(|frame| match frame {
-        Frame::Data { bytes, .. } => Some(bytes.as_slice()),
-        Frame::Gap { .. } | Frame::End { .. } | Frame::Error { .. } => None,
+        Frame::Data(part) => Some(&part.data[..]),
+        Frame::Hello(_) | Frame::Gap(_) | Frame::End(_) | Frame::Error(_) => None,
     });
     String::from_utf8(data.flatten().copied().collect()).unwrap()
 }
@@ -73,7 +69,7 @@ fn no_more_is_sent_than_there_is_credit() {
     server.credit(ID, 100, Boot(2));
     let rest = drain(&mut server, Boot(2));
     assert_eq!(text(&rest), "456789");
-    assert_eq!(rest.last(), Some(&Frame::End { complete: true }));
+    assert_eq!(rest.last(), Some(&Frame::End(LogEnd { complete: true })));
     assert!(server.is_empty());
 }
 
@@ -86,7 +82,7 @@ fn a_reader_without_credit_is_cut_after_a_while() {
     drain(&mut server, Boot(1_000));
     assert_eq!(drain(&mut server, Boot(30_999)), []);
     let cut = drain(&mut server, Boot(31_000));
-    assert!(matches!(cut[..], [Frame::Error { code: ErrorCode::Io, .. }]), "{cut:?}");
+    assert!(matches!(&cut[..], [Frame::Error(error)] if error.code() == Code::Io), "{cut:?}");
     assert!(server.is_empty());
 }
 
@@ -95,7 +91,7 @@ fn following_goes_on_until_the_attempt_is_over() {
     let home = tempfile::tempdir().unwrap();
     segment(home.path(), "stdout", 0, 0, b"one\n");
     let mut server = server();
-    let follow = Open { follow: true, ..open(1_000) };
+    let follow = LogOpen { follow: true, ..open(1_000) };
     server.open(ID, &follow, Some(&located(home.path(), false)), Boot(0));
     assert_eq!(text(&drain(&mut server, Boot(0))), "one\n");
     append(home.path(), b"two\n");
@@ -105,7 +101,7 @@ fn following_goes_on_until_the_attempt_is_over() {
     server.over(AttemptHandle(1));
     let last = drain(&mut server, Boot(2));
     assert_eq!(text(&last), "three\n");
-    assert_eq!(last.last(), Some(&Frame::End { complete: true }));
+    assert_eq!(last.last(), Some(&Frame::End(LogEnd { complete: true })));
 }
 
 #[test]
@@ -114,7 +110,7 @@ fn without_follow_a_running_attempts_log_ends_incomplete() {
     segment(home.path(), "stdout", 0, 0, b"one\n");
     let mut server = server();
     server.open(ID, &open(1_000), Some(&located(home.path(), false)), Boot(0));
-    assert_eq!(drain(&mut server, Boot(0)).last(), Some(&Frame::End { complete: false }));
+    assert_eq!(drain(&mut server, Boot(0)).last(), Some(&Frame::End(LogEnd { complete: false })));
 }
 
 #[test]
@@ -123,17 +119,17 @@ fn tails_and_offsets_begin_where_they_say_and_what_was_rotated_away_is_a_gap() {
     segment(home.path(), "stdout", 3, 100, b"a\nb\n");
     segment(home.path(), "stdout", 4, 104, b"c\nd\n");
     for (from, expected) in [
-        (From::TailLines(3), "b\nc\nd\n"),
-        (From::TailBytes(2), "d\n"),
-        (From::Offset(106), "d\n"),
-        (From::Start, "a\nb\nc\nd\n"),
+        (Some(From::TailLines(3)), "b\nc\nd\n"),
+        (Some(From::TailBytes(2)), "d\n"),
+        (Some(From::Offset(106)), "d\n"),
+        (None, "a\nb\nc\nd\n"),
     ] {
         let mut server = server();
-        server.open(ID, &Open { from, ..open(1_000) }, Some(&located(home.path(), true)), Boot(0));
+        server.open(ID, &LogOpen { from, ..open(1_000) }, Some(&located(home.path(), true)), Boot(0));
         let frames = drain(&mut server, Boot(0));
         assert_eq!(text(&frames), expected, "{from:?}");
-        let gap = Frame::Gap { stream: Stream::Stdout, offset: 0, bytes: 100 };
-        assert_eq!(frames.contains(&gap), from == From::Start, "{from:?}");
+        let gap = Frame::Gap(LogGap { stream: LogStream::Stdout.into(), offset: 0, bytes: 100 });
+        assert_eq!(frames.contains(&gap), from.is_none(), "{from:?}");
     }
 }
 
@@ -143,20 +139,32 @@ fn both_streams_come_and_one_log_too_many_is_refused() {
     segment(home.path(), "stdout", 0, 0, b"out");
     segment(home.path(), "stderr", 0, 0, b"err");
     let mut server = server();
-    let both = Open { streams: vec![Stream::Stdout, Stream::Stderr], ..open(1_000) };
+    let both = LogOpen { stream: LogStream::Both.into(), ..open(1_000) };
     let place = located(home.path(), true);
     assert_eq!(server.open(1, &both, Some(&place), Boot(0)), None);
     assert_eq!(server.open(2, &both, Some(&place), Boot(0)), None);
     let refused = server.open(3, &both, Some(&place), Boot(0));
-    assert!(matches!(refused, Some(Frame::Error { code: ErrorCode::Full, .. })));
+    assert!(matches!(refused, Some(Frame::Error(error)) if error.code() == Code::Full));
     server.cancel(2);
     let frames = drain(&mut server, Boot(0));
     assert!(text(&frames).contains("out") && text(&frames).contains("err"));
-    assert_eq!(frames.iter().filter(|frame| matches!(frame, Frame::End { .. })).count(), 1);
+    assert_eq!(frames.iter().filter(|frame| matches!(frame, Frame::End(_))).count(), 1);
 }
 
 #[test]
 fn an_attempt_that_is_not_here_has_no_logs() {
     let refused = server().open(ID, &open(1), None, Boot(0));
-    assert!(matches!(refused, Some(Frame::Error { code: ErrorCode::UnknownAttempt, .. })));
+    assert!(matches!(refused, Some(Frame::Error(error)) if error.code() == Code::UnknownAttempt));
+}
+
+#[test]
+fn a_malformed_request_is_refused() {
+    for request in [
+        LogOpen { stream: 0, ..open(1) },
+        LogOpen { stream: 99, ..open(1) },
+        LogOpen { incarnation: 1, ..open(1) },
+        LogOpen { stream: LogStream::Both.into(), from: Some(From::Offset(1)), ..open(1) },
+    ] {
+        assert_eq!(server().open(ID, &request, None, Boot(0)), Some(invalid()), "{request:?}");
+    }
 }

@@ -26,7 +26,7 @@ impl Supervisor {
     }
 
     pub(super) fn refused(&mut self, session: SessionId, refusal: &Refusal, now: Now, out: &mut Vec<Output>) {
-        let lasting = refusal.code.is_lasting();
+        let lasting = refusal.is_lasting();
         if lasting && self.refusal.replace(refusal.code) != Some(refusal.code) {
             tracing::warn!(node = self.config.node, code = ?refusal.code, reason = refusal.message, "the server refuses this node");
         } else {

@@ -20,7 +20,7 @@ fn ground() -> (tempfile::TempDir, Places) {
 
 fn asked(places: &Places, path: &str, recursive: bool, data: bool) -> Result<Vec<Part>, Error> {
     let mut parts = Vec::new();
-    let wanted = Wanted { path: path.to_owned(), recursive, data };
+    let wanted = Wanted { task: None, path: path.to_owned(), recursive, data };
     show(places, &wanted, |part| {
         parts.push(part);
         true
@@ -94,7 +94,7 @@ fn a_pipe_is_told_and_never_waited_for() {
 #[test]
 fn a_reader_who_has_seen_enough_ends_it() {
     let (_home, places) = ground();
-    let wanted = Wanted { path: "work".to_owned(), recursive: true, data: true };
+    let wanted = Wanted { task: None, path: "work".to_owned(), recursive: true, data: true };
     let mut left = 2;
     show(&places, &wanted, |_| {
         left -= 1;
