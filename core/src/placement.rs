@@ -27,7 +27,7 @@ use fit::Fit;
 use pass::{Ask, Claim, Group, Pass};
 
 pub use planner::Planner;
-pub use problem::{Class, Executors, Grant, Host, Item, Leftover, Pin, Plan, Problem, Tenant, Why};
+pub use problem::{Class, Executors, Grant, Host, Item, Leftover, Pin, Plan, Problem, Tenant};
 
 use std::collections::BTreeMap;
 
@@ -59,10 +59,9 @@ pub fn plan(problem: &Problem) -> Plan {
         .collect();
     let claims = problem.tenants.iter().map(Claim::of).collect();
     let mut fit = Fit::new(problem.resources(), problem.nodes.clone());
-    let outcome = Pass::new(&mut fit, &problem.classes, claims, groups).run(problem.max);
+    let granted = Pass::new(&mut fit, &problem.classes, claims, groups).run(problem.max);
 
-    let grants: Vec<Grant> = outcome
-        .grants
+    let grants: Vec<Grant> = granted
         .iter()
         .map(|grant| Grant { tenant: grant.tenant, item: item_of(grant.key), node: grant.node })
         .collect();
@@ -71,18 +70,14 @@ pub fn plan(problem: &Problem) -> Plan {
         *placed.entry((grant.tenant, grant.item)).or_default() += 1;
     }
     let mut leftover = Vec::new();
-    for (group, (&(tenant, _, _), items)) in members.iter().enumerate() {
-        for &item in items {
-            let got = placed.get(&(tenant, item)).copied().unwrap_or(0);
-            let count = problem.tenants[tenant].queue[item].count - got;
-            let skipped = outcome.skipped.contains(&(group, (0, item as u64)));
-            let why = if skipped { Some(Why::NoFit) } else { outcome.blocked[group] };
+    for (tenant, claim) in problem.tenants.iter().enumerate() {
+        for (item, asked) in claim.queue.iter().enumerate() {
+            let count = asked.count - placed.get(&(tenant, item)).copied().unwrap_or(0);
             if count > 0 {
-                leftover.push(Leftover { tenant, item, count, why: why.unwrap_or(Why::PassFull) });
+                leftover.push(Leftover { tenant, item, count });
             }
         }
     }
-    leftover.sort_by_key(|left| (left.tenant, left.item));
     Plan { grants, leftover }
 }
 

@@ -88,26 +88,13 @@ impl Resources {
         }
     }
 
-    /// Returns the first resource of which `self + more` exceeds `limit`. Only resources for which `bounded`
-    /// returns true have a limit. A sum that is larger than `u64::MAX` always exceeds it.
-    pub fn first_over(
-        &self,
-        more: &Resources,
-        limit: &Resources,
-        bounded: impl Fn(ResourceHandle) -> bool,
-    ) -> Option<ResourceHandle> {
+    /// Returns the first resource of which `self + more` exceeds `limit`.
+    /// A sum that is larger than `u64::MAX` always exceeds it.
+    pub fn first_over(&self, more: &Resources, limit: &Resources) -> Option<ResourceHandle> {
         more.iter().find_map(|(resource, amount)| {
-            let over = match self.get(resource).checked_add(amount) {
-                Some(total) => bounded(resource) && total > limit.get(resource),
-                None => true,
-            };
+            let over = self.get(resource).checked_add(amount).is_none_or(|total| total > limit.get(resource));
             over.then_some(resource)
         })
-    }
-
-    /// True when `self + more` stays within `capacity` in every resource that `more` asks for.
-    pub fn fits(&self, more: &Resources, capacity: &Resources) -> bool {
-        self.first_over(more, capacity, |_| true).is_none()
     }
 }
 

@@ -134,7 +134,7 @@ impl Change<'_> {
             return Err(Refusal::DoesNotFit(format!("another node has its {}", tie.words())));
         }
         let used = self.state.index.used_on(placement.node);
-        match used.first_over(&class.resources, &node.capacity, |_| true) {
+        match used.first_over(&class.resources, &node.capacity) {
             Some(resource) => {
                 Err(Refusal::DoesNotFit(format!("not enough {}", self.state.resource_name(resource))))
             }

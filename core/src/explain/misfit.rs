@@ -76,16 +76,6 @@ fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     place::never(state, &class).map(Obstacle::Nodes)
 }
 
-impl Misfit {
-    /// True if the spec is refused because of this task.
-    pub fn refuses(&self) -> bool {
-        match self.obstacle {
-            Obstacle::Limit { .. } | Obstacle::Nodes(_) => true,
-            Obstacle::Executor(_) => false,
-        }
-    }
-}
-
 impl fmt::Display for Misfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "task {} never fits: ", self.name)?;

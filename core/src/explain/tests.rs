@@ -392,14 +392,11 @@ fn what_can_never_be_placed_is_told_before_it_is_submitted() {
     let spec = JobSpec { tenant: "acme".into(), ..a_job("j", tasks) };
     assert_eq!(misfits(&cluster.state, &spec).len(), 1, "without nodes only limits count");
     cluster.node("n1");
-    let texts: Vec<String> = misfits(&cluster.state, &spec)
-        .iter()
-        .map(|misfit| format!("{} {misfit}", if misfit.refuses() { "error" } else { "warning" }))
-        .collect();
+    let texts: Vec<String> = misfits(&cluster.state, &spec).iter().map(Misfit::to_string).collect();
     insta::assert_snapshot!(texts.join("\n"), @"
-    error task hungry never fits: it asks for 1Gi memory and the limit of tenant acme is 512Mi
-    error task wide never fits: it asks for 64 cpu and the largest node has 4
-    error task graphic never fits: it asks for 2 gpu and no node has any
-    warning task boxed never fits: no node offers docker
+    task hungry never fits: it asks for 1Gi memory and the limit of tenant acme is 512Mi
+    task wide never fits: it asks for 64 cpu and the largest node has 4
+    task graphic never fits: it asks for 2 gpu and no node has any
+    task boxed never fits: no node offers docker
     ");
 }

@@ -1,9 +1,8 @@
 //! Jobs that another system runs. A node starts them and looks after them by requests over HTTP.
 
-use super::{Cause, Retry};
+use super::{Cause, Retry, Transfer};
 use crate::canonical::canonical;
 use crate::template::Template;
-use crate::time::Millis;
 
 /// Stands for the name of the job elsewhere, which no other one has.
 const KEY: &str = "{key}";
@@ -51,17 +50,10 @@ impl Remote {
         })
     }
 
-    /// How it is tried again if its spec does not say: after anything but a failure of the job itself, and what no other try can
-    /// help: see `transfer/src/fault.rs`.
+    /// How it is tried again if its spec does not say: as often as a copy, after anything but a failure of the job itself, and
+    /// what no other try can help: see `transfer/src/fault.rs`.
     pub fn usual_retry() -> Retry {
-        Retry {
-            max_attempts: 20,
-            initial: Millis::from_secs(5),
-            factor_milli: 2000,
-            max: Millis::from_secs(300),
-            not_on: [1, 64, 77].map(Cause::Exit).into(),
-            ..Retry::default()
-        }
+        Retry { not_on: [1, 64, 77].map(Cause::Exit).into(), ..Transfer::usual_retry() }
     }
 }
 

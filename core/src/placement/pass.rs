@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fit::Fit;
-use super::problem::{Class, Pin, Tenant, Why};
+use super::problem::{Class, Pin, Tenant};
 use super::share::Share;
 
 /// One placement pass. During a pass, free resources only shrink and usage only grows. So a task that finds
@@ -13,7 +13,7 @@ pub(super) struct Pass<'a, I> {
     groups: Vec<Queue<I>>,
     /// Where the files of a run are, if its first task was placed in this pass.
     pins: BTreeMap<u64, Pin>,
-    outcome: Outcome,
+    grants: Vec<Granted>,
 }
 
 /// What decides when a tenant is served.
@@ -56,17 +56,6 @@ pub(super) struct Granted {
     pub(super) node: usize,
 }
 
-/// The result of a pass.
-#[derive(Debug, Default)]
-pub(super) struct Outcome {
-    pub(super) grants: Vec<Granted>,
-    /// For each group, why no more of its tasks were placed.
-    pub(super) blocked: Vec<Option<Why>>,
-    /// Asks, by group and key, whose run was bound in this pass to nodes without room for the rest of the
-    /// ask.
-    pub(super) skipped: BTreeSet<(usize, (u8, u64))>,
-}
-
 struct Queue<I> {
     group: Group<I>,
     head: Option<Ask>,
@@ -75,7 +64,7 @@ struct Queue<I> {
 /// Why the first ask of a group finds no node.
 enum Stuck {
     /// The same is true for all asks of the group.
-    Group(Why),
+    Group,
     /// The run of the ask is bound to full nodes. Other asks of the group may find a node.
     Ask,
 }
@@ -99,7 +88,6 @@ impl<'a, I: Iterator<Item = Ask>> Pass<'a, I> {
         claims: Vec<Claim>,
         groups: Vec<Group<I>>,
     ) -> Self {
-        let outcome = Outcome { blocked: vec![None; groups.len()], ..Outcome::default() };
         let groups = groups
             .into_iter()
             .map(|mut group| {
@@ -107,24 +95,24 @@ impl<'a, I: Iterator<Item = Ask>> Pass<'a, I> {
                 Queue { group, head }
             })
             .collect();
-        Pass { fit, classes, claims, groups, pins: BTreeMap::new(), outcome }
+        Pass { fit, classes, claims, groups, pins: BTreeMap::new(), grants: Vec::new() }
     }
 
     /// Places at most `max` tasks.
-    pub(super) fn run(mut self, max: usize) -> Outcome {
+    pub(super) fn run(mut self, max: usize) -> Vec<Granted> {
         let mut heads = vec![BTreeSet::new(); self.claims.len()];
         for (at, queue) in self.groups.iter().enumerate() {
             heads[queue.group.tenant].extend(queue.head.map(|ask| (ask.key, at)));
         }
         let mut order: BTreeSet<_> = (0..self.claims.len()).map(|tenant| self.standing(tenant)).collect();
-        while self.outcome.grants.len() < max {
+        while self.grants.len() < max {
             let Some((.., tenant)) = order.pop_first() else { break };
             // If no task of a tenant can be placed, the tenant is not served again in this pass.
             if self.serve(tenant, &mut heads[tenant]) {
                 order.insert(self.standing(tenant));
             }
         }
-        self.outcome
+        self.grants
     }
 
     /// The sort key of a tenant. The tenant with the smallest key is served next.
@@ -139,16 +127,14 @@ impl<'a, I: Iterator<Item = Ask>> Pass<'a, I> {
         while let Some(&(key, at)) = heads.first() {
             let placed = match self.place(at) {
                 Ok(node) => {
-                    self.outcome.grants.push(Granted { tenant, key, node });
+                    self.grants.push(Granted { tenant, key, node });
                     true
                 }
-                Err(Stuck::Group(why)) => {
-                    self.outcome.blocked[at] = Some(why);
+                Err(Stuck::Group) => {
                     heads.pop_first();
                     continue;
                 }
                 Err(Stuck::Ask) => {
-                    self.outcome.skipped.insert((at, key));
                     self.groups[at].head = None;
                     false
                 }
@@ -177,15 +163,15 @@ impl<'a, I: Iterator<Item = Ask>> Pass<'a, I> {
         let over = class
             .request
             .iter()
-            .find(|&&(resource, amount)| claim.used[resource].saturating_add(amount) > claim.limit[resource]);
-        if let Some(&(resource, _)) = over {
-            return Err(Stuck::Group(Why::Quota { resource }));
+            .any(|&(resource, amount)| claim.used[resource].saturating_add(amount) > claim.limit[resource]);
+        if over {
+            return Err(Stuck::Group);
         }
         let bound = ask.run.and_then(|run| self.pins.get(&run)).copied();
         let node = self
             .fit
             .best(group.class, class, bound.unwrap_or(group.pin), &group.except)
-            .ok_or(if bound.is_some() { Stuck::Ask } else { Stuck::Group(Why::NoFit) })?;
+            .ok_or(if bound.is_some() { Stuck::Ask } else { Stuck::Group })?;
 
         self.fit.take(node, class);
         if let (Some(run), None) = (ask.run, bound) {

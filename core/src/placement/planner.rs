@@ -133,11 +133,11 @@ impl Planner {
             }
         });
         let groups = groups.collect();
-        let outcome = Pass::new(&mut self.fit, &self.classes, claims, groups).run(max.min(TRANSITIONS_MAX));
+        let grants = Pass::new(&mut self.fit, &self.classes, claims, groups).run(max.min(TRANSITIONS_MAX));
         self.fit.sweep();
         // The grants are not applied yet, so the next pass reads these nodes from the state again.
-        self.dirty.extend(outcome.grants.iter().map(|grant| self.nodes[grant.node]));
-        self.placements(state, &outcome.grants)
+        self.dirty.extend(grants.iter().map(|grant| self.nodes[grant.node]));
+        self.placements(state, &grants)
     }
 
     /// Makes placements from grants. The lowest indexes that wait come first.

@@ -113,18 +113,6 @@ pub struct Leftover {
     /// The item's position in the tenant's queue.
     pub item: usize,
     pub count: u32,
-    pub why: Why,
-}
-
-/// Why tasks were not placed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// The tenant's limit of this resource is used up.
-    Quota { resource: usize },
-    /// No node can take the tasks now.
-    NoFit,
-    /// The pass has placed as many tasks as it may.
-    PassFull,
 }
 
 impl Executors {

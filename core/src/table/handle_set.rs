@@ -12,13 +12,12 @@ const BITS: u64 = u64::BITS as u64;
 #[derive(Debug, Clone)]
 pub struct HandleSet<K> {
     words: Slab<u64>,
-    len: usize,
     key: PhantomData<K>,
 }
 
 impl<K> Default for HandleSet<K> {
     fn default() -> Self {
-        HandleSet { words: Slab::default(), len: 0, key: PhantomData }
+        HandleSet { words: Slab::default(), key: PhantomData }
     }
 }
 
@@ -28,7 +27,6 @@ impl<K: Handle> HandleSet<K> {
         let before = self.words.get(word).copied().unwrap_or_default();
         if before & bit == 0 {
             self.words.insert(word, before | bit);
-            self.len += 1;
         }
     }
 
@@ -38,16 +36,10 @@ impl<K: Handle> HandleSet<K> {
         if before & bit == 0 {
             return;
         }
-        self.len -= 1;
         match before & !bit {
             0 => drop(self.words.remove(word)),
             left => drop(self.words.insert(word, left)),
         }
-    }
-
-    pub fn contains(&self, handle: K) -> bool {
-        let (word, bit) = place(handle);
-        self.words.get(word).is_some_and(|word| word & bit != 0)
     }
 
     /// Returns the handles in a range, in order. Looks at one word for each 64 handles of the range.
@@ -66,19 +58,11 @@ impl<K: Handle> HandleSet<K> {
     pub fn iter(&self) -> impl Iterator<Item = K> + '_ {
         self.words.iter().flat_map(|(at, word)| bits(*word).map(move |bit| K::from_number(at * BITS + bit)))
     }
-
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
 }
 
 impl<K: Handle> PartialEq for HandleSet<K> {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().eq(other.iter())
+        self.iter().eq(other.iter())
     }
 }
 
@@ -124,12 +108,11 @@ mod tests {
                     set.remove(handle);
                     model.remove(&handle);
                 }
-                prop_assert_eq!(set.contains(handle), insert);
+                prop_assert_eq!(set.iter().any(|found| found == handle), insert);
             }
             let range = TaskHandle(start)..TaskHandle(start + length);
             prop_assert!(set.range(range.clone()).eq(model.range(range).copied()));
             prop_assert!(set.iter().eq(model.iter().copied()));
-            prop_assert_eq!(set.len(), model.len());
         }
     }
 }

@@ -36,15 +36,6 @@ const SINK_FULL: Duration = Duration::from_millis(5);
 /// How long the engine may take to report that a container was killed for want of memory.
 const OOM_NEWS_WITHIN: Duration = Duration::from_millis(300);
 
-/// What the keeper wants of an attempt.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Wish {
-    /// The attempt must end, after this grace at most.
-    pub(super) stop: Option<Millis>,
-    /// Grows each time the container should be checked.
-    pub(super) looks: u64,
-}
-
 /// One attempt. Its async task ends with it, or with the executor.
 #[derive(Debug)]
 pub(super) struct Attempt {
@@ -53,7 +44,8 @@ pub(super) struct Attempt {
     pub(super) container: String,
     /// The cluster and registration for which it is started; `None` for an attempt that was started before.
     pub(super) home: Option<Home>,
-    pub(super) wish: watch::Receiver<Wish>,
+    /// `Some`: the keeper wants the attempt to end, after this grace at most. The container is checked each time this is sent.
+    pub(super) wish: watch::Receiver<Option<Millis>>,
     /// It was told to stop, so an exit code of 0 no longer means that the work is done.
     pub(super) stopped: bool,
     /// Ports of the node that lead to it.
@@ -114,7 +106,7 @@ impl Attempt {
         // `heard` is the stop that the container has received, `timed` the one whose grace is running.
         let (mut heard, mut timed) = (None, None);
         loop {
-            let wanted = self.wish.borrow_and_update().stop;
+            let wanted = *self.wish.borrow_and_update();
             if let Some(grace) = wanted.filter(|_| timed != wanted) {
                 let at = Instant::now() + Duration::from(grace);
                 kill_at = Some(kill_at.map_or(at, |earlier| earlier.min(at)));

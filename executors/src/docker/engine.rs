@@ -59,6 +59,15 @@ pub(super) enum Error {
 }
 
 impl Error {
+    fn new(what: &'static str, source: ClientError) -> Error {
+        match source {
+            ClientError::DockerResponseServerError { status_code: status, message } => {
+                Error::Refused { what, status, message: message.trim().to_owned() }
+            }
+            source => Error::Broken { what, source },
+        }
+    }
+
     /// Another try would end in the same way.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Error::Refused { status: 400..500, .. })
@@ -187,14 +196,8 @@ impl Engine {
         F: Future<Output = Result<T, ClientError>>,
     {
         let client = self.client()?;
-        match timeout(limit, make(client)).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(ClientError::DockerResponseServerError { status_code: status, message })) => {
-                Err(Error::Refused { what, status, message: message.trim().to_owned() })
-            }
-            Ok(Err(source)) => Err(Error::Broken { what, source }),
-            Err(_) => Err(Error::Late { what, limit }),
-        }
+        let answer = timeout(limit, make(client)).await.map_err(|_| Error::Late { what, limit })?;
+        answer.map_err(|source| Error::new(what, source))
     }
 
     /// Returns an image; `None` if the engine does not have it.
@@ -237,10 +240,7 @@ impl Engine {
                     }
                     tell(&progress);
                 }
-                Ok(Some(Err(ClientError::DockerResponseServerError { status_code: status, message }))) => {
-                    return Err(Error::Refused { what, status, message: message.trim().to_owned() });
-                }
-                Ok(Some(Err(source))) => return Err(Error::Broken { what, source }),
+                Ok(Some(Err(source))) => return Err(Error::new(what, source)),
                 Err(_) => return Err(Error::Late { what, limit: PULLING }),
             }
         }

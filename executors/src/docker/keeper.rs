@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::attempt::{Attempt, Wish};
+use super::attempt::Attempt;
 use super::engine::{self, Connection};
 use super::leashes::LeashKeeper;
 use super::recovery::Answer;
@@ -70,7 +70,7 @@ pub(super) struct Keeper {
     wake: Arc<Notify>,
     health: watch::Sender<Health>,
     tasks: JoinSet<Done>,
-    attempts: HashMap<AttemptHandle, watch::Sender<Wish>>,
+    attempts: HashMap<AttemptHandle, watch::Sender<Option<Millis>>>,
     /// The containers of attempts that are started and not yet acknowledged, by the attempts' names.
     held: BTreeMap<String, String>,
     /// Containers whose removal failed. It is tried again after each probe.
@@ -95,11 +95,10 @@ struct Gone;
 enum Done {
     /// The attempt is over, or nothing receives its events any more.
     Attempt(AttemptHandle),
-    Removed,
     /// The container could not be removed now.
     NotRemoved(String),
-    /// All events were sent.
-    Told,
+    /// Nothing follows from it.
+    Other,
     Probed(Health),
     /// The containers of this agent, and those left behind on its node.
     Listed(Result<Vec<ContainerSummary>, engine::Error>),
@@ -170,7 +169,7 @@ impl Keeper {
             Done::NotRemoved(container) => {
                 self.leaving.insert(container);
             }
-            Done::Removed | Done::Told => {}
+            Done::Other => {}
             Done::Probed(now) => self.has_probed(&now),
             Done::Listed(listed) => {
                 self.listing = false;
@@ -251,12 +250,12 @@ impl Keeper {
                 let (end, shared) = (ending::not_started(reason, Fault::Task), Arc::clone(&self.shared));
                 self.tasks.spawn(async move {
                     let _ = shared.emit(Event::Ended { attempt, end }).await;
-                    Done::Told
+                    Done::Other
                 });
             }
             Request::Stop { attempt, grace } => {
                 if let Some(wish) = self.attempts.get(&attempt) {
-                    wish.send_modify(|wish| wish.stop = Some(grace));
+                    wish.send_replace(Some(grace));
                 }
             }
             Request::Remove { name } => {
@@ -279,7 +278,7 @@ impl Keeper {
     fn attempt(&mut self, launch: Launch) -> (AttemptHandle, Attempt) {
         let handle = launch.attempt;
         let container = container::of_attempt(&self.shared.config, &launch);
-        let (sender, wish) = watch::channel(Wish::default());
+        let (sender, wish) = watch::channel(None);
         self.attempts.insert(handle, sender);
         self.held.insert(launch.name.clone(), container.clone());
         let (shared, home) = (Arc::clone(&self.shared), self.home);
@@ -317,7 +316,7 @@ impl Keeper {
                     break;
                 }
             }
-            Done::Told
+            Done::Other
         });
     }
 
@@ -335,7 +334,7 @@ impl Keeper {
         self.tasks.spawn(async move {
             let _permit = removing.acquire().await;
             match shared.engine.remove(&container).await {
-                Ok(()) => Done::Removed,
+                Ok(()) => Done::Other,
                 Err(error) => {
                     tracing::debug!(container, %error, "a container is removed later");
                     Done::NotRemoved(container)
@@ -350,8 +349,9 @@ impl Keeper {
         }
     }
 
+    /// Wakes every attempt, so that it checks its container.
     fn look_at_all(&self) {
-        self.attempts.values().for_each(|wish| wish.send_modify(|wish| wish.looks += 1));
+        self.attempts.values().for_each(|wish| wish.send_modify(|_| ()));
     }
 
     /// Lists all containers in the background, unless that is under way.
@@ -369,7 +369,7 @@ impl Keeper {
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
                 shared.config.images.tidy(&shared.engine).await;
-                Done::Told
+                Done::Other
             });
         }
     }

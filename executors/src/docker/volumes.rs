@@ -58,7 +58,7 @@ impl Places {
                 // A file system that cannot do it is shown as it is.
                 show(&config.shim_program, (path, &place), ids, Some(owner)).ok().map(|()| place)
             });
-            places.bind(shown.as_deref().unwrap_or(path), path, false);
+            places.mounts.push(bind(shown.as_deref().unwrap_or(path), path, false));
         }
         for volume in &launch.what.volumes {
             let from = config.dir.join(&volume.dir);
@@ -74,7 +74,7 @@ impl Places {
                 fs::create_dir_all(&from).map_err(|error| cannot(error.to_string()))?;
                 from
             };
-            places.bind(&source, Path::new(&volume.path), volume.read_only);
+            places.mounts.push(bind(&source, Path::new(&volume.path), volume.read_only));
         }
         Ok(places)
     }
@@ -84,16 +84,6 @@ impl Places {
         let place = self.dir.get_or_insert_with(|| config.places.join(&launch.name)).join(name);
         fs::create_dir_all(&place)?;
         Ok(place)
-    }
-
-    fn bind(&mut self, source: &Path, target: &Path, read_only: bool) {
-        self.mounts.push(Mount {
-            source: Some(source.display().to_string()),
-            target: Some(target.display().to_string()),
-            typ: Some(MountType::BIND),
-            read_only: Some(read_only),
-            ..Default::default()
-        });
     }
 }
 
@@ -139,4 +129,15 @@ fn show(
         .output()
         .map_err(|error| error.to_string())?;
     if done.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&done.stderr).trim().to_owned()) }
+}
+
+/// Shows a path of the node in a container.
+pub(super) fn bind(source: &Path, target: &Path, read_only: bool) -> Mount {
+    Mount {
+        source: Some(source.display().to_string()),
+        target: Some(target.display().to_string()),
+        typ: Some(MountType::BIND),
+        read_only: Some(read_only),
+        ..Default::default()
+    }
 }

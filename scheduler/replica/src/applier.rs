@@ -157,11 +157,6 @@ impl<M: StateMachine> Applier<M> {
         self.applied
     }
 
-    /// The members at the last applied entry.
-    pub fn membership(&self) -> &Arc<Membership> {
-        &self.membership
-    }
-
     fn header(&self) -> Header {
         Header {
             cluster: self.cluster,

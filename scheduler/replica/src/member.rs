@@ -215,10 +215,6 @@ impl<M: StateMachine> Member<M> {
         Ok(())
     }
 
-    pub fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
     /// The member's status as of the last turn.
     pub fn status(&self) -> &Status {
         self.driver.status()

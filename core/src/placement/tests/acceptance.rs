@@ -1,7 +1,6 @@
 //! Worked cases with exact numbers, by the names under which they are known.
 
 use super::*;
-use crate::placement::Why;
 
 #[test]
 fn a1_the_lowest_dominant_share_is_served_first() {
@@ -96,7 +95,7 @@ fn c2_a_tenant_with_limit_zero_gets_nothing_and_the_others_all() {
     let tenants = vec![none, some, other];
     let plan = plan(&Problem { nodes, classes: vec![class(&[1000, 512])], tenants, max: 99 });
     assert_eq!([0, 1, 2].map(|at| grants_of(&plan, at)), [0, 1, 1]);
-    assert_eq!(plan.leftover[0].why, Why::Quota { resource: 0 });
+    assert_eq!(plan.leftover[0].count, 9);
 }
 
 #[test]
@@ -106,8 +105,7 @@ fn c19_a_limit_is_used_to_the_last_and_never_exceeded() {
     let nodes = vec![host(&[64_000])];
     let plan = plan(&Problem { nodes, classes: vec![class(&[1000])], tenants: vec![only], max: 99 });
     assert_eq!(plan.grants.len(), 1);
-    let left = plan.leftover[0];
-    assert_eq!((left.count, left.why), (1, Why::Quota { resource: 0 }));
+    assert_eq!(plan.leftover[0].count, 1);
 }
 
 #[test]

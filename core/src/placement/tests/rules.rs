@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::placement::{Leftover, Why};
+use crate::placement::Leftover;
 
 /// What is left of nodes and limits after a plan, computed in the simplest way.
 struct Ledger {
@@ -153,7 +153,6 @@ proptest! {
                         && ledger.allows(&problem, left.tenant, item, node);
                     prop_assert!(!placeable, "{left:?} fits on {node}");
                 }
-                prop_assert_ne!(left.why, Why::PassFull);
             }
         }
     }
@@ -211,7 +210,7 @@ fn what_cannot_be_placed_holds_up_nothing_behind_it() {
     };
     let plan = plan(&problem);
     assert_eq!((grants_of(&plan, 0), grants_of(&plan, 1)), (1, 1));
-    assert_eq!(plan.leftover, [Leftover { tenant: 0, item: 0, count: 3, why: Why::NoFit }]);
+    assert_eq!(plan.leftover, [Leftover { tenant: 0, item: 0, count: 3 }]);
 }
 
 #[test]
@@ -225,7 +224,7 @@ fn the_first_placement_of_a_run_binds_its_other_tasks() {
     };
     let alone = plan(&problem);
     assert!(alone.grants.iter().all(|grant| grant.node == 0), "{alone:?}");
-    assert_eq!(alone.leftover, [Leftover { tenant: 0, item: 1, count: 1, why: Why::NoFit }]);
+    assert_eq!(alone.leftover, [Leftover { tenant: 0, item: 1, count: 1 }]);
 
     problem.nodes[0].shared = Some(3);
     problem.nodes[2].shared = Some(3);

@@ -47,10 +47,6 @@ pub(super) enum Error {
 impl Error {
     pub(super) fn fault(&self) -> Fault {
         match self {
-            Error::Image(images::Error::Engine(engine::Error::Refused { status: 400..500, .. })) => {
-                Fault::Task
-            }
-            Error::Image(images::Error::Engine(_)) => Fault::Node,
             Error::Image(images::Error::NotPulled { .. }) | Error::HostNetwork | Error::Rights(_) => {
                 Fault::Lacking
             }
@@ -60,8 +56,13 @@ impl Error {
             Error::Place(writable::Error::Make { source, .. }) => Fault::of_files(source),
             Error::Trace(_) | Error::Place(_) | Error::Upload(_) => Fault::Node,
             // A refusal is the task's fault; any other error is the engine's.
-            Error::Engine(engine::Error::Refused { status: 400..500, .. }) => Fault::Task,
-            Error::Engine(_) => Fault::Node,
+            Error::Engine(error) | Error::Image(images::Error::Engine(error)) => {
+                if error.is_final() {
+                    Fault::Task
+                } else {
+                    Fault::Node
+                }
+            }
             Error::NotStarted { fault, .. } => *fault,
             Error::Volume(volumes::Error::User(_)) => Fault::Task,
             Error::Devices(devices::Error::Part(_)) => Fault::Task,

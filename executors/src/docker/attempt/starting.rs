@@ -8,7 +8,7 @@ use berth_core::reason::EndReason;
 use berth_core::time::Timestamp;
 use berth_core::upload::UPLOAD_DIR;
 use berth_shim::record::Fault;
-use bollard::models::{ImageInspect, Mount, MountType};
+use bollard::models::ImageInspect;
 use nix::unistd::{Gid, Uid};
 use tokio::select;
 use tokio::sync::Semaphore;
@@ -72,7 +72,7 @@ impl Attempt {
         let mut wish = self.wish.clone();
         select! {
             found = self.shared.images.find(engine, image, how, &self.launch.dir) => Ok(found?),
-            Ok(_) = wish.wait_for(|wish| wish.stop.is_some()) => Err(Error::Stopped),
+            Ok(_) = wish.wait_for(Option::is_some) => Err(Error::Stopped),
         }
     }
 
@@ -139,27 +139,15 @@ impl Attempt {
             return Err(Error::Unfit("a container without a network has no `ports`".to_owned()));
         }
         host.network_mode = Some(network.to_owned());
-        host.mounts.get_or_insert_default().extend(shown.mounts.iter().cloned());
+        let mounts = host.mounts.get_or_insert_default();
+        mounts.extend(shown.mounts.iter().cloned());
         if let Some(name) = &self.launch.what.upload {
             let dir = config.uploads.join(name);
             let folder = spawn_blocking(move || uploads::folder(&dir)).await.expect("it does not panic");
-            host.mounts.get_or_insert_default().push(Mount {
-                source: Some(folder.map_err(Error::Upload)?.display().to_string()),
-                target: Some(UPLOAD_DIR.to_owned()),
-                typ: Some(MountType::BIND),
-                read_only: Some(true),
-                ..Default::default()
-            });
+            mounts.push(volumes::bind(&folder.map_err(Error::Upload)?, UPLOAD_DIR.as_ref(), true));
         }
         if let Some(secrets) = secrets {
-            let files = secrets.files().display().to_string();
-            host.mounts.get_or_insert_default().push(Mount {
-                source: Some(files.clone()),
-                target: Some(files),
-                typ: Some(MountType::BIND),
-                read_only: Some(true),
-                ..Default::default()
-            });
+            mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
         }
         ports::publish(&self.launch, &self.ports, &mut body);
         if let Some(home) = self.home {
@@ -167,7 +155,7 @@ impl Attempt {
         }
         engine.create(&self.container, body).await?;
         program::check(engine, &self.container, &self.launch, what, &own).await.map_err(Error::Unfit)?;
-        if self.wish.borrow().stop.is_some() {
+        if self.wish.borrow().is_some() {
             return Err(Error::Stopped);
         }
         if let Some(leashes) = &config.leashes {

@@ -42,18 +42,6 @@ impl<O> Default for Output<O> {
     }
 }
 
-impl<O> Output<O> {
-    pub fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-            && self.writes.is_empty()
-            && self.work.is_empty()
-            && self.answers.is_empty()
-            && self.fetch.is_none()
-            && !self.snapshot_wanted
-            && self.status.is_none()
-    }
-}
-
 /// A piece of work for the applier.
 #[derive(Debug, Clone)]
 pub enum Work {

@@ -17,7 +17,6 @@ use crate::wire;
 pub struct Tail {
     start: EntryId,
     entries: VecDeque<Entry>,
-    bytes: u64,
     first: RaftState,
     snapshot: Option<Described>,
     /// Set when raft asked for a snapshot and none was new enough.
@@ -34,9 +33,8 @@ struct Described {
 impl Tail {
     /// A log that begins after `start`.
     pub fn new(start: EntryId, entries: Vec<Entry>, hard_state: HardState, membership: &Membership) -> Self {
-        let bytes = entries.iter().map(wire::entry_bytes).sum();
         let first = RaftState::new(hard_state, membership.conf_state());
-        Self { start, entries: entries.into(), bytes, first, snapshot: None, wanted: Cell::new(false) }
+        Self { start, entries: entries.into(), first, snapshot: None, wanted: Cell::new(false) }
     }
 
     /// The entry before the first entry of the log.
@@ -60,17 +58,14 @@ impl Tail {
             self.last()
         );
         while self.last() >= first.index {
-            let dropped = self.entries.pop_back().expect("the log is longer");
-            self.bytes -= wire::entry_bytes(&dropped);
+            self.entries.pop_back().expect("the log is longer");
         }
-        self.bytes += entries.iter().map(wire::entry_bytes).sum::<u64>();
         self.entries.extend(entries.iter().cloned());
     }
 
     /// Drops the log, and continues after a snapshot that ends with `start`.
     pub fn reset(&mut self, start: EntryId) {
         self.entries.clear();
-        self.bytes = 0;
         self.start = start;
     }
 
@@ -118,7 +113,6 @@ impl Tail {
         }
         while self.start.index < cut.index {
             let dropped = self.entries.pop_front().expect("the cut is inside the log");
-            self.bytes -= wire::entry_bytes(&dropped);
             self.start = EntryId { term: dropped.term, index: dropped.index };
         }
         Some(cut)
@@ -127,11 +121,6 @@ impl Tail {
     /// Whether raft has asked for a missing snapshot since the last call.
     pub fn take_wanted(&self) -> bool {
         self.wanted.replace(false)
-    }
-
-    /// The size of all entries in memory.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
     }
 
     fn position(&self, index: u64) -> usize {
