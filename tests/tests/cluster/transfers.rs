@@ -268,7 +268,18 @@ fn a_task_waits_for_its_files_and_what_follows_waits_for_the_result() {
         .await?;
         fs::write(place.join("2"), "b\n")?;
         says(&cluster.berth(&["run", "wait", "load"])?, 0, &["succeeded"])?;
-        says(&cluster.berth(&["logs", "load", "--task", "last"])?, 0, &["a\nb\n"])
+        says(&cluster.berth(&["logs", "load", "--task", "last"])?, 0, &["a\nb\n"])?;
+        if Uid::effective().is_root() {
+            for (path, code, words) in
+                [(format!("{shown}/*.lock"), 0, "succeeded"), ("/srv/lock".into(), 20, "do not see")]
+            {
+                let task = format!("{{ name: look, wait: {{ for: {{ absent: '{path}' }}, timeout: 1s }} }}");
+                let spec = format!("apiVersion: berth/v1\nkind: Job\nname: lock\ntasks: [{task}]\n");
+                fs::write(cluster.path().join("lock.yaml"), spec)?;
+                says(&cluster.berth(&["job", "run", "lock.yaml", "--wait"])?, code, &[words])?;
+            }
+        }
+        Ok(())
     });
 }
 
