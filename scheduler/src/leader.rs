@@ -31,7 +31,7 @@ use berth_core::event::{Event, EventId};
 use berth_core::id::{ClusterId, NodeHandle};
 use berth_core::model::NodeState;
 use berth_core::time::{Millis, Timestamp};
-use berth_proto::agent;
+use berth_proto::agent::{self, refused::Code};
 use berth_replica::entry::EntryId;
 use prost::bytes::Bytes;
 
@@ -233,10 +233,10 @@ impl Leader {
             match goes_on {
                 true => self.send_all(connection),
                 false => {
-                    let stale = agent::refused::Code::StaleEpoch;
-                    self.perform(
+                    self.refuse(
                         connection,
-                        Step::refuse(stale, "the node's registration is no longer the same; say hello again"),
+                        Code::StaleEpoch,
+                        "the node's registration is no longer the same; say hello again",
                     );
                 }
             }
@@ -278,10 +278,10 @@ impl Leader {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         if session.served().is_some_and(|(node, _)| self.duties.gives_up(node)) {
             // An acknowledged heartbeat would tell the agent that its attempts may continue.
-            let stale = agent::refused::Code::StaleEpoch;
-            return self.perform(
+            return self.refuse(
                 connection,
-                Step::refuse(stale, "the node is being declared lost; say hello again"),
+                Code::StaleEpoch,
+                "the node is being declared lost; say hello again",
             );
         }
         let presence = |node: NodeHandle| Presence {
@@ -311,10 +311,7 @@ impl Leader {
             }
             Step::Report(report) if self.delayed.holds(connection) => {
                 // The report must wait behind those that already wait.
-                if !self.delayed.push(connection, *report, self.looked) {
-                    let closed = agent::refused::Code::Closed;
-                    self.perform(connection, Step::refuse(closed, "too many reports wait; dial again"));
-                }
+                self.delay(connection, *report, self.looked);
             }
             Step::Report(report) => self.propose_reports(connection, report),
             Step::Refuse(refused) => {
@@ -322,6 +319,17 @@ impl Leader {
                 self.outputs.push(Output::Close(connection));
                 self.close(connection);
             }
+        }
+    }
+
+    fn refuse(&mut self, connection: ConnectionId, code: Code, message: &str) {
+        self.perform(connection, Step::refuse(code, message));
+    }
+
+    /// Lets a report wait. Ends the session if too many do.
+    fn delay(&mut self, connection: ConnectionId, report: NodeReport, until: Millis) {
+        if !self.delayed.push(connection, report, until) {
+            self.refuse(connection, Code::Closed, "too many reports wait; dial again");
         }
     }
 
@@ -349,16 +357,15 @@ impl Leader {
         let record = self.view.state.tables().nodes.get(node);
         let Some(reported) = record.filter(|record| record.epoch == epoch).map(|record| record.reported)
         else {
-            let stale = agent::refused::Code::StaleEpoch;
-            return self
-                .perform(connection, Step::refuse(stale, "the node has registered anew; say hello again"));
+            return self.refuse(
+                connection,
+                Code::StaleEpoch,
+                "the node has registered anew; say hello again",
+            );
         };
         self.processes.insert(node, process);
         if let Some(older) = self.serving.insert(node, connection).filter(|older| *older != connection) {
-            self.perform(
-                older,
-                Step::refuse(agent::refused::Code::Replaced, "a newer session of this node has begun"),
-            );
+            self.refuse(older, Code::Replaced, "a newer session of this node has begun");
             self.serving.insert(node, connection);
         }
         self.duties.silences.welcomed(node, Millis(self.hold_ms()), self.looked);

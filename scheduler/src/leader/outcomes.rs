@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_core::id::NodeEpoch;
 use berth_core::reply::{Applied, Refusal, Reply};
 use berth_core::time::Millis;
-use berth_proto::agent;
+use berth_proto::agent::{self, refused::Code};
 use berth_replica::entry::EntryId;
 
 use super::exchange::{ConnectionId, NotApplied, Ticket};
@@ -32,9 +32,8 @@ impl Leader {
             }
             (Purpose::Reports(connection, report), Err(NotApplied::Busy { retry_after })) => {
                 let until = Millis(now.steady.0 + retry_after.0);
-                if self.sessions.contains_key(&connection) && !self.delayed.push(connection, *report, until) {
-                    let closed = agent::refused::Code::Closed;
-                    self.perform(connection, Step::refuse(closed, "too many reports wait; dial again"));
+                if self.sessions.contains_key(&connection) {
+                    self.delay(connection, *report, until);
                 }
             }
             (Purpose::Registration(connection) | Purpose::Reports(connection, _), Err(error)) => {
@@ -56,14 +55,9 @@ impl Leader {
                     Step::Nothing
                 }
             }
-            Reply::Refused(Refusal::Full { .. }) => {
-                Step::refuse(agent::refused::Code::Full, "too many nodes")
-            }
+            Reply::Refused(Refusal::Full { .. }) => Step::refuse(Code::Full, "too many nodes"),
             Reply::Refused(refusal @ Refusal::NodeRemoved(_)) => Step::removed(&refusal.to_string()),
-            other => Step::refuse(
-                agent::refused::Code::Invalid,
-                &format!("the registration was not taken: {other:?}"),
-            ),
+            other => Step::refuse(Code::Invalid, &format!("the registration was not taken: {other:?}")),
         };
         self.perform(connection, step);
     }
@@ -77,11 +71,9 @@ impl Leader {
             Reply::Refused(Refusal::StaleEpoch) if session.outruns(epoch) => Step::Nothing,
             Reply::Refused(Refusal::ReportMissing { .. }) => {
                 // When the agent dials again, the welcome tells it from which report on to send again.
-                Step::refuse(agent::refused::Code::Closed, "a report is missing; dial again")
+                Step::refuse(Code::Closed, "a report is missing; dial again")
             }
-            _ => {
-                Step::refuse(agent::refused::Code::StaleEpoch, "the node has another epoch; say hello again")
-            }
+            _ => Step::refuse(Code::StaleEpoch, "the node has another epoch; say hello again"),
         };
         self.perform(connection, step);
     }
@@ -89,16 +81,13 @@ impl Leader {
 
 /// The answer to an agent whose proposal was not applied.
 fn refusal_of(error: NotApplied) -> Step {
-    let code = match error {
+    let retry_after = match error {
         NotApplied::TooLarge => {
-            return Step::refuse(
-                agent::refused::Code::Invalid,
-                "this is more than fits into one entry of the log",
-            );
+            return Step::refuse(Code::Invalid, "this is more than fits into one entry of the log");
         }
-        // The agent dials again, finds the new leader, and repeats what was not acknowledged.
-        NotApplied::Busy { .. } | NotApplied::Deposed => agent::refused::Code::Closed,
+        NotApplied::Busy { retry_after } => retry_after,
+        NotApplied::Deposed => Millis(0),
     };
-    let retry_after = if let NotApplied::Busy { retry_after } = error { retry_after } else { Millis(0) };
-    Step::refuse_for(code, "the server could not take it; dial again", retry_after.0)
+    // The agent dials again, finds the new leader, and repeats what was not acknowledged.
+    Step::refuse_for(Code::Closed, "the server could not take it; dial again", retry_after.0)
 }
