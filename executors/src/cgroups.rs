@@ -2,25 +2,25 @@
 //!
 //! Tasks run in `<root>/attempts/<attempt name>`, and their shims in `<root>/shims`. [`berth_shim::group`]
 //! reads, freezes and kills groups, because shims do that too.
+//!
+//! With cgroup v2 a task has one group. With v1 it has one in each hierarchy that limits it, and on a hybrid machine
+//! one more in the v2 tree, which lists its processes and kills them all at once.
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use berth_shim::group::Groups;
 
 pub use mounts::Mounts;
-pub use v1::V1;
-pub use v2::V2;
+use mounts::NEEDED;
 
 mod controllers;
 mod mounts;
 #[cfg(test)]
 mod tests;
-mod v1;
-mod v2;
 
 /// The directory of the tasks' groups, below the root group. It is not called `tasks`, because in cgroup v1
 /// every group has a file of that name.
@@ -81,65 +81,12 @@ pub enum Error {
     Unavailable(String),
 }
 
-/// The control groups of this machine.
-pub trait Cgroups: fmt::Debug + Send + Sync {
-    fn mode(&self) -> Mode;
-
-    /// Makes the group of an attempt and sets its limits.
-    ///
-    /// # Errors
-    /// [`Error::Exists`] when the attempt has a group already. Otherwise the kernel refused something, and
-    /// nothing is left behind.
-    fn create(&self, name: &str, limits: &GroupLimits) -> Result<Groups, Error>;
-
-    /// The directories of an attempt's group, whether or not they exist.
-    fn groups(&self, name: &str) -> Groups;
-
-    /// Removes the group of an attempt. A group that does not exist counts as removed. Returns false when the
-    /// group is still in use: a dead process can stay in it for a moment, so try again later.
-    ///
-    /// # Errors
-    /// The kernel refuses for another reason.
-    fn remove(&self, name: &str) -> Result<bool, Error> {
-        remove(&self.groups(name))
-    }
-
-    /// The attempts that have a group.
-    ///
-    /// # Errors
-    /// The groups cannot be read.
-    fn names(&self) -> Result<Vec<String>, Error>;
-
-    /// The groups to which shims move to leave the agent's own group.
-    fn shim_groups(&self) -> Vec<PathBuf>;
-
-    /// A group of the v2 tree without limits, in which a process can start as a test; `None` when there is no
-    /// such tree.
-    fn trial_group(&self) -> Option<PathBuf>;
-
-    /// The agent's own group in each hierarchy; at least one.
-    fn roots(&self) -> Vec<PathBuf>;
-
-    /// The agent's own group in the first hierarchy.
-    fn root(&self) -> PathBuf {
-        self.roots().swap_remove(0)
-    }
-
-    /// Removes the agent's own groups if they are empty.
-    fn remove_root(&self) {
-        for root in self.roots() {
-            // A group that is in use stays, and so do those above it.
-            for group in [root.join(TASKS), root.join(SHIMS), root] {
-                let _ = std::fs::remove_dir(group);
-            }
-        }
-    }
-}
-
-/// Locks a group for one process, until the file is closed; `None` when another process holds the lock.
-pub(crate) fn lock(group: &Path) -> Option<File> {
-    let file = File::open(group).ok()?;
-    file.try_lock().ok().map(|()| file)
+/// The control groups of an agent.
+#[derive(Debug)]
+pub struct Cgroups {
+    mode: Mode,
+    /// The agent's own group in each hierarchy.
+    roots: Groups,
 }
 
 /// Uses the control groups of this machine, below the group `root` (a path below the mount, such as `berth`).
@@ -147,53 +94,142 @@ pub(crate) fn lock(group: &Path) -> Option<File> {
 ///
 /// # Errors
 /// [`Error::Unavailable`] and others, in words for an operator.
-pub fn detect(root: &str) -> Result<Arc<dyn Cgroups>, Error> {
+pub fn detect(root: &str) -> Result<Cgroups, Error> {
     let mounts = Mounts::read()?;
-    match mounts.mode() {
-        Ok(Mode::V2) => Ok(Arc::new(V2::new(&mounts, root)?)),
-        Ok(Mode::V1 | Mode::Hybrid) => Ok(Arc::new(V1::new(&mounts, root)?)),
-        Err(missing) => Err(Error::Unavailable(missing)),
+    Cgroups::new(mounts.mode().map_err(Error::Unavailable)?, &mounts, root)
+}
+
+impl Cgroups {
+    pub(crate) fn new(mode: Mode, mounts: &Mounts, root: &str) -> Result<Cgroups, Error> {
+        let mut all = Groups { unified: mounts.unified.clone(), v1: mounts.v1.clone() };
+        all.v1.retain(|name, _| match mode {
+            Mode::V2 => false,
+            // The v2 tree is better at counting and freezing.
+            Mode::Hybrid => NEEDED.contains(&name.as_str()),
+            Mode::V1 => NEEDED.contains(&name.as_str()) || name == "cpuacct" || name == "freezer",
+        });
+        let roots = below(&all, Path::new(root.trim_start_matches('/')));
+        for path in roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS)]) {
+            fs::create_dir_all(&path).map_err(|source| Error::Create { path, source })?;
+        }
+        if let (Mode::V2, Some(mount), Some(root)) = (mode, &mounts.unified, &roots.unified) {
+            let tasks = root.join(TASKS);
+            let above: Vec<&Path> = tasks.ancestors().take_while(|path| path.starts_with(mount)).collect();
+            for path in above.into_iter().rev() {
+                controllers::hand_down(path, &NEEDED)?;
+                if mounts.unified_controllers.iter().any(|offered| offered == "io") {
+                    // A service manager may keep this one for itself.
+                    let _ = controllers::hand_down(path, &["io"]);
+                }
+            }
+        }
+        Ok(Cgroups { mode, roots })
+    }
+
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// Makes the group of an attempt and sets its limits.
+    ///
+    /// # Errors
+    /// [`Error::Exists`] when the attempt has a group already. Otherwise the kernel refused something, and
+    /// nothing is left behind.
+    pub fn create(&self, name: &str, limits: &GroupLimits) -> Result<Groups, Error> {
+        let groups = self.groups(name);
+        // Controllers that are mounted together have one directory.
+        let made = BTreeSet::from_iter(groups.paths()).into_iter().try_for_each(make);
+        match made.and_then(|()| controllers::limit(&groups, limits)) {
+            Ok(()) => Ok(groups),
+            // The group belongs to something else and must not be touched.
+            Err(error @ Error::Exists { .. }) => Err(error),
+            Err(error) => {
+                // The first error is the one to report.
+                let _ = self.remove(name);
+                Err(error)
+            }
+        }
+    }
+
+    /// The directories of an attempt's group, whether or not they exist.
+    pub fn groups(&self, name: &str) -> Groups {
+        below(&self.roots, &Path::new(TASKS).join(name))
+    }
+
+    /// Removes the group of an attempt. A group that does not exist counts as removed. Returns false when the
+    /// group is still in use: a dead process can stay in it for a moment, so try again later.
+    ///
+    /// # Errors
+    /// The kernel refuses for another reason.
+    pub fn remove(&self, name: &str) -> Result<bool, Error> {
+        let mut removed = true;
+        for path in self.groups(name).paths() {
+            match fs::remove_dir(path) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => removed = false,
+                Err(source) => return Err(Error::Remove { path: path.to_owned(), source }),
+            }
+        }
+        Ok(removed)
+    }
+
+    /// The attempts that have a group.
+    ///
+    /// # Errors
+    /// The groups cannot be read.
+    pub fn names(&self) -> Result<Vec<String>, Error> {
+        let mut names = BTreeSet::new();
+        for path in self.roots.paths().map(|root| root.join(TASKS)) {
+            let error = |source| Error::List { path: path.clone(), source };
+            for entry in fs::read_dir(&path).map_err(error)? {
+                let entry = entry.map_err(error)?;
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    names.extend(entry.file_name().into_string());
+                }
+            }
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    /// The groups to which shims move to leave the agent's account of memory. With v1, service managers track processes
+    /// in a hierarchy of their own, and a unit with `KillMode=process` leaves them alone.
+    pub(crate) fn shim_groups(&self) -> Vec<PathBuf> {
+        Vec::from_iter(self.roots.of("memory").map(|root| root.join(SHIMS)))
+    }
+
+    /// A group of the v2 tree without limits, in which a process can start as a test; `None` when there is no
+    /// such tree.
+    pub(crate) fn trial_group(&self) -> Option<PathBuf> {
+        self.roots.unified.as_ref().map(|root| root.join(SHIMS))
+    }
+
+    /// Locks the groups for one process, until the file is closed; `None` when another process holds the lock.
+    pub(crate) fn lock(&self) -> Option<File> {
+        let file = File::open(self.roots.of("cpu")?).ok()?;
+        file.try_lock().ok().map(|()| file)
+    }
+
+    /// Removes the agent's own groups if they are empty.
+    pub fn remove_root(&self) {
+        for group in self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]) {
+            // A group that is in use stays, and so do those above it.
+            let _ = fs::remove_dir(group);
+        }
+    }
+}
+
+fn below(groups: &Groups, path: &Path) -> Groups {
+    Groups {
+        unified: groups.unified.as_ref().map(|group| group.join(path)),
+        v1: groups.v1.iter().map(|(controller, group)| (controller.clone(), group.join(path))).collect(),
     }
 }
 
 /// Makes a directory that must not exist yet.
 fn make(path: &Path) -> Result<(), Error> {
-    std::fs::create_dir(path).map_err(|source| match source.kind() {
+    fs::create_dir(path).map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => Error::Exists { path: path.to_owned() },
         _ => Error::Create { path: path.to_owned(), source },
     })
-}
-
-/// Makes a directory and those above it, where they are missing.
-fn make_all(path: &Path) -> Result<(), Error> {
-    std::fs::create_dir_all(path).map_err(|source| Error::Create { path: path.to_owned(), source })
-}
-
-fn remove(groups: &Groups) -> Result<bool, Error> {
-    let mut removed = true;
-    for path in groups.paths() {
-        match std::fs::remove_dir(path) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => removed = false,
-            Err(source) => return Err(Error::Remove { path: path.to_owned(), source }),
-        }
-    }
-    Ok(removed)
-}
-
-/// The names of the directories in a directory.
-fn children(path: &Path) -> Result<Vec<String>, Error> {
-    let error = |source| Error::List { path: path.to_owned(), source };
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(error)? {
-        let entry = entry.map_err(error)?;
-        if entry.file_type().is_ok_and(|kind| kind.is_dir())
-            && let Ok(name) = entry.file_name().into_string()
-        {
-            names.push(name);
-        }
-    }
-    names.sort();
-    Ok(names)
 }

@@ -120,8 +120,8 @@ impl Machine {
     }
 
     /// The control groups, if there are any that can be used.
-    fn cgroups(&self) -> Option<&dyn Cgroups> {
-        self.isolation.cgroups.as_deref()
+    fn cgroups(&self) -> Option<&Cgroups> {
+        self.isolation.cgroups.as_ref()
     }
 }
 
@@ -194,7 +194,7 @@ impl ExecExecutor {
     /// on the machine has other attempts, and must not touch those of the first.
     fn owns_groups(&mut self) -> bool {
         if self.ownership.is_none() {
-            self.ownership = self.machine.cgroups().and_then(|cgroups| cgroups::lock(&cgroups.root()));
+            self.ownership = self.machine.cgroups().and_then(Cgroups::lock);
         }
         self.ownership.is_some()
     }

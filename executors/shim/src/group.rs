@@ -63,6 +63,11 @@ impl Groups {
         self.unified.iter().chain(self.v1.values()).map(PathBuf::as_path)
     }
 
+    /// The directory with the files of a controller.
+    pub fn of(&self, controller: &str) -> Option<&Path> {
+        self.v1.get(controller).or(self.unified.as_ref()).map(PathBuf::as_path)
+    }
+
     /// The pids in the group, without those that this pid namespace cannot see.
     ///
     /// # Errors
@@ -130,7 +135,23 @@ impl Groups {
 
     /// Reads the counters. A counter that cannot be read is zero.
     pub fn usage(&self) -> Usage {
-        if self.v1.is_empty() { self.usage_v2() } else { self.usage_v1() }
+        let file = |controller, name| self.of(controller).map(|dir| dir.join(name)).unwrap_or_default();
+        let (now, peak, events) = match self.v1.is_empty() {
+            true => ("memory.current", "memory.peak", "memory.events"),
+            false => ("memory.usage_in_bytes", "memory.max_usage_in_bytes", "memory.oom_control"),
+        };
+        let memory = number(&file("memory", now));
+        Usage {
+            memory,
+            // Before Linux 5.19, v2 has no peak. The present use is then the best value.
+            memory_peak: number(&file("memory", peak)).max(memory),
+            cpu_us: match &self.unified {
+                Some(group) => counter_in(&group.join("cpu.stat"), "usage_usec"),
+                None => number(&file("cpuacct", "cpuacct.usage")) / 1000,
+            },
+            pids: number(&file("pids", "pids.current")),
+            oom_kills: counter_in(&file("memory", events), "oom_kill"),
+        }
     }
 
     /// Reads all counters that say something of a running task.
@@ -186,37 +207,6 @@ impl Groups {
         // The group is thawed after an error too, because a frozen process can never end.
         let thawed = if frozen { self.freeze(false) } else { Ok(()) };
         killed.and(thawed)
-    }
-
-    fn usage_v2(&self) -> Usage {
-        let Some(group) = &self.unified else { return Usage::default() };
-        let memory = number(&group.join("memory.current"));
-        Usage {
-            memory,
-            // Before Linux 5.19 there is no peak. The present use is then the best value.
-            memory_peak: number(&group.join("memory.peak")).max(memory),
-            cpu_us: counter_in(&group.join("cpu.stat"), "usage_usec"),
-            pids: number(&group.join("pids.current")),
-            oom_kills: counter_in(&group.join("memory.events"), "oom_kill"),
-        }
-    }
-
-    fn usage_v1(&self) -> Usage {
-        let mut usage = Usage::default();
-        if let Some(group) = self.v1.get("memory") {
-            usage.memory = number(&group.join("memory.usage_in_bytes"));
-            usage.memory_peak = number(&group.join("memory.max_usage_in_bytes"));
-            usage.oom_kills = counter_in(&group.join("memory.oom_control"), "oom_kill");
-        }
-        if let Some(group) = self.v1.get("pids") {
-            usage.pids = number(&group.join("pids.current"));
-        }
-        usage.cpu_us = match (&self.unified, self.v1.get("cpuacct")) {
-            (Some(group), _) => counter_in(&group.join("cpu.stat"), "usage_usec"),
-            (None, Some(group)) => number(&group.join("cpuacct.usage")) / 1000,
-            (None, None) => 0,
-        };
-        usage
     }
 }
 

@@ -316,7 +316,7 @@ impl Prepared {
 
     fn report(&self, step: Step, errno: Errno) {
         let mut bytes = [0; 8];
-        bytes[..4].copy_from_slice(&step.number().to_le_bytes());
+        bytes[..4].copy_from_slice(&(step as i32).to_le_bytes());
         bytes[4..].copy_from_slice(&(errno as i32).to_le_bytes());
         let _ = write(&self.failure, &bytes);
     }

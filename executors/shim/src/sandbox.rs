@@ -47,21 +47,7 @@ impl Step {
     ];
 
     pub(crate) fn from_number(number: i32) -> Option<Step> {
-        Step::ALL.into_iter().find(|step| step.number() == number)
-    }
-
-    pub(crate) fn number(self) -> i32 {
-        match self {
-            Step::JoinGroup => 1,
-            Step::Fork => 2,
-            Step::Session => 3,
-            Step::WorkDir => 4,
-            Step::Exec => 5,
-            Step::Root => 6,
-            Step::User => 7,
-            Step::Filter => 8,
-            Step::Fetch => 9,
-        }
+        Step::ALL.into_iter().find(|step| *step as i32 == number)
     }
 }
 

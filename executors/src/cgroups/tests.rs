@@ -31,10 +31,10 @@ fn the_mode_follows_from_where_the_controllers_are() {
 }
 
 /// A directory in place of the v2 mount. It gets the names and values that would reach the kernel.
-fn v2() -> (tempfile::TempDir, V2) {
+fn v2() -> (tempfile::TempDir, Cgroups) {
     let dir = tempfile::tempdir().unwrap();
     let mounts = Mounts { unified: Some(dir.path().into()), ..Mounts::default() };
-    let cgroups = V2::new(&mounts, "a/berth").unwrap();
+    let cgroups = Cgroups::new(Mode::V2, &mounts, "a/berth").unwrap();
     (dir, cgroups)
 }
 
@@ -64,7 +64,7 @@ fn v2_limits_are_written_to_the_groups_files() {
 fn v1_limits_are_written_in_each_hierarchy() {
     let dir = tempfile::tempdir().unwrap();
     let mut mounts = Mounts::parse(&HYBRID.replace("/sys/fs/cgroup", dir.path().to_str().unwrap()));
-    let hybrid = V1::new(&mounts, "berth").unwrap();
+    let hybrid = Cgroups::new(mounts.mode().unwrap(), &mounts, "berth").unwrap();
     assert_eq!(hybrid.mode(), Mode::Hybrid);
     let groups = hybrid.create("t", &LIMITS).unwrap();
     assert_eq!(groups.v1.keys().collect::<Vec<_>>(), ["cpu", "memory", "pids"]);
@@ -76,7 +76,7 @@ fn v1_limits_are_written_in_each_hierarchy() {
     assert_eq!(read("pids", "pids.max"), "64");
     assert_eq!(hybrid.names().unwrap(), ["t"]);
     mounts.unified = None;
-    let v1 = V1::new(&mounts, "other").unwrap();
+    let v1 = Cgroups::new(mounts.mode().unwrap(), &mounts, "other").unwrap();
     assert_eq!(v1.mode(), Mode::V1);
     let groups = v1.create("t", &LIMITS).unwrap();
     assert_eq!(groups.v1["cpu"], groups.v1["cpuacct"]);

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 
 use berth_shim::{KERNEL_MIN, Probe};
 use nix::unistd::geteuid;
@@ -17,7 +16,7 @@ use crate::networks::Networks;
 /// The isolation that tasks get.
 #[derive(Debug)]
 pub(super) struct Isolation {
-    pub(super) cgroups: Option<Arc<dyn Cgroups>>,
+    pub(super) cgroups: Option<Cgroups>,
     pub(super) namespaces: bool,
     /// Tasks have a root directory and a user of their own.
     pub(super) sandbox: bool,
@@ -86,10 +85,7 @@ impl Isolation {
 
     /// Returns the isolation that follows from the control groups, if they are wanted, and from the test with
     /// a shim.
-    fn of(
-        found: Option<Result<Arc<dyn Cgroups>, cgroups::Error>>,
-        probe: Result<Probe, String>,
-    ) -> Isolation {
+    fn of(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, String>) -> Isolation {
         let unusable = match &probe {
             Ok(Probe { kernel: true, .. }) => None,
             Ok(_) => Some(format!(
@@ -167,14 +163,14 @@ fn kernel_release() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroups::{Mounts, V2};
+    use crate::cgroups::{Mode, Mounts};
 
     const ALL: Probe = Probe { kernel: true, namespaces: true, birth_in_group: true, sandbox: true };
 
     fn isolation(probe: Result<Probe, String>) -> Isolation {
         let dir = tempfile::tempdir().unwrap();
         let mounts = Mounts { unified: Some(dir.path().into()), ..Mounts::default() };
-        Isolation::of(Some(Ok(Arc::new(V2::new(&mounts, "berth").unwrap()))), probe)
+        Isolation::of(Some(Cgroups::new(Mode::V2, &mounts, "berth")), probe)
     }
 
     #[test]

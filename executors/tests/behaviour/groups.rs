@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use berth_executors::cgroups::{self, Cgroups, GroupLimits, Mode};
@@ -29,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A group for one case.
 struct Group {
-    cgroups: Arc<dyn Cgroups>,
+    cgroups: Cgroups,
     name: &'static str,
     groups: Groups,
 }
