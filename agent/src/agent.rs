@@ -53,6 +53,7 @@ mod line;
 mod log_stream;
 mod meters;
 mod performing;
+mod restored;
 mod run_dirs;
 mod seat;
 mod secrets;
@@ -222,10 +223,11 @@ impl fmt::Debug for Parts {
 ///
 /// # Errors
 /// See [`Error`].
-pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHandle, Error> {
+pub fn start(mut config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHandle, Error> {
     if config.servers.is_empty() {
         return Err(Error::NoServers);
     }
+    config.bearer.epoch = restored::known_epoch(&config.data_dir);
     let inventory = inventory(&config)?;
     let offered: BTreeSet<ExecutorKind> = parts.executors.iter().map(|executor| executor.kind()).collect();
     let health = parts.executors.iter().flat_map(|executor| executor.offers());

@@ -35,6 +35,7 @@ use records::{Forgotten, Head, Reported};
 
 mod frame;
 mod records;
+pub mod traces;
 #[cfg(test)]
 mod tests;
 

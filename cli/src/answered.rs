@@ -4,16 +4,17 @@
 use std::fs;
 use std::path::PathBuf;
 
-fn path() -> Option<PathBuf> {
+/// A file in which commands leave something for later ones.
+pub(crate) fn cache_file(name: &str) -> Option<PathBuf> {
     let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let dir = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")))?;
-    Some(dir.join("berth").join("answered"))
+    Some(dir.join("berth").join(name))
 }
 
 /// The servers, with the one first that has answered last.
 pub(crate) fn first(mut servers: Vec<String>) -> Vec<String> {
     if servers.len() > 1
-        && let Some(known) = path().and_then(|path| fs::read_to_string(path).ok())
+        && let Some(known) = cache_file("answered").and_then(|path| fs::read_to_string(path).ok())
         && let Some(at) = servers.iter().position(|server| is_same(server, known.trim()))
     {
         servers[..=at].rotate_right(1);
@@ -23,7 +24,7 @@ pub(crate) fn first(mut servers: Vec<String>) -> Vec<String> {
 
 /// Notes that this server has answered.
 pub(crate) fn remember(server: &str) {
-    let Some(path) = path() else { return };
+    let Some(path) = cache_file("answered") else { return };
     if fs::read_to_string(&path).is_ok_and(|known| known == server) {
         return;
     }

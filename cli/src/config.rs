@@ -10,7 +10,7 @@ use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
 pub(crate) use berth_executors::policy::Policy;
-use berth_scheduler::server::KEYS;
+use berth_scheduler::config::KEYS;
 use serde::{Deserialize, Serialize};
 
 use crate::contexts::SERVER_VARIABLE;

@@ -171,6 +171,14 @@ pub(crate) async fn server(
     let own = OwnKey::create().map_err(unusable)?;
     let (mut letter, member) =
         word.ask(None, async |client| client.join_server(address, known, &own).await).await?;
+    if known.is_some() && begun.is_none() && letter.statement.is_some() {
+        return Err(Failure::new(
+            Exit::QuotaOrConflict,
+            None,
+            "this server is from before the cluster was restored",
+        )
+        .help("move its data directory aside, and let it join anew"));
+    }
     // With its certificate the server is one of them, and gets what all of them have.
     let unfinished = dir.join(UNFINISHED);
     let keys = Arc::new(Keys::keep(&unfinished, &own, &letter).map_err(unusable)?);

@@ -27,6 +27,7 @@ mod words;
 mod view;
 
 mod answered;
+mod known_epoch;
 mod contexts;
 mod copier;
 mod global;

@@ -8,6 +8,7 @@ use crate::answered;
 use crate::contexts::Contexts;
 use crate::failure::Failure;
 use crate::global::{DEFAULT_SERVER, Global};
+use crate::known_epoch;
 use crate::local;
 use crate::output::Output;
 use crate::span::Span;
@@ -72,7 +73,8 @@ impl Session {
         let deadline = timeout.unwrap_or(DEADLINE);
         let config = Config::new(answered::first(servers)).deadline(deadline);
         let token = self.global.token().or(token);
-        Ok(Config { token, refusals: timeout.unwrap_or(REFUSALS), ..config })
+        let epoch = known_epoch::load(token.as_deref());
+        Ok(Config { token, epoch, refusals: timeout.unwrap_or(REFUSALS), ..config })
     }
 
     /// Says, after a moment, whose answer this command waits for, if no server has answered yet.
@@ -83,9 +85,10 @@ impl Session {
         self.output.say(&format!("no answer yet from {servers}; asking again"));
     }
 
-    /// Keeps in mind which of several servers has answered, so that the next command asks it first.
+    /// Keeps in mind which of several servers has answered, so that the next command asks it first, and its epoch.
     pub(crate) fn remember_who_answered(&self) {
         let Some(client) = self.client.get().filter(|client| client.has_answered()) else { return };
+        known_epoch::remember(client.config());
         if client.config().endpoints.len() > 1 {
             answered::remember(&client.preferred());
         }

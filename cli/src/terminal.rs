@@ -1,6 +1,6 @@
 //! The terminal of the person, while a program elsewhere uses it.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, IsTerminal};
 use std::os::fd::AsFd;
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
@@ -49,4 +49,18 @@ pub(crate) const CLEAR: &str = "\x1b[H\x1b[2J";
 /// Its rows and columns.
 pub(crate) fn size() -> (u16, u16) {
     terminal_size::terminal_size().map_or((24, 80), |(width, height)| (height.0, width.0))
+}
+
+/// Goes on only after a yes. `yes` is that of the command line.
+pub(crate) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+    let mut answer = String::new();
+    if !yes && io::stdin().is_terminal() {
+        to_stderr(&format!("{question} [yes/no] "));
+        io::stdin().read_line(&mut answer)?;
+    }
+    match yes || matches!(answer.trim(), "yes" | "y") {
+        true => Ok(()),
+        false => Err(Failure::usage(format!("{question} Without a yes, nothing was changed"))
+            .help("--yes gives the answer")),
+    }
 }

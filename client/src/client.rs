@@ -141,6 +141,7 @@ impl Client {
             let verdict = match tokio::time::timeout(time, request(endpoint.connection())).await {
                 Ok(Ok(reply)) => {
                     self.pool.prefer(&endpoint);
+                    self.config().epoch.learn(reply.metadata());
                     return Ok((reply.into_inner(), endpoint));
                 }
                 Ok(Err(status)) => judge(&status),

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_proto::bearer::KnownEpoch;
 use berth_tls::Keys;
 
 /// The configuration of a [`crate::Client`].
@@ -17,6 +18,8 @@ pub struct Config {
     pub token: Option<String>,
     /// For agents and servers, which show a certificate instead.
     pub keys: Option<Arc<Keys>>,
+    /// What the client has heard of a restore of its cluster. A server from before it stops instead of answering.
+    pub epoch: KnownEpoch,
     /// The longest time for one request, over all servers and retries.
     pub deadline: Duration,
     /// How long to go on asking while nothing listens at any of the servers. Once one of them has answered, the deadline holds
@@ -42,6 +45,7 @@ impl Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             token: None,
             keys: None,
+            epoch: KnownEpoch::default(),
             deadline: Duration::from_secs(15),
             refusals: Duration::from_secs(15),
             attempt_timeout: Duration::from_secs(5),
@@ -72,6 +76,7 @@ impl fmt::Debug for Config {
             .field("endpoints", &self.endpoints)
             .field("has_token", &self.token.is_some())
             .field("keys", &self.keys)
+            .field("epoch", &self.epoch)
             .field("deadline", &self.deadline)
             .field("refusals", &self.refusals)
             .field("attempt_timeout", &self.attempt_timeout)

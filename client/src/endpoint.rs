@@ -68,7 +68,8 @@ impl Endpoint {
 
     fn at(name: String, address: Address, config: &Config) -> Result<Endpoint, Error> {
         let unusable = |message: String| Error::Token(Refusal { code: String::new(), message });
-        let bearer = Bearer::new(config.token.as_deref()).map_err(|error| unusable(error.to_string()))?;
+        let mut bearer = Bearer::new(config.token.as_deref()).map_err(|error| unusable(error.to_string()))?;
+        bearer.epoch = config.epoch.clone();
         let dialer = dialer(config).map_err(unusable)?;
         if matches!(dialer, Dialer::Plain) && config.token.is_some() && !stays_here(&address) {
             // Others on the way would read it.

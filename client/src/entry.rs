@@ -2,7 +2,7 @@
 
 use berth_proto::v1::entry_client::EntryClient;
 use berth_proto::v1::{JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
-use berth_tls::{Letter, OwnKey};
+use berth_tls::{Letter, OwnKey, Statement};
 
 use crate::client::{Client, call};
 use crate::error::Error;
@@ -30,6 +30,7 @@ impl Client {
             authority: reply.authority.to_vec(),
             certificate: reply.certificate.to_vec(),
             secrets: None,
+            statement: None,
         };
         Ok((letter, reply.servers))
     }
@@ -56,6 +57,7 @@ impl Client {
             authority: reply.authority.to_vec(),
             certificate: reply.certificate.to_vec(),
             secrets: None,
+            statement: self.config().epoch.text().as_deref().and_then(Statement::parse),
         };
         let members = reply.members.into_iter().map(|member| (member.id, member.address)).collect();
         Ok((letter, JoinedServer { cluster_id: reply.cluster_id, id: reply.id, members }))

@@ -62,6 +62,7 @@ mod jobs;
 mod nodes;
 mod notices;
 mod operator;
+mod recovery;
 mod runs;
 mod audit;
 mod secrets;
@@ -91,6 +92,7 @@ pub use logs::{LogFrom, LogPiece, LogQuery, LogStream, Logs};
 pub use notices::NoticeFilter;
 pub use operator::{AddedMember, KeepChange};
 pub use pages::Pages;
+pub use recovery::Snapshot;
 pub use run_ref::RunRef;
 pub use runs::{Retry, RunFilter, TaskFilter};
 pub use text::{parse_spec, with_spec_dir};
@@ -105,6 +107,8 @@ pub use berth_core::job_spec::JobSpec;
 pub use berth_core::model::{NoSuchRole, Role};
 /// Why something ended or waits.
 pub use berth_core::reason::{EndReason, WaitReason};
+/// For [`Config::epoch`].
+pub use berth_proto::bearer::KnownEpoch;
 /// The messages in which servers describe jobs, runs, nodes and tenants.
 pub use berth_proto::v1 as api;
 /// The keys of agents and servers.

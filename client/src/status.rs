@@ -8,7 +8,7 @@ use berth_proto::convert;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 use tonic::{Code, Status};
 
-use crate::error::{Error, Missing, Refusal, Violation};
+use crate::error::{Error, Missing, Refusal, Tried, Violation};
 
 /// The pause for an overloaded server that gives no time.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -58,6 +58,16 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         Some(detail) => judge_detail(status, detail),
         None => judge_bare(status),
     }
+}
+
+/// Why a stream ended. It cannot go on at another server.
+pub(crate) fn broken(status: &Status) -> Error {
+    let answer = match judge(status) {
+        Verdict::Refused(error) => return *error,
+        Verdict::Later { message, .. } => message,
+        Verdict::Elsewhere(elsewhere) => elsewhere.answer,
+    };
+    Error::Unreachable { tried: vec![Tried { endpoint: "the connection broke".to_owned(), answer }] }
 }
 
 fn judge_detail(status: &Status, detail: ErrorDetail) -> Verdict {

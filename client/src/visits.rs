@@ -14,12 +14,12 @@ use berth_proto::v1::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 use crate::client::{Client, call};
-use crate::error::{Error, Tried};
+use crate::error::Error;
 use crate::run_ref::RunRef;
-use crate::status::{Verdict, judge};
+use crate::status::broken;
 
 pub use files::{FileDepth, FilePiece, Files};
 
@@ -208,16 +208,6 @@ impl ProgramInput {
 
 fn size((rows, columns): (u16, u16)) -> TerminalSize {
     TerminalSize { rows: rows.into(), columns: columns.into() }
-}
-
-/// Why a stream ended. It cannot go on at another server.
-fn broken(status: &Status) -> Error {
-    let answer = match judge(status) {
-        Verdict::Refused(error) => return *error,
-        Verdict::Later { message, .. } => message,
-        Verdict::Elsewhere(elsewhere) => elsewhere.answer,
-    };
-    Error::Unreachable { tried: vec![Tried { endpoint: "the connection broke".to_owned(), answer }] }
 }
 
 impl fmt::Debug for Program {

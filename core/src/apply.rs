@@ -4,6 +4,7 @@
 //! ids come from counters in the state, and the time comes in the command. An assertion fails only if the
 //! state is corrupt.
 
+mod adopt;
 mod advance;
 pub mod after;
 pub mod backfill;
@@ -22,6 +23,7 @@ mod outbox;
 mod placement;
 mod registration;
 mod report;
+mod resume;
 mod retention;
 mod retry;
 mod run;
@@ -34,6 +36,7 @@ mod task;
 mod tell;
 mod tenant;
 mod token;
+mod traces;
 mod upload;
 mod user;
 mod volume;
@@ -71,6 +74,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         actor: envelope.actor,
         budget: state.ceilings.transitions,
         to_open: Vec::new(),
+        is_old_news: false,
         events: Vec::new(),
         state,
     };
@@ -113,6 +117,8 @@ struct Change<'a> {
     /// Steps to open at the end of the command. A loop opens them, because a chain of empty steps may be
     /// long.
     to_open: Vec<StepHandle>,
+    /// True while an end is adopted of which the former servers have told people.
+    is_old_news: bool,
     events: Vec<Event>,
 }
 
@@ -149,6 +155,9 @@ impl Change<'_> {
             Command::Upload(part) => self.take_upload(part),
             Command::CreateToken(spec) => self.create_token(spec),
             Command::RevokeToken { tenant, name } => self.revoke_token(&tenant, &name),
+            Command::KeepTraces(traces) => self.keep_traces(traces),
+            Command::Resume { force } => self.resume(force),
+            Command::Adopt => Ok(self.adopt_all()),
             Command::Close => Ok(self.close()),
             // The deed of the envelope is all.
             Command::Note(_) => Ok(Reply::Done),

@@ -1,22 +1,23 @@
 //! The commands: everything that can enter the log.
 
 mod envelope;
+mod report;
 
 use std::sync::Arc;
 
 use crate::canonical::canonical;
 use crate::id::{
-    AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle,
-    TokenHash,
+    JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash,
 };
 use crate::job_spec::{JobSpec, Notify, Values};
-use crate::model::{Deed, NodeFacts, Progress, Published, Role, Usage, UserIds};
-use crate::reason::{EndReason, Fault, SkipReason};
+use crate::model::{Deed, NodeFacts, Role, UserIds};
+use crate::reason::SkipReason;
 use crate::resources::NamedResources;
 use crate::time::{Millis, Timestamp};
 use crate::upload::{Bytes, UploadPart};
 
 pub use envelope::{Envelope, Origin};
+pub use report::{AttemptReport, AttemptUpdate, NodeReport, Trace, Traces};
 
 /// The most changes of state that one command makes. The next command continues with the rest.
 pub const TRANSITIONS_MAX: usize = 4_096;
@@ -152,6 +153,14 @@ pub enum Command {
     },
     /// Only remembers what somebody does, because the deed itself is in no command.
     Note(Deed),
+    /// Keeps what a node has done since the backup, until it is adopted.
+    KeepTraces(Traces),
+    /// Lets a restored cluster work again. Without `force` it is refused while the traces of a node are missing.
+    Resume {
+        force: bool,
+    },
+    /// Makes attempts of traces, with up to [`TRANSITIONS_MAX`] changes.
+    Adopt,
 }
 
 canonical!(enum Command {
@@ -191,6 +200,9 @@ canonical!(enum Command {
     73: SetSecret { 1: tenant, 2: name, 3: sealed },
     74: DeleteSecret { 1: tenant, 2: name },
     75: Note(deed),
+    80: KeepTraces(traces),
+    81: Resume { 1: force },
+    82: Adopt,
 });
 
 /// A token as somebody wants it. Its secret stays with them.
@@ -335,57 +347,6 @@ pub struct Placement {
 }
 
 canonical!(Placement { 1: task, 2: node, 3: epoch });
-
-/// Reports of one node about its attempts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeReport {
-    pub node: NodeHandle,
-    pub epoch: NodeEpoch,
-    /// The journal in which the reports are numbered.
-    pub journal: JournalId,
-    /// The reports in the order of their numbers. Those that were applied before are skipped.
-    pub reports: Vec<AttemptReport>,
-}
-
-canonical!(NodeReport { 1: node, 2: epoch, 3: journal, 4: reports });
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AttemptReport {
-    /// The report's number in the journal, counted from 1.
-    pub sequence: u64,
-    pub attempt: AttemptHandle,
-    pub update: AttemptUpdate,
-}
-
-canonical!(AttemptReport { 1: sequence, 2: attempt, 3: update });
-
-/// What happened to an attempt.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AttemptUpdate {
-    /// The attempt's program runs.
-    Started { at: Timestamp, ports: Vec<Published> },
-    /// The attempt is over.
-    Ended {
-        reason: EndReason,
-        /// When the program began to run; `None` if it never did.
-        started: Option<Timestamp>,
-        at: Timestamp,
-        /// The contents of the attempt's output file: lines of `key=value`.
-        output: Vec<u8>,
-        usage: Usage,
-        /// Whose fault the end is. It has no meaning after a success.
-        fault: Fault,
-        /// True if the attempt ended after the signal to stop was sent.
-        stopped: bool,
-        /// How far it said that it was.
-        progress: Option<Progress>,
-    },
-}
-
-canonical!(enum AttemptUpdate {
-    1: Started { 1: at, 2: ports },
-    2: Ended { 1: reason, 2: started, 3: at, 4: output, 5: usage, 6: fault, 7: stopped, 8: progress },
-});
 
 /// The leader's decisions about the due instants of one schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]

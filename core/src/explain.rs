@@ -19,6 +19,10 @@ use crate::time::Timestamp;
 pub use misfit::{Misfit, Obstacle, misfits};
 pub use silence::{Silence, silence_of, silence_of_step};
 
+/// Why nothing happens in a restored cluster.
+pub const WAITS_FOR_RESUME: &str =
+    "the cluster was restored, and starts nothing before `berth operator resume`";
+
 /// Explains why the next index of a step waits. Returns `None` if no index waits: all of them run, or the
 /// step or its run is over.
 pub fn step_waits(state: &State, handle: StepHandle) -> Option<WaitReason> {
@@ -109,6 +113,9 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
 }
 
 fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
+    if state.stands_still() {
+        return WaitReason::Placement { what: WAITS_FOR_RESUME.to_owned() };
+    }
     let class = state.class(state.step_class(step));
     match Quota::of(state, state.job(run.job).tenant).excess(&class.resources) {
         Some(excess) => WaitReason::Quota { what: excess.to_string() },

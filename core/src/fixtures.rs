@@ -108,6 +108,7 @@ pub fn a_launch(program: Program) -> Launch {
         files: Vec::new(),
         rights: Rights::default(),
         resources: Vec::new(),
+        origin: None,
     }
 }
 

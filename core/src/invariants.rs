@@ -50,7 +50,10 @@ pub fn check(state: &State) -> Check {
 /// Checks the step from one state to the next.
 pub fn check_step(before: &State, after: &State) -> Check {
     time_does_not_go_back(before, after)?;
-    usage_grows_only_within_limits(before, after)?;
+    // What is adopted runs already, whatever the limits of the backup are.
+    if !before.restore().is_some_and(|restore| restore.adopts()) {
+        usage_grows_only_within_limits(before, after)?;
+    }
     registrations_and_reports_go_forward(before, after)?;
     what_was_decided_stays_decided(before, after)?;
     moves_are_legal(before, after)
@@ -266,6 +269,9 @@ fn the_hash_is_the_sum_of_the_records(state: &State) -> Check {
         sum(tables.deeds_of_rule.hash(), tables.deeds_of_rule.iter()),
         sum(tables.deeds_of_work.hash(), tables.deeds_of_work.iter()),
         sum(tables.deeds_of_runs.hash(), tables.deeds_of_runs.iter()),
+        sum(tables.traces.hash(), tables.traces.iter()),
+        sum(tables.latest_traces.hash(), tables.latest_traces.iter()),
+        sum(tables.unknown_volumes.hash(), tables.unknown_volumes.iter()),
     ];
     let sum = sums.into_iter().fold(hash::of(&tables.header), u128::wrapping_add);
     holds("the hash is the sum of the records", sum == state.hash(), || {

@@ -45,6 +45,7 @@ pub mod quota;
 pub mod planted;
 
 pub mod apply;
+pub mod forecast;
 pub mod invariants;
 
 #[cfg(any(test, feature = "fixtures"))]

@@ -8,8 +8,9 @@ mod scene;
 #[cfg(test)]
 mod tests;
 
+pub use crate::model::Labels;
 pub use copies::line;
-pub use launch::{FileSource, Labels, Launch, LaunchFile, Limits, Program, Volume};
+pub use launch::{FileSource, Launch, LaunchFile, Limits, Program, Volume};
 
 use crate::id::AttemptHandle;
 use crate::model::AttemptState;

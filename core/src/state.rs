@@ -5,6 +5,7 @@ mod history;
 mod index;
 mod intern;
 mod ceilings;
+mod restored;
 mod tables;
 mod ties;
 
@@ -334,6 +335,11 @@ impl State {
             Some(_) => None,
             None => self.tables.summaries.get(&id).map(|summary| &summary.reason),
         }
+    }
+
+    /// True if a run or a summary has this id.
+    pub fn knows_run(&self, id: RunId) -> bool {
+        self.run_with_id(id).is_some() || self.tables.summaries.get(&id).is_some()
     }
 
     /// Returns the run with this id. `None` once a summary has replaced the run.

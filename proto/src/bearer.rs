@@ -1,12 +1,17 @@
-//! How a caller shows its token: as a header of each request.
+//! How a caller shows its token and the epoch that it knows: as headers of each request.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_core::id::TokenHash;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 /// The header with the token.
 pub const HEADER: &str = "authorization";
+/// The header with the signed statement of an epoch. A restored cluster puts it on each answer, and callers repeat it in
+/// each request. So it reaches servers from before the restore, and stops them.
+pub const EPOCH_HEADER: &str = "berth-epoch";
 /// Stands before the token.
 const SCHEME: &str = "Bearer ";
 /// Begins each token, so that people and programs that look for secrets know one when they see it.
@@ -30,7 +35,34 @@ pub fn trusting(secret: &str, authority: &str) -> String {
 
 /// Adds a token to each request, if there is one.
 #[derive(Debug, Clone, Default)]
-pub struct Bearer(Option<MetadataValue<Ascii>>);
+pub struct Bearer {
+    token: Option<MetadataValue<Ascii>>,
+    pub epoch: KnownEpoch,
+}
+
+/// The statement of the epoch that a caller has heard last. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct KnownEpoch(Arc<Mutex<Option<MetadataValue<Ascii>>>>);
+
+impl KnownEpoch {
+    /// Begins with what [`KnownEpoch::text`] gave in an earlier process.
+    pub fn new(text: Option<&str>) -> KnownEpoch {
+        KnownEpoch(Arc::new(Mutex::new(text.and_then(|text| text.trim().parse().ok()))))
+    }
+
+    pub fn text(&self) -> Option<String> {
+        Some(self.lock().as_ref()?.to_str().ok()?.to_owned())
+    }
+
+    /// Takes the statement of an answer. Returns true if it is new.
+    pub fn learn(&self, answer: &MetadataMap) -> bool {
+        answer.get(EPOCH_HEADER).is_some_and(|said| self.lock().replace(said.clone()).as_ref() != Some(said))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<MetadataValue<Ascii>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The text cannot be sent as a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +73,7 @@ impl Bearer {
     /// # Errors
     /// The text is no token.
     pub fn new(token: Option<&str>) -> Result<Bearer, NotAToken> {
-        let Some(token) = token else { return Ok(Bearer(None)) };
+        let Some(token) = token else { return Ok(Bearer::default()) };
         let (token, _) = parts(token);
         if !token.starts_with(PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(NotAToken);
@@ -49,18 +81,21 @@ impl Bearer {
         let mut value: MetadataValue<Ascii> = format!("{SCHEME}{token}").parse().map_err(|_| NotAToken)?;
         // It is in no log then.
         value.set_sensitive(true);
-        Ok(Bearer(Some(value)))
+        Ok(Bearer { token: Some(value), ..Bearer::default() })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.token.is_none()
     }
 }
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.0 {
+        if let Some(value) = &self.token {
             request.metadata_mut().insert(HEADER, value.clone());
+        }
+        if let Some(statement) = self.epoch.lock().clone() {
+            request.metadata_mut().insert(EPOCH_HEADER, statement);
         }
         Ok(request)
     }

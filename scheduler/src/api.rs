@@ -16,6 +16,7 @@ mod operator;
 mod page;
 mod run_list;
 mod run_named;
+mod recovery;
 mod render;
 mod runs;
 mod secrets;

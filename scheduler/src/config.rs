@@ -131,3 +131,5 @@ fn distinct(members: &[(MemberId, String)]) -> Result<(), Error> {
 
 /// How long a stopping server waits for its tasks.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
+/// The directory of the server's keys, in its data directory.
+pub const KEYS: &str = "keys";

@@ -98,7 +98,13 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         }
         Command::TestChannel { channel, tenant } => of_work(deed(tenant, "test channel", channel, [])),
         Command::Note(deed) => deed.clone(),
+        Command::Resume { .. } => {
+            let silent = state.nodes_without_traces().map(|node| format!("without node {}", node.name));
+            deed("", "resume cluster", "", silent)
+        }
         Command::RegisterNode(_)
+        | Command::KeepTraces(_)
+        | Command::Adopt
         | Command::LoseNode { .. }
         | Command::Place(_)
         | Command::Report(_)

@@ -79,6 +79,9 @@ impl DiskSpace {
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
             | Command::Close
+            | Command::KeepTraces(_)
+            | Command::Resume { .. }
+            | Command::Adopt
             | Command::SetSecret { .. }
             | Command::DeleteSecret { .. }
             | Command::Note(_)

@@ -11,10 +11,12 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::access::Way;
 
+pub use epoch::{EpochLayer, EpochService};
 pub use hand_on::{HandOn, HandOnLayer};
 pub use identify::{Bearers, Everyone, Identify, Stranger};
 pub use layer::{Access, AccessLayer, AccessService};
 
+mod epoch;
 mod hand_on;
 mod identify;
 mod layer;

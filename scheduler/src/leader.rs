@@ -352,7 +352,7 @@ impl Leader {
     /// of earlier processes, after which the new process continues to count.
     fn welcome(&mut self, connection: ConnectionId) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        session.begin();
+        session.begin(&self.view);
         let (Some((node, epoch)), process) = (session.served(), session.process()) else { return };
         let record = self.view.state.tables().nodes.get(node);
         let Some(reported) = record.filter(|record| record.epoch == epoch).map(|record| record.reported)
@@ -411,7 +411,7 @@ impl Leader {
         self.send_folders(connection, view.state.index().attempts_on(node));
         let Some(session) = self.sessions.get(&connection) else { return };
         let whole = session.whole_set(&self.view, self.term);
-        self.perform(connection, Step::Tell(whole));
+        self.perform(connection, whole);
     }
 
     fn send(&mut self, connection: ConnectionId, message: agent::to_agent::Message) {

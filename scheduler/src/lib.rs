@@ -3,6 +3,7 @@
 
 pub mod machine;
 pub mod publish;
+pub mod backup;
 
 pub mod clock;
 pub mod leader;
@@ -35,4 +36,6 @@ pub mod agreement;
 pub mod measures;
 
 pub mod config;
+pub mod succession;
+pub mod restore;
 pub mod server;

@@ -62,6 +62,12 @@ impl Machine {
     }
 }
 
+impl From<State> for Machine {
+    fn from(state: State) -> Machine {
+        Machine { state, hashes: Arc::default() }
+    }
+}
+
 impl Default for Machine {
     fn default() -> Self {
         Machine::new()

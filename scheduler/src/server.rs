@@ -1,5 +1,6 @@
 //! A server, from its data directory to its last task. The code is in start order, then in stop order.
 
+mod keys;
 mod routes;
 
 use std::fs;
@@ -7,7 +8,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use berth_core::id;
@@ -41,15 +42,13 @@ use crate::log_hub::LogHub;
 use crate::machine::Machine;
 use crate::measures;
 use crate::publish::Publisher;
+use crate::restore;
+use crate::succession;
 use crate::vault::Vault;
 
 use crate::visits::Visits;
 use routes::{Guarded, routes};
 
-/// The directory of the server's keys, in its data directory.
-pub const KEYS: &str = "keys";
-/// How often a server looks whether its certificate is old.
-const LOOK_AT_KEYS_EVERY: Duration = Duration::from_secs(600);
 /// How long a leader that stops waits for its successor.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -74,6 +73,10 @@ pub enum StartError {
     /// The state in the data directory differed from that of a majority.
     #[error(transparent)]
     Differs(#[from] agreement::Differs),
+    #[error(transparent)]
+    Replaced(#[from] succession::Replaced),
+    #[error(transparent)]
+    Restore(#[from] restore::Error),
     #[error("no random numbers from the operating system")]
     Random(#[source] std::io::Error),
     #[error("the server's keys cannot be used: {0}")]
@@ -159,7 +162,9 @@ impl Server {
             tracing::warn!(%error, "other users of this machine may read the data directory");
         }
         Agreement::check(&config.data_dir)?;
-        let keys = keys(&config)?;
+        restore::check_finished(&config.data_dir)?;
+        let keys = keys::open(&config)?;
+        succession::check(keys.as_deref())?;
         if config.insecure {
             tracing::warn!("everybody who reaches this server may do everything (--insecure)");
         }
@@ -215,10 +220,11 @@ impl Server {
         tasks.spawn(
             "door",
             OnFailure::Log,
-            close(log.clone(), keys.clone(), Arc::clone(&mixed), tasks.token()),
+            keys::close(log.clone(), keys.clone(), Arc::clone(&mixed), tasks.token()),
         );
         if let Some(keys) = keys.clone() {
-            tasks.spawn("keys", OnFailure::Log, renew(keys, tasks.token()));
+            succession::watch(&tasks, Arc::clone(&keys), dialer.clone(), &config.data_dir);
+            tasks.spawn("keys", OnFailure::Log, keys::renew(keys, tasks.token()));
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
@@ -302,62 +308,6 @@ async fn hand_over(
         tracing::warn!("nobody took over the leadership in time");
     }
     member_stop.cancel();
-}
-
-/// The keys of this server. One that begins a cluster alone makes them.
-fn keys(config: &Config) -> Result<Option<Arc<Keys>>, berth_tls::Error> {
-    let dir = config.data_dir.join(KEYS);
-    let had_log = config.data_dir.join(node::FOUNDED).exists();
-    let member = match &config.birth {
-        Birth::Alone { .. } => 1,
-        Birth::Together { id, .. } | Birth::Join { id, .. } => *id,
-    };
-    let keys = match (Keys::open(&dir)?, &config.birth) {
-        (None, Birth::Alone { .. }) if !had_log => Some(Keys::found(&dir, member)?),
-        // Others may have joined it since, and have no keys.
-        (None, birth) if config.make_keys || matches!(birth, Birth::Alone { .. }) => {
-            let keys = Keys::found(&dir, member)?;
-            keys.set_mixed(true)?;
-            Some(keys)
-        }
-        (keys, _) => keys,
-    };
-    Ok(keys.map(Arc::new))
-}
-
-/// Waits until an operator closes the cluster to those without keys. Then servers without any are not spoken with.
-async fn close(log: Log, keys: Option<Arc<Keys>>, mixed: Arc<AtomicBool>, stop: CancellationToken) {
-    let mut views = log.views();
-    let closed = async {
-        while !views.latest().state.tables().header.closed {
-            let next = views.latest().applied.index + 1;
-            if views.at_least(next).await.is_none() {
-                return;
-            }
-        }
-        if let Some(keys) = keys
-            && mixed.swap(false, Ordering::Relaxed)
-            && let Err(error) = keys.set_mixed(false)
-        {
-            tracing::error!(%error, "after its next start this server speaks again with others that have no keys");
-        }
-    };
-    stop.run_until_cancelled(closed).await;
-}
-
-/// Renews the server's certificate before it ends.
-async fn renew(keys: Arc<Keys>, stop: CancellationToken) {
-    loop {
-        if keys.is_old()
-            && let Err(error) = keys.renew_server()
-        {
-            tracing::error!(%error, "the server's certificate cannot be renewed");
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_AT_KEYS_EVERY) => {}
-        }
-    }
 }
 
 fn node_config(

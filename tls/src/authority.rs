@@ -135,6 +135,10 @@ impl Authority {
         Fingerprint::of(&self.certificate)
     }
 
+    pub(crate) fn sign_text(&self, text: &str) -> Result<Vec<u8>, rcgen::Error> {
+        rcgen::SigningKey::sign(&self.key, text.as_bytes())
+    }
+
     /// Signs a certificate for a public key: the 65 bytes of a point on P-256.
     ///
     /// # Errors

@@ -6,7 +6,10 @@
 //! | `authority.key` | its secret key | servers |
 //! | `secrets.key` | what the cluster's secrets are encrypted with | servers |
 //! | `own` | the certificate of this server or node, after its secret key | everybody their own |
+//! | `epoch` | the statement with which the cluster was last restored | servers of such a cluster |
+//! | `replaced` | the statement of a later epoch | servers that must never start again |
 
+mod epoch;
 mod own;
 
 use std::fmt;
@@ -20,11 +23,13 @@ use std::time::{Duration, SystemTime};
 use arc_swap::ArcSwap;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
 
 use self::own::{certified, pair, parts};
 use crate::authority::{Authority, Fingerprint, VALID, Who};
 use crate::private_file::write_private_file;
 use crate::provider::provider;
+use crate::statement::Statement;
 
 pub use own::OwnKey;
 
@@ -53,6 +58,8 @@ pub struct Letter {
     pub certificate: Vec<u8>,
     /// For servers alone: the secret key of the authority, and that for secrets.
     pub secrets: Option<(Vec<u8>, Vec<u8>)>,
+    /// For servers of a cluster that was restored.
+    pub statement: Option<Statement>,
 }
 
 /// The keys, once they are all there.
@@ -63,6 +70,9 @@ pub struct Keys {
     signs: Option<Authority>,
     secrets: Option<[u8; 32]>,
     own: Arc<ArcSwap<CertifiedKey>>,
+    statement: Option<Statement>,
+    /// The later epoch of which this server has heard.
+    later: watch::Sender<Option<u64>>,
 }
 
 impl fmt::Debug for Keys {
@@ -101,6 +111,7 @@ impl Keys {
             authority: authority.certificate().to_vec(),
             certificate: certificate.to_vec(),
             secrets: Some((authority.secret_key(), for_secrets.to_vec())),
+            statement: None,
         };
         Keys::keep(dir, &own, &letter)
     }
@@ -116,6 +127,9 @@ impl Keys {
         if let Some((authority, secrets)) = &letter.secrets {
             write(&dir.join(AUTHORITY_KEY), authority)?;
             write(&dir.join(SECRETS_KEY), secrets)?;
+        }
+        if let Some(statement) = &letter.statement {
+            write(&dir.join(epoch::EPOCH), statement.to_string().as_bytes())?;
         }
         // This file says that all are there.
         write(&dir.join(OWN), &pair(&own.0.serialize_der(), &letter.certificate))?;
@@ -150,6 +164,10 @@ impl Keys {
             signs,
             secrets: secrets.transpose()?,
             own: Arc::new(ArcSwap::from_pointee(own)),
+            statement: epoch::read_statement(&dir.join(epoch::EPOCH))?,
+            later: watch::Sender::new(
+                epoch::read_statement(&dir.join(epoch::REPLACED))?.map(|later| later.epoch),
+            ),
         };
         Ok(Some(keys))
     }

@@ -43,6 +43,7 @@ fn node_of(server: &Keys, dir: &Path, name: &str) -> Keys {
         authority: authority.certificate().to_vec(),
         certificate: certificate.to_vec(),
         secrets: None,
+        statement: None,
     };
     Keys::keep(dir, &own, &letter).unwrap()
 }

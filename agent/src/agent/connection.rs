@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
-use berth_tls::{Connector, Dialer};
+use berth_tls::{Connector, Dialer, FIRST_EPOCH};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -14,8 +14,8 @@ use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use super::log_stream;
 use super::seat::SessionParts;
+use super::{log_stream, restored};
 use crate::message::HighestFence;
 use crate::session::SessionId;
 use crate::supervisor::Input;
@@ -96,7 +96,10 @@ async fn converse(
     }
     let mut client = AgentsClient::new(line.clone()).max_decoding_message_size(MESSAGE_MAX);
     let mut incoming = match client.session(ReceiverStream::new(queue)).await {
-        Ok(response) => response.into_inner(),
+        Ok(response) => {
+            restored::learn_epoch(&seat, response.metadata());
+            response.into_inner()
+        }
         Err(status) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
             let help = "`berth token create NAME --role node` makes a token, and --token-file names its file";
             tracing::warn!(address, reason = status.message(), help, "the server does not let this agent in");
@@ -112,6 +115,9 @@ async fn converse(
     let (tasks, over) = (seat.tasks.clone(), open.clone());
     let serving = async move {
         if let Ok(known) = welcome.await {
+            if known.cluster_epoch > FIRST_EPOCH {
+                restored::send_traces(line.clone(), &seat).await;
+            }
             tokio::join!(log_stream::serve(line.clone(), known, &seat), seat.run_dirs.look_after(line, over));
         }
     };

@@ -180,6 +180,7 @@ impl Driver {
                     session,
                     address,
                     node: self.deps.config.node.clone(),
+                    data_dir: self.deps.config.data_dir.clone(),
                     bearer: self.deps.config.bearer.clone(),
                     dialer: self.deps.config.dialer.clone(),
                     secrets: self.deps.config.secrets.clone(),

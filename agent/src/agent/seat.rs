@@ -1,5 +1,7 @@
 //! What a session with a server needs of the agent.
 
+use std::path::PathBuf;
+
 use berth_daemon::tasks::Tasks;
 use berth_proto::bearer::Bearer;
 use berth_tls::Dialer;
@@ -14,6 +16,7 @@ pub(super) struct SessionParts {
     pub(super) session: SessionId,
     pub(super) address: String,
     pub(super) node: String,
+    pub(super) data_dir: PathBuf,
     pub(super) bearer: Bearer,
     pub(super) dialer: Dialer,
     pub(super) secrets: Option<SecretLine>,

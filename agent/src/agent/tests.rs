@@ -75,6 +75,10 @@ impl Agents for Leader {
         Ok(Response::new(proto::RunDirs::default()))
     }
 
+    async fn keep_traces(&self, _: Call<proto::TracesPart>) -> Result<Response<proto::WantedTraces>, Status> {
+        unimplemented!("this cluster was never restored")
+    }
+
     async fn secrets(&self, _: Call<proto::SecretsRequest>) -> Result<Response<proto::SecretsReply>, Status> {
         unimplemented!("this leader has no secrets")
     }

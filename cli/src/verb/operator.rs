@@ -1,5 +1,10 @@
 //! `berth operator members | join-token | add | remove | hold | stop-after | keep | user-ids | status`
 
+mod restore;
+mod resume;
+mod snapshot;
+mod transfer_leader;
+
 use std::time::Duration;
 
 use berth_client::api::MemberView;
@@ -32,6 +37,15 @@ pub(crate) enum Operator {
     },
     /// Remove a member
     Remove { id: u64 },
+    /// Let another member lead
+    TransferLeader(transfer_leader::TransferLeader),
+    /// Save a backup, look into one, or restore one
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
+    /// Go on with one stopped server when most members are lost for good; on its machine
+    Recover(restore::Recover),
+    /// Let a restored or recovered cluster work again; lists first what that will do
+    Resume(resume::Resume),
     /// Let nobody in any more without a certificate or token, also where servers have --insecure
     Close {
         /// Also if agents would lose contact
@@ -145,6 +159,10 @@ impl Operator {
                 client.remove_member(id).await?;
                 session.output.data(|| format!("member {id} removed\n"), || json!({ "removed": id }))?;
             }
+            Operator::TransferLeader(verb) => return verb.run(session).await,
+            Operator::Snapshot(verb) => return verb.run(session).await,
+            Operator::Recover(verb) => return verb.run(session).await,
+            Operator::Resume(verb) => return verb.run(session).await,
             Operator::Close { force } => {
                 client.close(force).await?;
                 let text = "nobody gets in any more without a certificate or token\n".to_owned();

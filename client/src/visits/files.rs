@@ -6,8 +6,8 @@ use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FilePart};
 use tonic::Streaming;
 
-use super::broken;
 use crate::error::Error;
+use crate::status::broken;
 
 /// What [`crate::Client::files`] returns, part by part.
 pub struct Files(pub(super) Streaming<FilePart>);

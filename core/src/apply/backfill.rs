@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Change;
 use super::run::NewRun;
+use super::run_id::run_id;
 use crate::command::BackfillRequest;
 use crate::id::{JobHandle, RunHandle};
 use crate::model::{Backfill, Outcome, OutcomeKind, RunCause, RunState};
@@ -111,7 +112,9 @@ impl Change<'_> {
             }
             let (job, alone) = (backfill.job, backfill.alone);
             let is_active = |run: RunHandle| self.state.run(run).nominal == nominal;
-            let runs = !self.state.index.active_runs_of(job).any(is_active);
+            let is_adopted =
+                self.state.knows_run(run_id(self.state, job, RunCause::Backfill { id }, nominal));
+            let runs = !is_adopted && !self.state.index.active_runs_of(job).any(is_active);
             backfill.started += 1;
             backfill.active += u32::from(runs);
             self.state.tables.backfills.insert(id, backfill);

@@ -52,14 +52,37 @@ impl Change<'_> {
             }
             last = decision.nominal;
             left = left.map(|left| left.saturating_sub(decision.count));
-            let kind = self.decide(fire.job, cursor.generation, &decision, before);
+            if let Some(decision) = self.without_adopted(fire.job, cursor.generation, decision, before) {
+                let kind = self.decide(fire.job, cursor.generation, &decision, before);
+                self.note_decision(fire.job, &decision, kind);
+            }
             before = decision.nominal;
-            self.note_decision(fire.job, &decision, kind);
         }
         let next = next.filter(|_| left != Some(0));
         self.change_schedule(fire.job, |job| job.cursor = Some(Cursor { last, next, left, ..cursor }));
         self.windows_may_be_whole(fire.job);
         true
+    }
+
+    /// Takes the instants out of a decision that the former servers of a restored cluster have fired. `None` if they have
+    /// fired its last instant.
+    fn without_adopted(
+        &self,
+        job: JobHandle,
+        generation: u64,
+        decision: FireDecision,
+        before: Timestamp,
+    ) -> Option<FireDecision> {
+        if self.state.restore().is_none() {
+            return Some(decision);
+        }
+        let has_fired = |nominal| {
+            self.state.knows_run(run_id(self.state, job, RunCause::Schedule { generation }, nominal))
+        };
+        let earlier = self.state.tables.outcomes.range((job, before)..(job, decision.nominal));
+        let fired = earlier.filter(|((_, at), _)| *at > before && has_fired(*at)).count();
+        let count = decision.count.saturating_sub(u32::try_from(fired).unwrap_or(u32::MAX)).max(1);
+        (!has_fired(decision.nominal)).then_some(FireDecision { count, ..decision })
     }
 
     /// Notes what was decided about an instant, also for the jobs that follow.
@@ -85,11 +108,14 @@ impl Change<'_> {
                 next = Some(until);
                 break;
             }
+            let before = std::mem::replace(&mut last, nominal);
+            let Some(decision) = self.without_adopted(fire.job, fire.generation, decision, before) else {
+                continue;
+            };
             let kind = match self.goes_on(fire.job) && nominal + EPSILON >= self.now {
-                true => self.decide(fire.job, fire.generation, &decision, last),
+                true => self.decide(fire.job, fire.generation, &decision, before),
                 false => OutcomeKind::Skipped(SkipReason::Superseded),
             };
-            last = nominal;
             self.note_decision(fire.job, &decision, kind);
         }
         self.change_schedule(fire.job, |job| match next {

@@ -102,6 +102,9 @@ impl Change<'_> {
     }
 
     fn start_follower(&mut self, job: JobHandle, nominal: Timestamp, follows: RunHandle) {
+        if self.follower_has_trace(job, nominal) {
+            return;
+        }
         let record = self.state.job(job);
         if !record.enabled || record.pause.is_some() {
             return self.skip_follower(job, nominal, SkipReason::Paused);
@@ -117,8 +120,7 @@ impl Change<'_> {
     /// Returns the run that the success of earlier jobs has started for an instant.
     fn run_after(&self, job: JobHandle, nominal: Timestamp) -> Option<RunId> {
         let id = run_id(self.state, job, RunCause::After, nominal);
-        let known = self.state.run_with_id(id).is_some() || self.state.tables.summaries.get(&id).is_some();
-        known.then_some(id)
+        self.state.knows_run(id).then_some(id)
     }
 
     /// Returns the run of `follower` that has begun with the instants of `job` up to a window in which `nominal`

@@ -6,7 +6,7 @@ use super::Change;
 use super::task::End;
 use crate::command::Placement;
 use crate::event::Event;
-use crate::id::{AttemptHandle, NodeHandle, TenantHandle};
+use crate::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
 use crate::model::{
     Attempt, AttemptState, Files, Node, RequestClass, Run, RunState, Step, StepState, TaskState,
 };
@@ -38,15 +38,14 @@ impl Change<'_> {
         let handle = placement.task;
         let step_handle = self.state.step_of(handle).ok_or(Refusal::NotReady)?;
         let step = self.state.step(step_handle);
-        let (run_handle, run) = (step.run, self.state.run(step.run));
+        let run = self.state.run(step.run);
         self.check_ready(placement, step, run)?;
         let (spec, place) = (self.state.spec_record(run.spec), usize::from(step.position));
-        let class_handle = spec.classes[place];
-        let class = self.state.class(class_handle);
+        let class = self.state.class(spec.classes[place]);
         let may_lack_values = spec.spec.tasks[place].uses_outputs()
             || !spec.spec.params.is_empty()
             || spec.spec.upload.is_some();
-        let node = self.check_node(placement, class, step)?;
+        self.check_node(placement, class, step)?;
         if step.avoids().is_some_and(|nodes| nodes.contains(&placement.node)) {
             return Err(Refusal::DoesNotFit("it lacks the program or the image".to_owned()));
         }
@@ -63,25 +62,43 @@ impl Change<'_> {
         let volumes = spec.spec.tasks[place].volumes.iter().map(|volume| volume.name.clone());
         let new_volumes: Vec<String> =
             volumes.filter(|name| self.state.volume(tenant, name).is_none()).collect();
-        let files = match (&run.files, class.uses_run_dir) {
-            (None, true) => Some(files_on(placement.node, node)),
-            _ => None,
-        };
-        if let Some(files) = files {
-            self.state.tables.runs.update(run_handle, |run| run.files = Some(files));
-            self.state
-                .index
-                .bind_run(run_handle, self.state.tables.runs.get(run_handle).expect("a step's run exists"));
-        }
-        let attempt = AttemptHandle(self.state.tables.header.next.attempt);
-        self.state.tables.header.next.attempt += 1;
+        let attempt = self.take_attempt_handle();
         self.make_volumes(tenant, new_volumes, attempt, placement.node);
-        let (number, previous) = self.enter_attempt(step_handle, handle, attempt);
+        self.make_attempt(attempt, step_handle, handle, placement.node);
+        if may_lack_values {
+            self.end_if_not_orderable(attempt);
+        }
+        Ok(tenant)
+    }
+
+    pub(super) fn take_attempt_handle(&mut self) -> AttemptHandle {
+        let next = &mut self.state.tables.header.next.attempt;
+        AttemptHandle(std::mem::replace(next, *next + 1))
+    }
+
+    /// Gives a task that is ready an attempt on a node.
+    pub(super) fn make_attempt(
+        &mut self,
+        attempt: AttemptHandle,
+        step: StepHandle,
+        task: TaskHandle,
+        node: NodeHandle,
+    ) {
+        let record = self.state.step(step);
+        let (run_handle, run) = (record.run, self.state.run(record.run));
+        let (class, tenant) = (self.state.step_class(record), self.state.job(run.job).tenant);
+        if run.files.is_none() && self.state.class(class).uses_run_dir {
+            let files = files_on(node, self.state.node(node));
+            self.state.tables.runs.update(run_handle, |run| run.files = Some(files));
+            let run = self.state.tables.runs.get(run_handle).expect("a step's run exists");
+            self.state.index.bind_run(run_handle, run);
+        }
+        let (number, previous) = self.enter_attempt(step, task, attempt);
         let record = Attempt {
-            task: handle,
+            task,
             number,
-            node: placement.node,
-            class: class_handle,
+            node,
+            class,
             stop_after_s: self.state.tables.header.stop_after_s,
             previous: previous.into(),
             placed: self.now,
@@ -90,11 +107,7 @@ impl Change<'_> {
         };
         self.state.index.reserve(&self.state.tables, attempt, &record, tenant);
         self.state.tables.attempts.insert(attempt, record);
-        self.emit(Event::AttemptPlaced { attempt, node: placement.node });
-        if may_lack_values {
-            self.end_if_not_orderable(attempt);
-        }
-        Ok(tenant)
+        self.emit(Event::AttemptPlaced { attempt, node });
     }
 
     /// Ends an attempt if its spec names outputs that earlier tasks did not write, or parameters without a value, or if its folder is gone. No launch can be made for it.
@@ -115,7 +128,7 @@ impl Change<'_> {
         if open && waits { Ok(()) } else { Err(Refusal::NotReady) }
     }
 
-    fn check_node(&self, placement: &Placement, class: &RequestClass, step: &Step) -> Result<&Node, Refusal> {
+    fn check_node(&self, placement: &Placement, class: &RequestClass, step: &Step) -> Result<(), Refusal> {
         let unknown = || Refusal::UnknownNode(placement.node.to_string());
         let node = self.state.tables.nodes.get(placement.node).ok_or_else(unknown)?;
         if node.epoch != placement.epoch {
@@ -138,7 +151,7 @@ impl Change<'_> {
             Some(resource) => {
                 Err(Refusal::DoesNotFit(format!("not enough {}", self.state.resource_name(resource))))
             }
-            None => Ok(node),
+            None => Ok(()),
         }
     }
 }

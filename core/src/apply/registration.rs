@@ -6,7 +6,7 @@ use super::Change;
 use crate::command::Registration;
 use crate::event::Event;
 use crate::id::{NodeEpoch, NodeHandle};
-use crate::model::{Node, NodeState, Trouble};
+use crate::model::{Node, NodeState, NodeTraces, Trouble};
 use crate::reply::{Refusal, Reply};
 use crate::resources::Resources;
 
@@ -55,9 +55,12 @@ impl Change<'_> {
     fn renew_node(&mut self, handle: NodeHandle, registration: Registration, capacity: Resources) {
         let (epoch, now) = (NodeEpoch(self.entry.index), self.now);
         let trouble = registration.facts.trouble.clone();
+        let traces = self.traces_of_new_journal();
         let changed = self.state.tables.nodes.update(handle, |node| {
             let node = Arc::make_mut(node);
-            node.reported = if node.journal == registration.journal { node.reported } else { 0 };
+            if node.journal != registration.journal {
+                (node.reported, node.traces) = (0, traces);
+            }
             node.epoch = epoch;
             node.journal = registration.journal;
             node.facts = registration.facts.into();
@@ -71,6 +74,11 @@ impl Change<'_> {
         if changed {
             self.emit(Event::NodeTrouble(handle));
         }
+    }
+
+    /// An agent that a restored cluster does not know may have worked for the former servers.
+    fn traces_of_new_journal(&self) -> NodeTraces {
+        if self.state.restore().is_some() { NodeTraces::Missing } else { NodeTraces::Adopted }
     }
 
     fn add_node(&mut self, registration: Registration, capacity: Resources) -> NodeHandle {
@@ -88,6 +96,7 @@ impl Change<'_> {
             drain: None,
             reported: 0,
             trouble,
+            traces: self.traces_of_new_journal(),
         };
         self.state.index.enter_node(handle, &node);
         self.state.tables.nodes.insert(handle, Arc::new(node));

@@ -28,7 +28,9 @@ impl Change<'_> {
         for attempt in report.reports {
             if attempt.sequence > up_to {
                 up_to = attempt.sequence;
-                self.take_attempt_report(report.node, attempt);
+                if !self.add_to_trace(report.node, &attempt) {
+                    self.take_attempt_report(report.node, attempt);
+                }
             }
         }
         if self.state.node(report.node).reported != up_to {
@@ -37,7 +39,7 @@ impl Change<'_> {
         Ok(Reply::Reported { up_to })
     }
 
-    fn take_attempt_report(&mut self, node: NodeHandle, report: AttemptReport) {
+    pub(super) fn take_attempt_report(&mut self, node: NodeHandle, report: AttemptReport) {
         let known = self.state.tables.attempts.get(report.attempt);
         if !known.is_some_and(|attempt| attempt.node == node && attempt.is_live()) {
             return;

@@ -48,17 +48,22 @@ impl Change<'_> {
     /// Makes a run of a job's current version and returns its id. It begins as `state`. Does nothing if a run
     /// or a summary has that id already.
     pub(super) fn make_run(&mut self, job: JobHandle, new: NewRun, state: RunState) -> RunId {
-        let NewRun { cause, nominal, params, follows, alone } = new;
         let after = self.state.spec(self.state.job(job).spec).after.as_ref();
         // Each end starts a run of its own, but successes start one for each instant.
-        let of_each_end = follows.filter(|_| after.is_some_and(|after| after.on != Upon::Succeeded));
+        let of_each_end = new.follows.filter(|_| after.is_some_and(|after| after.on != Upon::Succeeded));
         let id = match of_each_end {
             Some(earlier) => self.id_after(job, earlier),
-            None => run_id(self.state, job, cause, nominal),
+            None => run_id(self.state, job, new.cause, new.nominal),
         };
-        if self.state.run_with_id(id).is_some() || self.state.tables.summaries.get(&id).is_some() {
-            return id;
+        self.make_run_with_id(id, job, new, state);
+        id
+    }
+
+    pub(super) fn make_run_with_id(&mut self, id: RunId, job: JobHandle, new: NewRun, state: RunState) {
+        if self.state.knows_run(id) {
+            return;
         }
+        let NewRun { cause, nominal, params, follows, alone } = new;
         let record = self.state.job(job);
         let (spec, version) = (record.spec, record.version);
         self.state.retain_spec(spec);
@@ -113,7 +118,6 @@ impl Change<'_> {
                 self.open_first_steps(handle);
             }
         }
-        id
     }
 
     /// Derives the id of a run that handles the end of an earlier one. That can begin again, and end again.

@@ -153,6 +153,7 @@ impl Change<'_> {
         }
         self.state.index.leave_node(handle, &node);
         self.state.tables.nodes.remove(handle);
+        self.state.tables.unknown_volumes.remove(&handle);
         self.emit(Event::NodeRemoved(handle));
     }
 

@@ -22,14 +22,17 @@ impl Change<'_> {
     }
 
     /// Fixes the size of a step, and lets its tasks be placed.
-    fn open_step(&mut self, handle: StepHandle) {
+    pub(super) fn open_step(&mut self, handle: StepHandle) {
         if self.opens_too_late(self.state.step(handle)) {
             return self.fail_waiting_step(handle, EndReason::TimedOut);
         }
-        let size = match self.size_of(self.state.step(handle)) {
-            Ok(size) => size,
-            Err(reason) => return self.fail_waiting_step(handle, reason),
-        };
+        match self.size_of(self.state.step(handle)) {
+            Ok(size) => self.open_with_size(handle, size),
+            Err(reason) => self.fail_waiting_step(handle, reason),
+        }
+    }
+
+    pub(super) fn open_with_size(&mut self, handle: StepHandle, size: u32) {
         let first_task = TaskHandle(self.state.tables.header.next.task);
         self.state.tables.header.next.task += u64::from(size);
         self.state.tables.steps.update(handle, |step| {
@@ -106,6 +109,11 @@ impl Change<'_> {
             // The run does not fail for it.
             self.state.tables.steps.update(handle, |step| step.first_failure = None);
         }
+        self.close_step(handle, state);
+    }
+
+    /// Ends a step, with all that follows from that.
+    pub(super) fn close_step(&mut self, handle: StepHandle, state: StepState) {
         self.end_step(handle, state);
         self.decide_dependents(handle);
         self.end_run_if_done(handle);
@@ -114,9 +122,7 @@ impl Change<'_> {
     /// Ends a step that never opened, and decides about the steps that come after it.
     pub(super) fn fail_waiting_step(&mut self, handle: StepHandle, reason: EndReason) {
         self.state.tables.steps.update(handle, |step| step.first_failure = Some(reason));
-        self.end_step(handle, StepState::Failed);
-        self.decide_dependents(handle);
-        self.end_run_if_done(handle);
+        self.close_step(handle, StepState::Failed);
     }
 
     /// Counts the indexes as failed that were never placed, and those that failed before their run began again

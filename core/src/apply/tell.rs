@@ -52,6 +52,9 @@ impl Change<'_> {
     /// Puts a notice into the outbox for each channel that wants to hear the news. The present spec of the job
     /// says which these are, also for a run of an earlier version.
     pub(super) fn tell(&mut self, job: JobHandle, news: &News) {
+        if self.is_old_news {
+            return;
+        }
         let record = self.state.job(job);
         let tenant = self.state.tenant(record.tenant);
         let notify = self.state.spec(record.spec).notify.as_ref().unwrap_or(&tenant.notify);

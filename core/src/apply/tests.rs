@@ -11,6 +11,7 @@ mod follow;
 mod line;
 mod nodes;
 mod random;
+mod restore;
 mod retries;
 mod retention;
 mod schedules;

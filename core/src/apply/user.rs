@@ -1,6 +1,7 @@
 //! Gives each run a user id of its own.
 
 use super::Change;
+use crate::id::RunHandle;
 use crate::model::UserIds;
 use crate::reply::{Refusal, Reply};
 
@@ -16,6 +17,28 @@ impl Change<'_> {
         }
         self.state.tables.header.user_ids = Some(ids);
         Ok(Reply::Done)
+    }
+
+    /// Moves on behind a user id that former servers gave out, if it would soon be given again. That is the case when the
+    /// same backup is restored a second time.
+    pub(super) fn pass_user_id(&mut self, user: u32) {
+        let ids = self.state.user_ids();
+        let next = &mut self.state.tables.header.next.user;
+        let soon = *next..next.saturating_add(ids.count / 2).min(ids.count);
+        if let Some(place) = user.checked_sub(ids.first).filter(|place| soon.contains(place)) {
+            *next = place + 1;
+        }
+    }
+
+    /// Gives an adopted run the user id that its files have, unless another run has that.
+    pub(super) fn give_back_user_id(&mut self, handle: RunHandle, user: Option<u32>) {
+        let (ids, used) = (self.state.user_ids(), &mut self.state.index.user_ids);
+        let is_free = |user: &u32| user.wrapping_sub(ids.first) < ids.count && !used.contains(user);
+        let Some(user) = user.filter(is_free) else { return };
+        used.insert(user);
+        if let Some(before) = self.state.tables.runs.update(handle, |run| run.user.replace(user)) {
+            used.remove(&before);
+        }
     }
 
     /// Takes the next user id that no run has. Used ones come again only after the whole range. `None` if runs have

@@ -170,7 +170,7 @@ fn blocker(
     if node.drain.is_some() {
         return Some((Blocker::Draining, 0));
     }
-    if node.trouble.is_some() {
+    if node.trouble.is_some() || !node.takes_orders() {
         return Some((Blocker::SetAside, 0));
     }
     match node.facts.executors.get(&class.executor) {
@@ -252,7 +252,9 @@ fn portion(state: &State, class: &RequestClass, resource: ResourceHandle, has: u
 }
 
 fn trouble(node: &Node) -> &str {
-    node.trouble.as_ref().map_or("", |trouble| &trouble.text)
+    node.trouble
+        .as_ref()
+        .map_or("it has not said yet what it ran before the restore", |trouble| &trouble.text)
 }
 
 fn detail(node: &Node, executor: ExecutorKind) -> &str {

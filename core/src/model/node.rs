@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::canonical::{Digested, canonical};
 use crate::id::{JournalId, NodeEpoch};
 use crate::job_spec::ExecutorKind;
+use crate::model::NodeTraces;
 use crate::resources::{NamedResources, Resources};
 use crate::time::Timestamp;
 
@@ -26,6 +27,7 @@ pub struct Node {
     pub reported: u64,
     /// Set while the node is set aside and takes no work.
     pub trouble: Option<Trouble>,
+    pub traces: NodeTraces,
 }
 
 canonical!(Node {
@@ -38,6 +40,7 @@ canonical!(Node {
     7: drain,
     8: reported,
     9: trouble,
+    10: traces,
 });
 
 /// Why a node takes no work for now.
@@ -158,8 +161,14 @@ impl Node {
             NodeState::Dead => Some("dead"),
             NodeState::Ready if self.drain.is_some() => Some("draining"),
             NodeState::Ready if self.trouble.is_some() => Some("set aside"),
+            NodeState::Ready if !self.takes_orders() => Some("its traces are not adopted yet"),
             NodeState::Ready => None,
         }
+    }
+
+    /// False after a restore, until the servers know what the node has done since the backup.
+    pub fn takes_orders(&self) -> bool {
+        self.traces == NodeTraces::Adopted
     }
 
     /// True if the node's name still means this node, and no later machine.

@@ -23,4 +23,11 @@ impl Volume {
     pub fn dir_name(&self, tenant: &str, name: &str) -> String {
         format!("{tenant}.{name}.{}", self.number)
     }
+
+    /// The tenant, the name and the number in the name of a directory.
+    pub fn of_dir(dir: &str) -> Option<(&str, &str, u64)> {
+        let (tenant, rest) = dir.split_once('.')?;
+        let (name, number) = rest.split_once('.')?;
+        Some((tenant, name, number.parse().ok()?))
+    }
 }

@@ -1,8 +1,8 @@
 //! The program of an attempt, with all that belongs to it.
 
 use crate::canonical::canonical;
-use crate::id::RunId;
 use crate::job_spec::{Container, ExecutorKind, Handling, Rights};
+use crate::model::{Labels, RunOrigin};
 use crate::time::Millis;
 
 /// Everything that a node needs to run an attempt, with every variable replaced. It travels unchanged from
@@ -36,6 +36,7 @@ pub struct Launch {
     pub rights: Rights,
     /// What it asks for beside cpu and memory, in thousandths.
     pub resources: Vec<(String, u64)>,
+    pub origin: Option<RunOrigin>,
 }
 
 impl Launch {
@@ -66,6 +67,7 @@ canonical!(Launch {
     14: rights,
     15: resources,
     16: tenant_user,
+    17: origin,
 });
 
 /// A file that is there when the attempt begins.
@@ -141,20 +143,6 @@ pub struct Limits {
 }
 
 canonical!(Limits { 1: cpu_milli, 2: memory_max, 3: pids, 4: cpu_max, 5: disk_max });
-
-/// Says whose attempt it is, for people, logs and metrics.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Labels {
-    pub tenant: String,
-    pub job: String,
-    pub run: RunId,
-    pub task: String,
-    pub index: u32,
-    /// The attempt's number within the task, from 1.
-    pub number: u32,
-}
-
-canonical!(Labels { 1: tenant, 2: job, 3: run, 4: task, 5: index, 6: number });
 
 impl Program {
     /// The executor that runs it on the node.

@@ -7,7 +7,7 @@ use super::{
     TEXT_BYTES_MAX, Volume,
 };
 use crate::job_spec::{FileContent, ProgramSpec, TaskFile, TaskSpec};
-use crate::model::{Attempt, Node, Run, Step, Task, UserIds};
+use crate::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, Task, UserIds};
 use crate::resources::{CPU, MEMORY};
 use crate::state::State;
 use crate::template::{Template, Variable};
@@ -82,11 +82,25 @@ impl<'a> Scene<'a> {
             tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
             volumes: self.volumes(),
             container: spec.container.clone(),
-            upload: self.upload()?,
+            upload: self.unless_running(self.upload())?,
             files: self.files()?,
             rights: spec.rights.clone(),
             resources: self.named_resources(),
+            origin: Some(self.origin()),
         })
+    }
+
+    fn origin(&self) -> RunOrigin {
+        let Run { cause, nominal, version, alone, .. } = *self.run;
+        let params = self.run.params.as_deref().cloned().unwrap_or_default();
+        let follows = self.run.follows.and_then(|run| self.state.tables().runs.get(run)).map(|run| run.id);
+        RunOrigin { cause, nominal, version, params, alone, follows, step_size: self.step.size }
+    }
+
+    /// Lets a value be missing if the program already runs. Its order then only says that it goes on. After a restore,
+    /// the servers may lack the outputs with which it began.
+    fn unless_running<T: Default>(&self, value: Result<T, Error>) -> Result<T, Error> {
+        if self.attempt.state == AttemptState::Running { Ok(value.unwrap_or_default()) } else { value }
     }
 
     fn upload(&self) -> Result<Option<String>, Error> {
@@ -174,7 +188,7 @@ impl<'a> Scene<'a> {
         }
         for param in &self.state.spec(self.run.spec).params {
             let name = format!("BERTH_PARAM_{}", param.name.to_uppercase().replace('-', "_"));
-            env.push((name, self.param(&param.name)?));
+            env.push((name, self.unless_running(self.param(&param.name))?));
         }
         let standard = env.len();
         for (name, template) in &self.spec.env {
@@ -191,7 +205,7 @@ impl<'a> Scene<'a> {
     }
 
     pub(super) fn render(&mut self, template: &Template) -> Result<String, Error> {
-        let text = template.render(|variable| self.value(variable))?;
+        let text = template.render(|variable| self.unless_running(self.value(variable)))?;
         let has_outputs = |variable| matches!(variable, &Variable::Output { .. } | &Variable::TaskValue);
         if !template.variables().any(has_outputs) {
             return Ok(text);

@@ -1,7 +1,7 @@
 //! The single values of the state, outside its tables.
 
 use crate::canonical::canonical;
-use crate::model::{Keep, UserIds};
+use crate::model::{Keep, Restore, UserIds};
 use crate::time::Timestamp;
 
 /// The single values of the state, outside its tables.
@@ -25,6 +25,7 @@ pub struct Header {
     pub user_ids: Option<UserIds>,
     /// True once nobody gets in any more without a certificate or token, whatever the servers' own settings say.
     pub closed: bool,
+    pub restore: Option<Restore>,
 }
 
 canonical!(Header {
@@ -34,6 +35,7 @@ canonical!(Header {
     4: next,
     5: stop_after_s,
     6: hold,
+    7: restore,
     50: keep,
     60: user_ids,
     61: closed,

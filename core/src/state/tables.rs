@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use crate::canonical::canonical;
+use crate::command::Trace;
 use crate::hash;
 use crate::id::{
     AttemptHandle, ClassHandle, JobHandle, JournalId, NodeHandle, NoticeHandle, RequestId, ResourceHandle,
@@ -153,6 +154,12 @@ tables! {
     72: deeds_of_rule: ColdTable<u64, DeedRecord>,
     73: deeds_of_work: ColdTable<u64, DeedRecord>,
     74: deeds_of_runs: ColdTable<u64, DeedRecord>,
+    /// Traces that are not adopted yet, with their nodes. Only the latest attempt of each task has one.
+    80: traces: ColdTable<AttemptHandle, (NodeHandle, Arc<Trace>)>,
+    /// The latest trace of each task, step and run, by a hash of its names.
+    81: latest_traces: ColdTable<u128, AttemptHandle>,
+    /// Directories of volumes that a node has and the backup does not know. The node keeps them.
+    82: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>>,
 }
 
 /// The reply to a request with a key.

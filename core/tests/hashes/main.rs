@@ -4,6 +4,7 @@
 mod commands;
 mod notices;
 mod records;
+mod restore;
 mod specs;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ impl Hashes {
         specs::add(&mut hashes);
         records::add(&mut hashes);
         commands::add(&mut hashes);
+        restore::add(&mut hashes);
         notices::add(&mut hashes);
         hashes
     }

@@ -387,6 +387,7 @@ fn amounts() -> Resources {
 
 fn a_node() -> Node {
     Node {
+        traces: berth_core::model::NodeTraces::Adopted,
         name: "n1".into(),
         epoch: NodeEpoch(1),
         journal: JournalId(2 << 64),
@@ -457,6 +458,7 @@ fn a_header() -> Header {
     };
     let hold = Some(Hold { until: Timestamp(2), announced: Timestamp(3), begun: Timestamp(1) });
     Header {
+        restore: None,
         time: Timestamp(1),
         cluster_epoch: 2,
         feature_level: 3,

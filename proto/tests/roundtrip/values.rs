@@ -489,6 +489,7 @@ pub(crate) fn order() -> impl Strategy<Value = Order> {
     let run_dir = (option::of("/[a-z]{1,8}"), any::<bool>(), option::of(any::<u32>()));
     let launch = (program, env, limits, run_dir, option::of(span()), span(), leash, labels).prop_map(
         |(program, env, limits, (run_dir, needs_run_dir, user), timeout, stop_grace, leash, labels)| Launch {
+            origin: None,
             program,
             env,
             limits,

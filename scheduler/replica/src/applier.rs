@@ -157,7 +157,8 @@ impl<M: StateMachine> Applier<M> {
         self.applied
     }
 
-    fn header(&self) -> Header {
+    /// Describes the present state.
+    pub fn header(&self) -> Header {
         Header {
             cluster: self.cluster,
             entry: self.applied,

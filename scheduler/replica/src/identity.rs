@@ -55,6 +55,7 @@ impl Identity {
             // These belong to a process, not to the member.
             start: 0,
             written: 0,
+            statement: String::new(),
         }
     }
 

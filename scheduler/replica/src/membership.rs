@@ -70,6 +70,12 @@ impl Membership {
         Self { members, next_id }
     }
 
+    /// The only member of a restored cluster. Later members get ids from `next_id` on.
+    pub fn alone(id: MemberId, address: String, next_id: MemberId) -> Self {
+        let first = Self::first([(id, address)]);
+        Self { next_id: first.next_id.max(next_id), ..first }
+    }
+
     /// All members, ordered by id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()

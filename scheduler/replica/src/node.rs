@@ -16,6 +16,7 @@ mod error;
 mod handle;
 mod inbox;
 mod log_file;
+pub mod offline;
 mod threads;
 mod turns;
 mod writer;
@@ -53,6 +54,8 @@ pub use handle::NodeHandle;
 const INBOX_MAX: usize = 16_384;
 /// A file in the directory. It exists once the directory belongs to a member.
 pub const FOUNDED: &str = "raft-founded";
+const LOG: &str = "raft-log.redb";
+const SNAPSHOTS: &str = "raft-snapshots.redb";
 /// Capacity of the apply thread's queue. The driver hands out at most four pieces of work at a time.
 const APPLY_QUEUE: usize = 64;
 
@@ -117,8 +120,8 @@ impl Node {
         let founded = config.directory.join(FOUNDED);
         let birth = if founded.exists() { &Birth::Existing } else { &config.birth };
         let opened = recovery::open(
-            file(&config.directory.join("raft-log.redb"), log_file::LogFile::new)?,
-            file(&config.directory.join("raft-snapshots.redb"), FileBackend::new)?,
+            file(&config.directory.join(LOG), log_file::LogFile::new)?,
+            file(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
             birth,
             initial,
             &config.settings,
@@ -146,7 +149,8 @@ impl Node {
         };
         let budget = budget::Budget::new(&config.settings);
         let inbox = inbox::Inbox::new(inbox, budget, Arc::clone(&metrics));
-        let admission = Admission::new(identity.clone(), Arc::clone(&log), status.clone());
+        let admission =
+            Admission::new(identity.clone(), peering.keys.clone(), Arc::clone(&log), status.clone());
         let local = Arc::new(inbox.clone());
         let dialer = peering.dialer().map_err(StartError::Keys)?;
         let own = transport::Own { identity: &identity, address: &config.address, start: config.seed };

@@ -31,6 +31,8 @@ pub enum Birth {
         /// All first members.
         membership: Membership,
     },
+    /// Like [`Birth::Bootstrap`], but the log goes on after `entry`, because the state comes from an earlier log.
+    Restore { identity: Identity, membership: Membership, entry: EntryId },
     /// A new directory becomes that of a member that an existing cluster expects.
     Join {
         /// The identity of the new member, with the id that the cluster has given out.
@@ -92,12 +94,13 @@ pub fn open<M: StateMachine>(
             found
         }
         (None, Birth::Existing) => return Err(Error::Empty),
-        (None, Birth::Bootstrap { identity, membership }) => {
-            bootstrap(&log, &snapshots, identity, membership, &initial)?;
-            recovered.start = BIRTH;
+        (None, Birth::Bootstrap { identity, membership } | Birth::Restore { identity, membership, .. }) => {
+            let entry = if let Birth::Restore { entry, .. } = birth { *entry } else { BIRTH };
+            bootstrap(&log, &snapshots, identity, membership, entry, &initial)?;
+            recovered.start = entry;
             recovered.unmet = others(identity, membership);
             recovered.hard_state =
-                HardState { term: BIRTH.term, commit: BIRTH.index, ..HardState::default() };
+                HardState { term: entry.term, commit: entry.index, ..HardState::default() };
             identity.clone()
         }
         (None, Birth::Join { identity }) => {
@@ -145,7 +148,9 @@ pub fn open<M: StateMachine>(
 pub fn check(found: &Identity, birth: &Birth) -> Result<(), Error> {
     let fits = match birth {
         Birth::Existing => true,
-        Birth::Bootstrap { identity, .. } => identity.member == found.member,
+        Birth::Bootstrap { identity, .. } | Birth::Restore { identity, .. } => {
+            identity.member == found.member
+        }
         Birth::Join { identity } => (identity.cluster, identity.member) == (found.cluster, found.member),
     };
     if fits { Ok(()) } else { Err(Error::OtherMember { found: found.clone() }) }
@@ -162,6 +167,7 @@ fn bootstrap<M: StateMachine>(
     snapshots: &SnapshotStore,
     identity: &Identity,
     membership: &Membership,
+    entry: EntryId,
     initial: &M,
 ) -> Result<(), Error> {
     if membership.get(identity.member).is_none() {
@@ -170,13 +176,13 @@ fn bootstrap<M: StateMachine>(
     snapshots.clear()?;
     let header = Header {
         cluster: identity.cluster,
-        entry: BIRTH,
+        entry,
         membership: membership.clone(),
         feature_level: initial.feature_level(),
         state_hash: initial.state_hash(),
     };
     SnapshotJob { header, view: initial.view() }.write(snapshots)?;
-    log.found(identity, BIRTH, &others(identity, membership))?;
+    log.found(identity, entry, &others(identity, membership))?;
     Ok(())
 }
 

@@ -132,7 +132,12 @@ impl Transport {
         tasks: Tasks,
     ) -> Self {
         let Own { identity, address, start } = own;
-        let own = crate::peer::Identity { start, written: admission.written(), ..identity.to_proto(address) };
+        let own = crate::peer::Identity {
+            start,
+            written: admission.written(),
+            statement: admission.statement(),
+            ..identity.to_proto(address)
+        };
         let (peers, connector) = (ArcSwap::default(), Connector(dialer));
         Self { shared: Arc::new(Shared { own, admission, local, peers, connector, tasks }) }
     }
@@ -231,6 +236,15 @@ impl Transport {
     fn peer(&self, member: MemberId) -> Result<Peer, Error> {
         self.shared.peers.load().get(&member).cloned().ok_or(Error::UnknownMember(member))
     }
+}
+
+/// Shows the statement of an epoch to the member that listens at an address, if there is one.
+pub async fn announce(address: &str, dialer: Dialer, statement: String) {
+    let Ok(endpoint) = endpoint(address) else { return };
+    let identity = Some(crate::peer::Identity { statement, ..Default::default() });
+    let channel = endpoint.connect_with_connector_lazy(Connector(dialer));
+    // No answer would change what the caller does.
+    let _ = client(channel).hello(crate::peer::HelloRequest { identity, to: 0 }).await;
 }
 
 fn failed(member: MemberId, status: tonic::Status) -> Error {

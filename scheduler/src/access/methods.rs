@@ -50,6 +50,10 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Visits/Exec", Action::Submit),
     ("berth.v1.Visits/ReadFiles", Action::Read),
     ("berth.v1.Visits/Usage", Action::Read),
+    ("berth.v1.Recovery/SaveSnapshot", Action::Operate),
+    ("berth.v1.Recovery/Forecast", Action::Operate),
+    ("berth.v1.Recovery/Resume", Action::Operate),
+    ("berth.v1.Recovery/TransferLeader", Action::Operate),
     ("berth.v1.Operator/Members", Action::Read),
     ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),
@@ -63,6 +67,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Logs", Action::Serve),
     ("berth.agent.v1.Agents/Visit", Action::Serve),
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
+    ("berth.agent.v1.Agents/KeepTraces", Action::Serve),
     ("berth.agent.v1.Agents/UnusedRunDirs", Action::Serve),
 ];
 

@@ -1,11 +1,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use berth_core::id::AttemptHandle;
-use berth_core::model::Run;
+use berth_core::command::{Command, Trace, Traces};
+use berth_core::id::{AttemptHandle, NodeEpoch};
+use berth_core::model::{NodeTraces, Run};
+use berth_core::stored;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::Agents;
 use berth_proto::agent::{self, from_agent, log_frame, visit_answer};
+use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
@@ -200,8 +203,40 @@ impl Agents for AgentsService {
     ) -> Result<Response<agent::RunDirs>, Status> {
         let (admitted, mut dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
+        // The runs that a restored cluster does not know yet may come back.
+        if view.state.stands_still() {
+            dirs.names.clear();
+        }
         dirs.names.retain(|name| Run::id_of_dir(name).is_some_and(|id| view.state.run_with_id(id).is_none()));
         Ok(Response::new(dirs))
+    }
+
+    async fn keep_traces(
+        &self,
+        request: Request<agent::TracesPart>,
+    ) -> Result<Response<agent::WantedTraces>, Status> {
+        let (admitted, part) = self.gate.admit(request, |_| Resource::Cluster)?;
+        if !may_speak_for(admitted.certificate(), &part.node) {
+            return Err(Status::permission_denied("the certificate is that of another node"));
+        }
+        let state = &admitted.read(false).await?.state;
+        let node =
+            state.node_named(&part.node).filter(|node| state.node(*node).traces == NodeTraces::Missing);
+        let Some((node, restore)) = node.zip(state.restore()) else {
+            return Ok(Response::new(agent::WantedTraces::default()));
+        };
+        if part.last || !part.traces.is_empty() {
+            let traces: Result<Vec<Trace>, _> = part.traces.iter().map(|bytes| stored::read(bytes)).collect();
+            let traces = traces.map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let bounded = |trace: Trace| Trace { update: trace.update.map(report::bounded), ..trace };
+            let (traces, volumes) =
+                (traces.into_iter().map(bounded).collect(), part.last.then_some(part.volumes));
+            let traces = Traces { node, epoch: NodeEpoch(part.epoch), traces, volumes };
+            admitted.write(None, Command::KeepTraces(traces)).await?;
+        }
+        let earlier = state.index().attempts_on(node).map(|attempt| attempt.0).collect();
+        let (from, epoch) = (Some(restore.lost_from.0), state.node(node).epoch.0);
+        Ok(Response::new(agent::WantedTraces { from, earlier, epoch }))
     }
 
     async fn visit(

@@ -2,6 +2,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use berth_core::command::{Command, KeepChange};
+use berth_core::explain::WAITS_FOR_RESUME;
 use berth_core::model::{NodeState, UserIds};
 use berth_core::state::State;
 use berth_core::time::Millis;
@@ -106,6 +107,10 @@ impl Operator for Api {
             return Err(invalid("address", "write it as host:port, as the other members reach it"));
         }
         let Parts { log, .. } = admitted.behind;
+        if log.latest().state.restore().is_some() {
+            let why = "a server of a restored cluster needs its keys: let it join with `berth operator join-token server`";
+            return Err(unknown(ErrorCode::Membership, why));
+        }
         let done = admitted.behind.change(ChangeRequest::Add { address: request.address.clone() }).await?;
         admitted.note_done(deed("", "add server", &request.address, [])).await;
         let cluster_id = log.node().identity().cluster.to_string();
@@ -222,6 +227,7 @@ impl Operator for Api {
         let header = view.state.tables().header;
         let clock = log.time().doubt.filter(Doubt::is_alarm).map(|doubt| doubt.to_string());
         let disk = log.room().alarm().map(str::to_owned);
+        let restored = view.state.stands_still().then(|| WAITS_FOR_RESUME.to_owned());
         let open = open(parts, &view.state);
         let (state, file) = (view.state.clone(), parts.channels.clone());
         let channels = tokio::task::spawn_blocking(move || courier::alarms(&state, file.as_deref())).await;
@@ -239,7 +245,13 @@ impl Operator for Api {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: u64::try_from(parts.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             state_hash: view.state.hash().to_be_bytes().to_vec().into(),
-            alarms: clock.into_iter().chain(disk).chain(open).chain(channels.unwrap_or_default()).collect(),
+            alarms: restored
+                .into_iter()
+                .chain(clock)
+                .chain(disk)
+                .chain(open)
+                .chain(channels.unwrap_or_default())
+                .collect(),
             nodes_ready: ready as u64,
             active_runs: index.active_runs.len() as u64,
             tasks_waiting: waiting,

@@ -24,6 +24,7 @@ const OF_LEADER: &[&str] = &[
     "/berth.v1.Visits/Exec",
     "/berth.v1.Visits/ReadFiles",
     "/berth.v1.Visits/Usage",
+    "/berth.v1.Recovery/TransferLeader",
     "/berth.v1.Operator/Members",
     "/berth.v1.Operator/AddMember",
     "/berth.v1.Operator/RemoveMember",

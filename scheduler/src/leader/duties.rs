@@ -3,7 +3,7 @@ use berth_core::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_core::due;
 use berth_core::event::Event;
 use berth_core::id::NodeHandle;
-use berth_core::model::NodeState;
+use berth_core::model::{NodeState, Restore};
 use berth_core::placement::Planner;
 use berth_core::state::State;
 use berth_core::time::Millis;
@@ -33,7 +33,7 @@ macro_rules! duties {
     };
 }
 
-duties!(Place, Fire, Advance, LoseNode, GiveUp, CheckHash);
+duties!(Adopt, Place, Fire, Advance, LoseNode, GiveUp, CheckHash);
 
 /// Whether a duty may make a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,6 +171,13 @@ impl Duties {
 
     fn command(&mut self, duty: Duty, view: &View, now: Now) -> Option<Command> {
         match duty {
+            Duty::Adopt => view.state.restore().filter(Restore::adopts).map(|_| Command::Adopt),
+            // The state does not have yet what the nodes know, so each of these could repeat or end work.
+            Duty::Place | Duty::Fire | Duty::Advance | Duty::LoseNode | Duty::GiveUp
+                if view.state.stands_still() =>
+            {
+                None
+            }
             Duty::Place => self.place(view),
             Duty::Fire => self.fire(view, now),
             // The state's time may be ahead of `now`, if a former leader's clock was. What is due by the

@@ -27,6 +27,8 @@ pub(super) struct Session {
     stage: Stage,
     /// Identifies the agent's process. The agent chooses the value.
     process: Bytes,
+    /// The node took no orders when it was welcomed, so this session carries none.
+    without_orders: bool,
 }
 
 /// What the leader knows about a node beyond the state.
@@ -111,6 +113,7 @@ pub(super) fn node_of(event: &Event) -> Option<NodeHandle> {
         | Event::AttemptEnded { node, .. }
         | Event::NodeRegistered { node, .. }
         | Event::NodeLost(node)
+        | Event::NodeTrouble(node)
         | Event::NodeRemoved(node) => Some(node),
         Event::TenantApplied(_)
         | Event::JobApplied { .. }
@@ -130,14 +133,13 @@ pub(super) fn node_of(event: &Event) -> Option<NodeHandle> {
         | Event::TaskEnded(_)
         | Event::AttemptStarted { .. }
         | Event::NodeDrain(_)
-        | Event::NodeTrouble(_)
         | Event::VolumeRemoved(_) => None,
     }
 }
 
 impl Session {
     pub(super) fn new() -> Session {
-        Session { stage: Stage::Silent, process: Bytes::new() }
+        Session { stage: Stage::Silent, process: Bytes::new(), without_orders: false }
     }
 
     /// The node that is served, and its epoch; `None` before the registration.
@@ -187,12 +189,28 @@ impl Session {
     }
 
     /// Call this when the agent is welcomed. From now on messages carry the epoch of its latest registration.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn begin(&mut self, view: &View) {
+        self.without_orders = !self.takes_orders(view);
         if let Stage::Serving { epoch, renewal, .. } = &mut self.stage
             && let Renewal::Applied(newer) = *renewal
         {
             *epoch = newer;
             *renewal = Renewal::None;
+        }
+    }
+
+    fn takes_orders(&self, view: &View) -> bool {
+        let node = self.served().and_then(|(node, _)| view.state.tables().nodes.get(node));
+        node.is_none_or(|node| node.takes_orders())
+    }
+
+    /// What to do instead of sending orders; `None` if they may be sent. When the traces of the node are adopted, it begins
+    /// a new session. The welcome settles all its reports, so that it repeats each end which the servers have missed.
+    fn instead_of_orders(&self, view: &View) -> Option<Step> {
+        match (self.takes_orders(view), self.without_orders) {
+            (true, false) => None,
+            (true, true) => Some(Step::refuse(Code::Closed, "the node takes orders again; dial again")),
+            (false, _) => Some(Step::Nothing),
         }
     }
 
@@ -233,6 +251,12 @@ impl Session {
         }
         if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
             return Step::refuse(Code::WrongCluster, "the agent's data directory belongs to another cluster");
+        }
+        if hello.cluster_epoch > view.state.tables().header.cluster_epoch {
+            return Step::refuse(
+                Code::WrongCluster,
+                "the agent knows a later epoch of the cluster than this server",
+            );
         }
         let epoch = NodeEpoch(hello.epoch);
         self.process = hello.incarnation.clone();
@@ -317,15 +341,18 @@ impl Session {
                 _ => {}
             }
         }
-        match parts.is_empty() {
+        self.instead_of_orders(view).unwrap_or_else(|| match parts.is_empty() {
             true => Step::Nothing,
             false => Step::Tell(parts.finish()),
-        }
+        })
     }
 
-    /// The whole set of attempts that the node should have, in parts. Empty if no node is served yet.
-    pub(super) fn whole_set(&self, view: &View, term: u64) -> Vec<agent::Desired> {
-        let Some((node, _)) = self.served() else { return Vec::new() };
+    /// Tells the whole set of attempts that the node should have.
+    pub(super) fn whole_set(&self, view: &View, term: u64) -> Step {
+        let Some((node, _)) = self.served() else { return Step::Nothing };
+        if let Some(step) = self.instead_of_orders(view) {
+            return step;
+        }
         let tables = view.state.tables();
         // An agent that got another name keeps the volumes of its earlier one.
         let journal = |node: NodeHandle| tables.nodes.get(node).map(|node| node.journal);
@@ -337,10 +364,11 @@ impl Session {
         let volumes =
             here.map(|((tenant, name), volume)| volume.dir_name(&view.state.tenant(*tenant).name, name));
         let mut parts = Parts::new(desired(view, term, true));
-        parts.keep_volumes(volumes.collect());
+        let unknown = tables.unknown_volumes.get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
+        parts.keep_volumes(volumes.chain(unknown).collect());
         let attempts = view.state.index().attempts_on(node);
         parts.extend(attempts.filter_map(|attempt| order_for(&view.state, attempt)));
-        parts.finish()
+        Step::Tell(parts.finish())
     }
 }
 

@@ -14,6 +14,7 @@ use berth_proto::v1::logs_server::LogsServer;
 use berth_proto::v1::nodes_server::NodesServer;
 use berth_proto::v1::notices_server::NoticesServer;
 use berth_proto::v1::operator_server::OperatorServer;
+use berth_proto::v1::recovery_server::RecoveryServer;
 use berth_proto::v1::runs_server::RunsServer;
 use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::tenants_server::TenantsServer;
@@ -26,11 +27,12 @@ use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
 use crate::api::{AgentsService, Api, Parts};
-use crate::door::{AccessLayer, HandOnLayer, Identify};
+use crate::door::{AccessLayer, EpochLayer, HandOnLayer, Identify};
 use crate::lead::Connections;
 
 /// All services behind the access layer.
-pub(super) type Guarded = Router<Stack<HandOnLayer, Stack<AccessLayer, tower_layer::Identity>>>;
+pub(super) type Guarded =
+    Router<Stack<HandOnLayer, Stack<AccessLayer, Stack<EpochLayer, tower_layer::Identity>>>>;
 
 pub(super) fn routes(
     parts: Parts,
@@ -53,10 +55,12 @@ pub(super) fn routes(
         .register_encoded_file_descriptor_set(berth_proto::DESCRIPTORS)
         .build_v1()
         .expect("the descriptors are those that the services were made of");
+    let epoch = EpochLayer::new(parts.keys.clone());
     let api = Arc::new(Api::new(parts));
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .layer(epoch)
         .layer(AccessLayer::new(identify))
         .layer(hand_on)
         .add_service(health_service)
@@ -72,6 +76,7 @@ pub(super) fn routes(
         .add_service(LogsServer::from_arc(Arc::clone(&api)))
         .add_service(VisitsServer::from_arc(Arc::clone(&api)))
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))
+        .add_service(RecoveryServer::from_arc(Arc::clone(&api)))
         .add_service(EntryServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }

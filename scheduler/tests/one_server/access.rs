@@ -189,6 +189,11 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SetUserIds", Some(Invalid)),
         ("berth.v1.Operator/Close", None),
         ("berth.agent.v1.Agents/Session", None),
+        ("berth.v1.Recovery/SaveSnapshot", None),
+        ("berth.v1.Recovery/Forecast", None),
+        ("berth.v1.Recovery/Resume", None),
+        ("berth.v1.Recovery/TransferLeader", Some(UnknownMember)),
+        ("berth.agent.v1.Agents/KeepTraces", None),
         ("berth.agent.v1.Agents/UnusedRunDirs", None),
         // The handler refuses this without details.
         ("berth.agent.v1.Agents/Logs", Some(ErrorCode::Unspecified)),

@@ -36,6 +36,8 @@ mod dev;
 mod doors;
 mod elsewhere;
 mod joining;
+mod machines;
+mod restore;
 mod membership;
 mod nodes;
 mod notices;

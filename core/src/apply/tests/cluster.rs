@@ -41,7 +41,7 @@ impl Cluster {
         let at = usize::try_from(self.index % 3).unwrap();
         let envelope = Envelope {
             feature_level: 1,
-            cluster_epoch: 1,
+            cluster_epoch: self.state.tables().header.cluster_epoch,
             term: 1,
             time: self.now,
             request,

@@ -22,7 +22,7 @@ use crate::state::Ceilings;
 use crate::time::Millis;
 
 #[derive(Debug, Clone)]
-enum Step {
+pub(super) enum Step {
     Pass(u64),
     Tenant { name: u8, cpu: Option<u64> },
     Submit { tenant: u8, job: u8, shape: u8, start: bool, key: u8 },
@@ -50,7 +50,7 @@ enum Step {
     Advance,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+pub(super) fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         2 => (1u64..100_000).prop_map(Step::Pass),
         1 => (0u8..3, prop::option::of(500u64..5000)).prop_map(|(name, cpu)| Step::Tenant { name, cpu }),
@@ -135,7 +135,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     spec
 }
 
-fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
+pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
     let node_name = |node: &u8| format!("n{node}");
     let command = match step {
         Step::Pass(span) => {
@@ -235,7 +235,7 @@ fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
 }
 
 /// Places a task of the queue, or one with any number, on any node.
-fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placement> {
+pub(super) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placement> {
     let queue: Vec<_> = cluster.state.index().queue.iter().collect();
     let node = cluster.state.node_named(&format!("n{node}")).unwrap_or(NodeHandle(77));
     let epoch = cluster.state.tables().nodes.get(node).map(|node| node.epoch).unwrap_or_default();
@@ -325,7 +325,7 @@ fn a_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire> {
 }
 
 /// Lets everything end: nodes come back, ready tasks are placed, and live attempts succeed.
-fn settle(cluster: &mut Cluster) {
+pub(super) fn settle(cluster: &mut Cluster) {
     for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
         let limit = [("cpu".to_owned(), limit)].into();
         cluster.ask(Command::ApplyTenant(TenantSpec {

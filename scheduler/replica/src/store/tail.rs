@@ -123,6 +123,11 @@ impl Tail {
         self.wanted.replace(false)
     }
 
+    /// The entries behind this index.
+    pub fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().skip_while(move |entry| entry.index <= index)
+    }
+
     fn position(&self, index: u64) -> usize {
         usize::try_from(index - self.start.index - 1).expect("the log fits memory")
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use berth_tls::{FIRST_EPOCH, Keys, Statement};
 use tokio::sync::watch;
 
 use crate::driver::Status;
@@ -19,6 +20,8 @@ pub enum Refusal {
     Unnamed,
     #[error("the members belong to different clusters")]
     OtherCluster,
+    #[error("one of the members is from before the cluster was restored")]
+    OtherEpoch,
     /// The peer expects another member at this address.
     #[error("another member was looked for here")]
     OtherMember,
@@ -58,7 +61,7 @@ impl Refusal {
             Self::OtherIncarnation { .. } => Some(INCARNATION),
             Self::OlderCopy { .. } => Some(OLDER_COPY),
             Self::Removed { .. } => Some(REMOVED),
-            Self::Unnamed | Self::OtherCluster | Self::OtherMember => None,
+            Self::Unnamed | Self::OtherCluster | Self::OtherEpoch | Self::OtherMember => None,
             Self::Unavailable => return tonic::Status::unavailable(self.to_string()),
         };
         if let Some(code) = code {
@@ -84,14 +87,20 @@ impl Refusal {
 #[derive(Debug, Clone)]
 pub struct Admission {
     own: Identity,
+    keys: Option<Arc<Keys>>,
     log: Arc<LogStore>,
     status: watch::Receiver<Status>,
     seen: Arc<Mutex<BTreeMap<MemberId, u64>>>,
 }
 
 impl Admission {
-    pub fn new(own: Identity, log: Arc<LogStore>, status: watch::Receiver<Status>) -> Self {
-        Self { own, log, status, seen: Arc::default() }
+    pub fn new(
+        own: Identity,
+        keys: Option<Arc<Keys>>,
+        log: Arc<LogStore>,
+        status: watch::Receiver<Status>,
+    ) -> Self {
+        Self { own, keys, log, status, seen: Arc::default() }
     }
 
     /// Checks whether the caller may talk to this member. Stores the incarnation of a new member, which
@@ -160,8 +169,24 @@ impl Admission {
         }
     }
 
+    /// The statement of this member's epoch; empty in the first epoch.
+    pub fn statement(&self) -> String {
+        self.keys.as_deref().and_then(Keys::statement).map(Statement::to_string).unwrap_or_default()
+    }
+
+    /// Refuses a peer of another epoch. If it shows that its epoch is the later one, this member is replaced.
+    pub fn check_epoch(&self, peer: &peer::Identity) -> Result<(), Refusal> {
+        let theirs = Statement::parse(&peer.statement).map_or(FIRST_EPOCH, |statement| statement.epoch);
+        if theirs == self.keys.as_deref().map_or(FIRST_EPOCH, Keys::epoch) {
+            return Ok(());
+        }
+        self.keys.iter().for_each(|keys| keys.hear(&peer.statement));
+        Err(Refusal::OtherEpoch)
+    }
+
     /// Reads the identity that the caller claims. Refuses one that can never be admitted.
     fn claimed(&self, caller: &peer::Identity) -> Result<Identity, Refusal> {
+        self.check_epoch(caller)?;
         let caller = Identity::from_proto(caller).map_err(|_| Refusal::Unnamed)?;
         if caller.cluster != self.own.cluster {
             return Err(Refusal::OtherCluster);

@@ -73,8 +73,11 @@ impl Peer for Service {
         let who = who(&request);
         let HelloRequest { identity, to } = request.into_inner();
         let shared = &self.transport.shared;
-        shared.admission.check_receiver(to).map_err(super::Refusal::to_status)?;
-        self.admit(who, identity).await?;
+        // A caller of another epoch gets only the answer, from which it learns the epoch of this member.
+        if identity.as_ref().is_none_or(|caller| shared.admission.check_epoch(caller).is_ok()) {
+            shared.admission.check_receiver(to).map_err(super::Refusal::to_status)?;
+            self.admit(who, identity).await?;
+        }
         Ok(Response::new(HelloReply { identity: Some(shared.own.clone()) }))
     }
 

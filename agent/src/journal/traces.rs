@@ -1,0 +1,65 @@
+//! Reads from the journal what the servers of a restored cluster do not know. It changes nothing, so it can run beside the
+//! thread that writes the journal.
+
+use berth_core::command::{AttemptUpdate, Trace};
+use berth_core::id::AttemptHandle;
+use berth_core::model::Usage;
+use berth_core::reason::{EndReason, Fault};
+use berth_core::time::Timestamp;
+
+use super::{ATTEMPTS, Error, Kept, StopCause, VOLUMES, failed_read, read_attempt};
+use crate::disk::Disk;
+use crate::message::Intent;
+
+/// Shown as the one who cancelled a task.
+const FORMER_SERVERS: &str = "the servers before the restore";
+
+/// The traces of the wanted attempts, the oldest first, and the directories of all volumes.
+///
+/// # Errors
+/// The journal cannot be read.
+pub fn read(
+    disk: &impl Disk,
+    is_wanted: impl Fn(AttemptHandle) -> bool,
+    now: Timestamp,
+) -> Result<(Vec<Trace>, Vec<String>), Error> {
+    let list = |dir| disk.list(dir).map_err(|source| failed_read(dir, source));
+    let mut traces = Vec::new();
+    for name in list(ATTEMPTS)? {
+        let kept = read_attempt(disk, &name)?.filter(|kept| is_wanted(kept.order.attempt));
+        traces.extend(kept.and_then(|kept| trace_of(kept, now)));
+    }
+    traces.sort_by_key(|trace| trace.attempt);
+    Ok((traces, list(VOLUMES)?))
+}
+
+fn trace_of(kept: Kept, now: Timestamp) -> Option<Trace> {
+    let (update, acknowledged) = (last_update(&kept, now), kept.forgotten.is_some());
+    let Intent::Start(launch) = kept.order.intent else { return None };
+    let (attempt, user) = (kept.order.attempt, launch.user);
+    Some(Trace { attempt, labels: launch.labels, origin: launch.origin, user, update, acknowledged })
+}
+
+fn last_update(kept: &Kept, now: Timestamp) -> Option<AttemptUpdate> {
+    let started = kept.state.started.map(|(at, _)| at);
+    let ended = |reason, at| AttemptUpdate::Ended {
+        reason,
+        started,
+        at,
+        output: Vec::new(),
+        usage: Usage::default(),
+        fault: Fault::Task,
+        stopped: false,
+        progress: None,
+    };
+    // Only the former servers knew why they stopped it. If a person wanted that, it must not start again by itself.
+    let cancelled = |at| ended(EndReason::Cancelled(FORMER_SERVERS.into()), at);
+    let was_ordered = kept.state.stop == Some(StopCause::Ordered);
+    match (&kept.end, kept.forgotten) {
+        (Some(AttemptUpdate::Ended { at, stopped: true, .. }), _) if was_ordered => Some(cancelled(*at)),
+        (Some(end), _) => Some(end.clone()),
+        (None, forgotten) if was_ordered => Some(cancelled(forgotten.unwrap_or(now))),
+        (None, Some(at)) => Some(ended(EndReason::NodeLost, at)),
+        (None, None) => started.map(|at| AttemptUpdate::Started { at, ports: Vec::new() }),
+    }
+}

@@ -1,0 +1,92 @@
+//! `Resume` and `Adopt`: a restored cluster goes back to work.
+//!
+//! ```text
+//!   Waiting ── Resume ──> Adopting ── Adopt ──> Resumed <── Adopt ── AdoptingLate
+//!                                                  └──── KeepTraces ────^
+//! ```
+
+use std::sync::Arc;
+
+use super::Change;
+use crate::event::Event;
+use crate::id::{AttemptHandle, NodeHandle};
+use crate::model::{Files, NodeTraces, Restore, RestoreStage, Volume};
+use crate::reply::{Refusal, Reply};
+use crate::state::Tables;
+
+/// The most nodes that a refusal names.
+const NAMED_MAX: usize = 10;
+
+impl Change<'_> {
+    pub(super) fn resume(&mut self, force: bool) -> Result<Reply, Refusal> {
+        if self.state.restore().is_none_or(|restore| restore.stage != RestoreStage::Waiting) {
+            return Ok(Reply::Done);
+        }
+        let silent = self.state.nodes_without_traces().map(|node| node.name.as_str());
+        let silent: Vec<&str> = silent.take(NAMED_MAX).collect();
+        if !silent.is_empty() && !force {
+            return Err(Refusal::InUse(format!(
+                "these nodes have not said what they ran since the backup: {}. Start their agents, or resume with --force: \
+                 what only they know then runs again",
+                silent.join(", ")
+            )));
+        }
+        self.enter_stage(RestoreStage::Adopting);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn enter_stage(&mut self, stage: RestoreStage) {
+        self.state.tables.header.restore = self.state.restore().map(|restore| Restore { stage, ..restore });
+    }
+
+    /// Adopts traces in the order in which the former servers placed their attempts, until this entry has no more room.
+    /// After the last one, their nodes take orders again.
+    pub(super) fn adopt_all(&mut self) -> Reply {
+        let Some(restore) = self.state.restore().filter(Restore::adopts) else { return Reply::Done };
+        while let Some(first) = self.first_trace() {
+            if !self.spend() {
+                return Reply::Done;
+            }
+            self.adopt(&restore, first);
+        }
+        self.state.tables.latest_traces = Tables::new().latest_traces;
+        let nodes = self.state.tables.nodes.iter().filter(|(_, node)| node.traces == NodeTraces::Received);
+        for node in nodes.map(|(handle, _)| handle).collect::<Vec<_>>() {
+            self.adopt_volumes(&restore, node);
+            self.state.tables.nodes.update(node, |node| Arc::make_mut(node).traces = NodeTraces::Adopted);
+            self.emit(Event::NodeTrouble(node));
+        }
+        self.enter_stage(RestoreStage::Resumed);
+        Reply::Done
+    }
+
+    fn first_trace(&self) -> Option<AttemptHandle> {
+        self.state.tables.traces.iter().next().map(|(attempt, _)| *attempt)
+    }
+
+    fn adopt_volumes(&mut self, restore: &Restore, node: NodeHandle) {
+        let mut dirs =
+            Arc::unwrap_or_clone(self.state.tables.unknown_volumes.remove(&node).unwrap_or_default());
+        dirs.retain(|dir| self.adopt_volume(restore, node, dir).is_none());
+        if !dirs.is_empty() {
+            self.state.tables.unknown_volumes.insert(node, Arc::new(dirs));
+        }
+    }
+
+    /// Makes a volume known that was made after the backup. `None` if the directory stays unknown: its tenant is not
+    /// known, or its name means another volume by now.
+    fn adopt_volume(&mut self, restore: &Restore, node: NodeHandle, dir: &str) -> Option<()> {
+        let (tenant, name, number) = Volume::of_dir(dir)?;
+        let tenant = self.state.tenant_named(tenant)?;
+        let known = self.state.volume(tenant, name).map(|volume| volume.number);
+        if known == Some(number) {
+            return Some(());
+        }
+        // A volume that is replaced loses its files, so this is not done once tasks may have used it again.
+        let is_free = known.is_none_or(|known| known < number && restore.stands_still());
+        (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
+            let volume = Volume { files: Files::Node(node), number, created: self.now, used: true };
+            self.state.tables.volumes.insert((tenant, name.to_owned()), volume);
+        })
+    }
+}
