@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use berth_core::job_spec::ExecutorKind;
+use berth_core::level;
 use berth_core::model::{ExecutorOffer, NodeFacts};
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_executors::cgroups::Mounts;
@@ -73,6 +74,9 @@ impl Inventory {
             .collect();
         let mut attributes = machine();
         attributes.extend(self.attributes.clone());
+        // An operator cannot replace these: the servers rely on them.
+        attributes.insert(level::ATTRIBUTE.to_owned(), level::KNOWN.to_string());
+        attributes.insert(level::VERSION_ATTRIBUTE.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
         NodeFacts {
             capacity: self.offered(),
             attributes,
@@ -220,6 +224,12 @@ mod tests {
         assert_eq!(facts.attributes["os"], "mine");
         assert!(facts.attributes.contains_key("kernel.version"));
         assert!(facts.attributes.contains_key("cgroup.mode"));
+    }
+
+    #[test]
+    fn an_operator_cannot_claim_a_level_for_the_agent() {
+        let attributes = [(level::ATTRIBUTE.to_owned(), "99".to_owned())].into();
+        assert_eq!(Inventory { attributes, ..inventory() }.facts(std::iter::empty()).level(), level::KNOWN);
     }
 
     #[test]

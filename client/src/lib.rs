@@ -67,6 +67,7 @@ mod audit;
 mod secrets;
 mod tenants;
 mod tokens;
+mod upgrades;
 mod visits;
 mod volumes;
 mod folder;

@@ -15,6 +15,7 @@ mod fault;
 mod fire;
 mod follow;
 mod job;
+mod level;
 mod limit;
 mod line;
 mod node;
@@ -144,6 +145,7 @@ impl Change<'_> {
             Command::DeleteJob { tenant, job } => self.delete_job(&tenant, &job),
             Command::RetryRun(retry) => self.retry_run(&retry),
             Command::MarkTask(mark) => self.mark_task(&mark),
+            Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetKeep(change) => self.set_keep(change),
             Command::SetUserIds(ids) => self.set_user_ids(ids),
             Command::Upload(part) => self.take_upload(part),

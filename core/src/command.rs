@@ -138,6 +138,8 @@ pub enum Command {
         tenant: String,
         name: String,
     },
+    /// Raises the cluster's feature level. The proposer has made sure that every member knows it.
+    RaiseLevel(u32),
     /// Lets nobody in any more without a certificate or token.
     Close,
     /// Sets a secret of a tenant. Its value was encrypted by a server.
@@ -191,6 +193,7 @@ canonical!(enum Command {
     73: SetSecret { 1: tenant, 2: name, 3: sealed },
     74: DeleteSecret { 1: tenant, 2: name },
     75: Note(deed),
+    90: RaiseLevel(level),
 });
 
 /// A token as somebody wants it. Its secret stays with them.

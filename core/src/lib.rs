@@ -12,6 +12,7 @@
 
 pub mod canonical;
 pub mod stored;
+pub mod level;
 pub mod code;
 pub mod hash;
 pub mod id;

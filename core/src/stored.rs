@@ -161,6 +161,11 @@ impl Writer {
         Writer { bytes: Vec::new(), level, needs: 0 }
     }
 
+    /// The lowest feature level that knows all that was written.
+    pub fn needs(&self) -> u32 {
+        self.needs
+    }
+
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
@@ -174,11 +179,10 @@ impl Writer {
         self.bytes.push(low_bits(number));
     }
 
-    /// Begins a variant. A variant that a later level has added cannot be left out, so it is made only when
-    /// the cluster has that level.
+    /// Begins a variant. A variant that a later level has added cannot be left out, so the bytes then need
+    /// that level.
     #[inline]
     pub(crate) fn variant(&mut self, number: u64, since: u32) {
-        debug_assert!(since <= self.level, "a variant of level {since} is written for {}", self.level);
         self.needs = self.needs.max(since);
         self.number(number);
     }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use crate::convert::job_spec::schedule_from_proto;
 use crate::v1::{
     AttemptView, DeedView, EndReason, JobView, MemberView, NodeView, NoticeView, Notify, OutcomeView,
-    Pattern, Progress, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage, TaskView, TenantView,
-    TokenView, VolumeView, WaitReason, end_reason, pattern,
+    Pattern, Progress, Release, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage, TaskView,
+    TenantView, TokenView, UpgradeStatusReply, VolumeView, WaitReason, end_reason, pattern,
 };
 use crate::words;
 
@@ -261,6 +261,21 @@ pub fn notify(notify: &[Notify]) -> Value {
         json!({ "channel": notify.channel, "on": on })
     };
     notify.iter().map(one).collect()
+}
+
+pub fn upgrade(status: &UpgradeStatusReply) -> Value {
+    let release = |release: &Option<Release>| {
+        release.as_ref().map(|of| json!({ "feature_level": of.feature_level, "version": some(&of.version) }))
+    };
+    let members = status.members.iter().map(|one| json!({ "id": one.id, "release": release(&one.release) }));
+    let nodes = status.nodes.iter().map(|one| json!({ "name": one.name, "release": release(&one.release) }));
+    json!({
+        "feature_level": status.feature_level,
+        "members": members.collect::<Value>(),
+        "nodes": nodes.collect::<Value>(),
+        "possible_level": (status.possible_level > 0).then_some(status.possible_level),
+        "obstacle": some(&status.obstacle),
+    })
 }
 
 pub fn member(member: &MemberView) -> Value {

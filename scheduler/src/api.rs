@@ -21,6 +21,7 @@ mod runs;
 mod secrets;
 mod tenants;
 mod tokens;
+mod upgrades;
 mod visits;
 mod watch;
 

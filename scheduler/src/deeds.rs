@@ -70,6 +70,9 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
             let before = state.tables().header.stop_after_s;
             deed("", "set stop-after", "", changed("stop-after", format!("{before}s"), format!("{seconds}s")))
         }
+        Command::RaiseLevel(level) => {
+            deed("", "finalize upgrade", "", changed("level", state.tables().header.feature_level, *level))
+        }
         Command::SetKeep(change) => {
             let Keep { succeeded, failed, bytes } = state.keep();
             let lines = changed("succeeded", succeeded, change.succeeded.unwrap_or(succeeded))

@@ -73,6 +73,7 @@ impl DiskSpace {
             | Command::AdmitNode { .. }
             | Command::Hold { .. }
             | Command::SetStopAfter { .. }
+            | Command::RaiseLevel(_)
             | Command::SetKeep(_)
             | Command::SetUserIds(_)
             | Command::DeleteVolume { .. }

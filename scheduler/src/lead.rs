@@ -2,6 +2,7 @@
 //! asks for.
 
 mod connections;
+mod signs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use berth_core::id::ClusterId;
 use berth_core::reply::Applied;
 use berth_core::time::Millis;
+use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_proto::agent;
 use berth_replica::entry::EntryId;
@@ -20,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::connections::Arrival;
+use self::signs::Signs;
 use crate::leader::{Config, ConnectionId, Input, Leader, NotApplied, Now, Output, Ticket};
 use crate::log::{Log, Request};
 
@@ -42,6 +45,7 @@ pub struct Lead {
     /// The addresses of all servers for clients and agents.
     servers: watch::Receiver<Vec<String>>,
     started: Instant,
+    signs: Signs,
 }
 
 /// The outcome of a proposal.
@@ -55,7 +59,7 @@ impl Lead {
     /// Makes the loop, and the [`Connections`] through which agents reach it.
     pub fn new(
         config: Config,
-        cluster: ClusterId,
+        registry: &Registry,
         log: Log,
         servers: watch::Receiver<Vec<String>>,
         tasks: Tasks,
@@ -63,7 +67,7 @@ impl Lead {
         let (connections, arrivals) = Connections::new();
         let lead = Lead {
             config,
-            cluster,
+            cluster: ClusterId(log.node().identity().cluster.0),
             log,
             tasks,
             arrivals,
@@ -71,6 +75,7 @@ impl Lead {
             agents: BTreeMap::new(),
             servers,
             started: Instant::now(),
+            signs: Signs::new(registry),
         };
         (lead, connections)
     }
@@ -98,7 +103,9 @@ impl Lead {
     /// Leads one term.
     async fn lead(&mut self, term: u64) {
         tracing::info!(term, "leading");
+        self.log.set_first_level(term).await;
         let mut views = self.log.views();
+        self.signs.skip_to(&views.latest());
         let mut leader = Leader::new(self.config, self.cluster, term, views.latest(), self.now());
         let mut status = self.log.node().status();
         let mut proposals = Proposals::new();
@@ -120,7 +127,10 @@ impl Lead {
                 }
                 Some((ticket, outcome)) = proposals.next() => Input::Outcome(ticket, outcome),
                 view = views.changed() => match view {
-                    Some(view) => Input::View(view),
+                    Some(view) => {
+                        self.signs.observe(&view);
+                        Input::View(view)
+                    }
                     None => break,
                 },
                 arrival = self.arrivals.recv() => match arrival {

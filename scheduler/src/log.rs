@@ -5,6 +5,7 @@ mod bounds;
 mod errands;
 mod errors;
 mod leadership;
+mod levels;
 mod tries;
 
 use std::sync::Arc;
@@ -14,7 +15,6 @@ use berth_core::command::{Command, Envelope, Origin, Submit};
 use berth_core::id::RequestId;
 use berth_core::reply::{Applied, Reply};
 use berth_core::state::State;
-use berth_core::stored;
 use berth_core::time::Timestamp;
 use berth_proto::convert::status::{detail, of_refusal};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
@@ -255,7 +255,7 @@ impl Log {
             (Origin::Agent | Origin::Leader, _) => Class::Urgent,
         };
         let envelope = request.into_envelope(&self.latest().state, term, time);
-        self.node.propose_as(class, term, envelope.encode().into()).await
+        self.node.propose_as(class, term, levels::entry(&envelope)?.into()).await
     }
 
     /// The free space on this member's disk.
@@ -270,6 +270,7 @@ impl Log {
 
     async fn write_here(&self, request: Request, bounds: Bounds) -> Result<(u64, Reply), ErrorDetail> {
         let term = self.term_led(bounds).await?;
+        self.set_first_level(term).await;
         let view = self.latest();
         // A repeated request gets its first answer without a write, even if the command would now be refused.
         let known = request.key.and_then(|key| first_answer(&view.state, key, &request.command));
@@ -315,10 +316,8 @@ impl Log {
                 "the disk of the leader is almost full: free some room there (`berth operator status` says which server leads)",
             ));
         }
-        let (known, needed) = (state.tables().header.feature_level, stored::level_of(command));
-        if needed > known {
-            let why = format!("the cluster has feature level {known}, and this request needs {needed}");
-            return Some(detail(ErrorCode::Invalid, why));
+        if let Some(refusal) = levels::refusal(state, command) {
+            return Some(refusal);
         }
         let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
         self.too_fast(state, tenant).or_else(|| match spec {

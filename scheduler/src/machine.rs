@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use berth_core::apply::apply;
 use berth_core::command::{Command, Envelope};
-use berth_core::id;
 use berth_core::reply::Applied;
 use berth_core::state::{State, snapshot};
+use berth_core::{id, level};
 use berth_replica::entry::EntryId;
-use berth_replica::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, View};
+use berth_replica::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, TooOld, View};
 
 /// The hash of the state is kept at each multiple of this index, so that members can compare their states.
 pub const HASH_EVERY: u64 = 10_000;
@@ -72,11 +72,15 @@ impl StateMachine for Machine {
     type Outcome = Arc<Applied>;
     type View = StateView;
 
-    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Arc<Applied> {
+    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Result<Arc<Applied>, TooOld> {
         // The store checks every entry's checksum. So an entry that cannot be decoded was written by a
         // release with other commands. To skip the entry would make this member's state differ.
         let envelope = Envelope::decode(data)
-            .unwrap_or_else(|error| panic!("entry {} cannot be read by this release: {error}", entry.index));
+            .map_err(|error| TooOld(format!("entry {} cannot be read ({error})", entry.index)))?;
+        // A later level may also change what known commands do, so the member stops before the first of them.
+        if let Command::RaiseLevel(level) = envelope.command {
+            Machine::check_level(level)?;
+        }
         if let Command::CheckHash { index, hash } = envelope.command {
             self.check_hash(index, hash);
         }
@@ -84,7 +88,7 @@ impl StateMachine for Machine {
         let place = id::EntryId { term: entry.term, index: entry.index };
         let applied = apply(&mut self.state, place, envelope);
         self.keep_hash(entry.index);
-        Arc::new(applied)
+        Ok(Arc::new(applied))
     }
 
     fn on_term_start(&mut self, entry: EntryId) {
@@ -101,6 +105,13 @@ impl StateMachine for Machine {
 
     fn feature_level(&self) -> u32 {
         self.state.tables().header.feature_level
+    }
+
+    fn check_level(level: u32) -> Result<(), TooOld> {
+        if level <= level::KNOWN {
+            return Ok(());
+        }
+        Err(TooOld(format!("the cluster has feature level {level}, and this release knows {}", level::KNOWN)))
     }
 
     fn restore(chunks: &mut dyn Iterator<Item = Vec<u8>>) -> Result<Self, RestoreError> {
@@ -130,6 +141,17 @@ mod tests {
     use crate::log::Request;
 
     #[test]
+    fn an_unknown_command_is_an_error_that_names_it() {
+        // The format, a record with only an origin and a command, a client, and the variant 127.
+        let entry = [2, 0xc0, 0x01, 1, 127];
+        let error = Machine::new().apply(EntryId { term: 1, index: 7 }, &entry).unwrap_err().to_string();
+        assert!(
+            error.contains("entry 7") && error.contains("Command has nothing with the number 127"),
+            "{error}"
+        );
+    }
+
+    #[test]
     fn a_leader_whose_state_differs_does_not_stop_the_others() {
         let mut machine = Machine::new();
         machine.keep_hash(HASH_EVERY);
@@ -143,7 +165,7 @@ mod tests {
         };
         let envelope = request.into_envelope(&machine.state, 1, Timestamp(1));
         let entry = EntryId { term: 1, index: HASH_EVERY + 1 };
-        machine.apply(entry, &envelope.encode());
+        machine.apply(entry, &envelope.encode()).unwrap();
         assert_eq!(machine.checkpoint().map(|(index, _)| index), Some(HASH_EVERY));
     }
 }

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_core::due;
+use berth_core::model::NodeState;
+use berth_core::{due, level};
 use berth_daemon::metrics::Registry;
-use berth_replica::metrics::{BUCKETS_MICROS, Histogram, Metrics};
+use berth_replica::metrics::{Durations, Metrics};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
@@ -25,11 +25,11 @@ struct Consensus {
 #[derive(Debug)]
 struct Scheduling {
     log: Log,
-    lag: Arc<Histogram>,
+    lag: Durations,
 }
 
 /// Adds the metrics of a server to a registry. `lag` is how long runs wait for their first placement.
-pub fn register(registry: &Registry, log: &Log, raft: Arc<Metrics>, lag: Arc<Histogram>) {
+pub fn register(registry: &Registry, log: &Log, raft: Arc<Metrics>, lag: Durations) {
     registry.component("raft").collect(Box::new(Consensus { raft }));
     registry.component("scheduler").collect(Box::new(Scheduling { log: log.clone(), lag }));
 }
@@ -77,7 +77,11 @@ impl Collector for Scheduling {
             "Nodes that are set aside because something is wrong with them",
             count(aside),
         )?;
+        let lost = tables.nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
+        gauge(e, "lost_nodes", "Nodes whose agents are silent", count(lost.count()))?;
         gauge(e, "silent_nodes", "Lost nodes that may still run tasks", count(index.silent.len()))?;
+        gauge(e, "cluster_level", "The feature level of the cluster", tables.header.feature_level.into())?;
+        gauge(e, "known_level", "The highest feature level that this server knows", level::KNOWN.into())?;
         gauge(e, "known_jobs", "Jobs", count(tables.jobs.len()))?;
         gauge(e, "leading_servers", "1 while this server leads, else 0", u64::from(self.log.leads()))?;
         let doubted = self.log.time().doubt.is_some_and(|doubt| doubt.is_alarm());
@@ -110,12 +114,7 @@ fn seconds(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    histogram: &Histogram,
+    Durations(metric): &Durations,
 ) -> fmt::Result {
-    let in_seconds = |micros: u64| std::time::Duration::from_micros(micros).as_secs_f64();
-    let bounds = BUCKETS_MICROS.into_iter().map(in_seconds).chain([f64::MAX]);
-    let buckets: Vec<(f64, u64)> = bounds.zip(histogram.counts()).collect();
-    let all = buckets.iter().map(|(_, count)| count).sum();
-    let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-    metric.encode_histogram::<NoLabelSet>(in_seconds(histogram.sum_micros()), all, &buckets, None)
+    metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
 }

@@ -10,7 +10,7 @@ use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_replica::entry::EntryId;
 use berth_replica::machine::Observer;
-use berth_replica::metrics::Histogram;
+use berth_replica::metrics::Durations;
 use imbl::Vector;
 use tokio::sync::watch;
 
@@ -133,7 +133,7 @@ pub struct Publisher {
     view: View,
     latest: Arc<ArcSwap<View>>,
     applied: watch::Sender<EntryId>,
-    lag: Arc<Histogram>,
+    lag: Durations,
 }
 
 impl Publisher {
@@ -143,13 +143,13 @@ impl Publisher {
         let latest = Arc::new(ArcSwap::from_pointee(view.clone()));
         let (sender, receiver) = watch::channel(EntryId::default());
         let views = Views { latest: Arc::clone(&latest), applied: receiver };
-        let lag = Arc::new(Histogram::default());
+        let lag = Durations::default();
         (Publisher { view, latest, applied: sender, lag }, views)
     }
 
     /// How long runs have waited for their first placement. Only tasks that wait for no other task count.
-    pub fn lag(&self) -> Arc<Histogram> {
-        Arc::clone(&self.lag)
+    pub fn lag(&self) -> Durations {
+        self.lag.clone()
     }
 
     /// Measures how long runs have waited for new attempts. Only first attempts of tasks that wait for no

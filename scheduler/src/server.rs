@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_core::id;
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::listen::{self, Socket};
 use berth_daemon::metrics::{Health, Registry};
@@ -207,8 +206,7 @@ impl Server {
 
         let (addresses, servers) = Addresses::new(log.clone(), reached_at.clone());
         tasks.spawn("addresses", OnFailure::StopProcess, addresses.run(tasks.token()));
-        let cluster = id::ClusterId(log.node().identity().cluster.0);
-        let (lead, connections) = Lead::new(config.leader, cluster, log.clone(), servers, tasks.clone());
+        let (lead, connections) = Lead::new(config.leader, registry, log.clone(), servers, tasks.clone());
         tasks.spawn("leader", OnFailure::StopProcess, lead.run());
         compare_with_others(&tasks, Agreement::new(log.clone(), &config.data_dir));
         measures::register(registry, &log, metrics, lag);

@@ -17,6 +17,7 @@ mod image;
 mod kernel;
 mod layers;
 mod machine;
+mod release;
 mod setup;
 mod stores;
 mod summary;
@@ -36,6 +37,7 @@ usage: cargo xtask <verb>
                              --stop ends that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              the cgroup v2 tests, another test program, or PROGRAM, in a QEMU guest
+  keep-release NAME          adds small data directories of this source to tests/releases; needs root
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
                              the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
                              or lying-disks; a story tells what happens
@@ -66,6 +68,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "test" => test::run(rest),
         "setup" => setup::run(rest),
         "guest" => guest::run(rest),
+        "keep-release" => release::keep(rest),
         "sim" => bench::simulate(rest),
         "bench" => bench::run(rest),
         "help" | "--help" | "-h" => {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use berth_replica::config::Settings;
 use berth_replica::entry::EntryId;
 use berth_replica::identity::{Identity, cluster_id};
-use berth_replica::machine::{RestoreError, StateMachine, View};
+use berth_replica::machine::{RestoreError, StateMachine, TooOld, View};
 use berth_replica::membership::Membership;
 use berth_replica::metrics::Metrics;
 use berth_replica::node::{Config, Deps, Node, NodeHandle};
@@ -68,10 +68,10 @@ impl StateMachine for Tally {
     type Outcome = u64;
     type View = Tally;
 
-    fn apply(&mut self, _: EntryId, data: &[u8]) -> u64 {
+    fn apply(&mut self, _: EntryId, data: &[u8]) -> Result<u64, TooOld> {
         self.entries += 1;
         self.mixed = data.iter().fold(self.mixed, |mixed, byte| mixed.rotate_left(5) ^ u64::from(*byte));
-        self.entries
+        Ok(self.entries)
     }
 
     fn on_term_start(&mut self, _: EntryId) {}
@@ -175,7 +175,7 @@ async fn serve(member: Member) -> Result<()> {
         let answer = match serde_json::from_str(&line)? {
             Ask::Leads => Answer::Leads(handle.status().borrow().leader_ready_term.is_some()),
             Ask::Syncs => Answer::Syncs {
-                syncs: metrics.fsync.counts().iter().sum(),
+                syncs: metrics.writes.load(Ordering::Relaxed),
                 entries: metrics.entries_written.load(Ordering::Relaxed),
             },
             Ask::Propose { forward, in_flight, millis } => {

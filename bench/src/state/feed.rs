@@ -109,7 +109,7 @@ impl Feed {
         for (at, entry) in entries.iter().enumerate() {
             self.index += 1;
             let id = EntryId { term: 1, index: self.index };
-            outcomes.push((id, self.machine.apply(id, entry)));
+            outcomes.push((id, self.machine.apply(id, entry).expect("this release wrote the entry")));
             // The proposer of the last command in a batch also waits for the view.
             if at + 1 == entries.len() {
                 self.publisher.on_batch(&self.machine, id, &outcomes);

@@ -1,4 +1,6 @@
-//! `berth operator members | join-token | add | remove | hold | stop-after | keep | user-ids | status`
+//! `berth operator members | join-token | add | remove | hold | stop-after | keep | user-ids | upgrade | status`
+
+mod upgrade;
 
 use std::time::Duration;
 
@@ -38,6 +40,9 @@ pub(crate) enum Operator {
         #[arg(long)]
         force: bool,
     },
+    /// See which releases the servers and agents run, and finish an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Upgrade),
     /// Announce a planned outage: until it is over, tasks go on without contact to the servers
     Hold {
         /// How long from now on
@@ -150,6 +155,7 @@ impl Operator {
                 let text = "nobody gets in any more without a certificate or token\n".to_owned();
                 session.output.data(|| text, || json!({ "closed": true }))?;
             }
+            Operator::Upgrade(verb) => return verb.run(session, &client).await,
             Operator::Hold { span, .. } => {
                 client.hold(span.map(Span::get)).await?;
                 let text = match span {

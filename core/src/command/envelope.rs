@@ -51,10 +51,23 @@ canonical!(Envelope {
 impl Envelope {
     /// Returns the bytes of the log entry.
     pub fn encode(&self) -> Vec<u8> {
+        self.written().into_bytes()
+    }
+
+    /// Like [`Envelope::encode`], and makes sure that every member can read the bytes.
+    ///
+    /// # Errors
+    /// The level that the command needs, if it has a variant above the envelope's level.
+    pub fn encode_for_all(&self) -> Result<Vec<u8>, u32> {
+        let to = self.written();
+        if to.needs() <= self.feature_level { Ok(to.into_bytes()) } else { Err(to.needs()) }
+    }
+
+    fn written(&self) -> Writer {
         let mut to = Writer::new(self.feature_level);
         to.number(FORMAT);
         self.write(&mut to);
-        to.into_bytes()
+        to
     }
 
     /// Reads the envelope from the bytes of a log entry.

@@ -2,6 +2,7 @@
 
 use super::{Constraint, ExecutorKind, Network, TaskSpec, Test};
 use crate::canonical::canonical;
+use crate::level;
 
 /// The most capabilities, and the most devices, of one task.
 pub const RIGHTS_MAX: usize = 64;
@@ -160,7 +161,13 @@ impl TaskSpec {
             test: Test::Present,
             values: Vec::new(),
         };
-        self.constraints.iter().cloned().chain(self.permissions().into_iter().map(allowed)).collect()
+        let understood = level::needed_for(self).map(|level| Constraint {
+            attribute: level::ATTRIBUTE.to_owned(),
+            test: Test::AtLeast,
+            values: vec![level.to_string()],
+        });
+        let allowed = self.permissions().into_iter().map(allowed);
+        self.constraints.iter().cloned().chain(allowed).chain(understood).collect()
     }
 }
 

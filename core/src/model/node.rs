@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::canonical::{Digested, canonical};
 use crate::id::{JournalId, NodeEpoch};
 use crate::job_spec::ExecutorKind;
+use crate::level;
 use crate::resources::{NamedResources, Resources};
 use crate::time::Timestamp;
 
@@ -77,6 +78,13 @@ pub struct NodeFacts {
 }
 
 canonical!(NodeFacts { 1: capacity, 2: attributes, 3: executors, 4: run_dirs, 5: shared, 6: trouble });
+
+impl NodeFacts {
+    /// The highest feature level that the agent knows.
+    pub fn level(&self) -> u32 {
+        self.attributes.get(level::ATTRIBUTE).and_then(|level| level.parse().ok()).unwrap_or(level::BASE)
+    }
+}
 
 /// What an agent says about one executor.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -11,7 +11,7 @@ pub struct Header {
     pub time: Timestamp,
     /// Rises when the cluster is restored from a backup.
     pub cluster_epoch: u64,
-    /// The lowest release for which every member has been finalised.
+    /// Every member knows this level, and the log holds nothing above it. See [`crate::level`].
     pub feature_level: u32,
     pub next: Counters,
     /// How many seconds an attempt goes on without contact if its spec does not say. This applies to attempts

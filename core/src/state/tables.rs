@@ -40,7 +40,7 @@ macro_rules! tables {
                 Tables {
                     header: Header {
                         cluster_epoch: 1,
-                        feature_level: 1,
+                        feature_level: crate::level::BASE,
                         stop_after_s: STOP_AFTER_S,
                         ..Header::default()
                     },

@@ -80,6 +80,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 bytes: Some(3),
             }),
         ),
+        ("raise-level", Command::RaiseLevel(2)),
         ("set-user-ids", Command::SetUserIds(UserIds { first: 70_000, count: 10_000 })),
         ("set-stop-after", Command::SetStopAfter { seconds: 60 }),
         (

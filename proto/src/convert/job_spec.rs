@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use berth_core::job_spec::{
     CATCH_UP_LIMIT, Deadline, JobKind, JobSpec, OnDisconnect, SPEC_BYTES_MAX, STOP_AFTER_MIN, TASKS_MAX,
 };
+use berth_core::level;
 use berth_core::name::Named;
 use berth_core::stored;
 use berth_core::template::Template;
@@ -45,6 +46,12 @@ pub fn check_size(spec: &JobSpec) -> Result<(), Error> {
 /// # Errors
 /// The first error, with the path of its field.
 pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
+    if spec.feature_level > level::KNOWN {
+        let (needed, known) = (spec.feature_level, level::KNOWN);
+        return Err(Error::whole(Fault::Mistake(format!(
+            "the spec needs feature level {needed}, and the release that reads it knows {known}; see `berth operator upgrade status`"
+        ))));
+    }
     name(&spec.tenant, Named::Ours, "tenant")?;
     name(&spec.name, Named::Ours, "name")?;
     let kind = JobKind::from_proto(spec.kind, "kind")?;
@@ -109,6 +116,7 @@ pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 
 pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
     v1::JobSpec {
+        feature_level: level::needed_for(spec).unwrap_or(0),
         kind: spec.kind.to_proto(),
         tenant: spec.tenant.clone(),
         name: spec.name.clone(),

@@ -8,7 +8,7 @@ use crate::config::SnapshotPolicy;
 use crate::driver::Applied;
 use crate::entry::EntryId;
 use crate::identity::ClusterId;
-use crate::machine::{StateMachine, View};
+use crate::machine::{StateMachine, TooOld, View};
 use crate::membership::{Change, Membership};
 use crate::snapshots::{self, Header, Manifest, SnapshotStore};
 use crate::wire;
@@ -60,10 +60,14 @@ impl<M: StateMachine> Applier<M> {
 
     /// Applies committed entries, which must follow the last applied entry.
     ///
+    /// # Errors
+    ///
+    /// At the first entry that this release does not know. The member must stop then.
+    ///
     /// # Panics
     ///
     /// If they do not follow it: then the log is broken.
-    pub fn apply(&mut self, entries: &[Entry]) -> Applied<M::Outcome> {
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied<M::Outcome>, TooOld> {
         let mut done = Applied {
             entry: self.applied,
             outcomes: Vec::with_capacity(entries.len()),
@@ -82,12 +86,13 @@ impl<M: StateMachine> Applier<M> {
                     done.term_started = Some(id.term);
                 }
                 EntryType::EntryNormal => {
-                    let outcome = self.machine.apply(id, &entry.data);
+                    let outcome = self.machine.apply(id, &entry.data)?;
                     done.outcomes.push((id, outcome));
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                    let change = Change::from_entry(entry)
-                        .expect("a change of the membership is one that some version of this proposed");
+                    let change = Change::from_entry(entry).ok_or_else(|| {
+                        TooOld(format!("entry {} changes the members in an unknown way", id.index))
+                    })?;
                     let made = Arc::make_mut(&mut self.membership).apply(&change);
                     done.changes.push((id, change, made));
                 }
@@ -97,7 +102,7 @@ impl<M: StateMachine> Applier<M> {
         self.entries += done.entries;
         self.bytes += done.bytes;
         done.entry = self.applied;
-        done
+        Ok(done)
     }
 
     /// Replaces the state by that of a complete snapshot.
@@ -198,9 +203,9 @@ mod tests {
         let mut applier =
             Applier::new(Notebook::default(), ClusterId(1), start, Membership::default(), policy);
         let entry = |index| Entry { term: 1, index, data: vec![0; 68].into(), ..Entry::default() };
-        applier.apply(&(2..=41).map(entry).collect::<Vec<_>>());
+        applier.apply(&(2..=41).map(entry).collect::<Vec<_>>()).unwrap();
         assert!(applier.snapshot_due(true).is_none(), "4,000 bytes may wait");
-        applier.apply(&(42..=52).map(entry).collect::<Vec<_>>());
+        applier.apply(&(42..=52).map(entry).collect::<Vec<_>>()).unwrap();
         assert!(applier.snapshot_due(true).is_some(), "5,100 bytes may not");
     }
 }

@@ -16,9 +16,9 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Applies one entry. Every entry has an outcome, also one that is refused.
     ///
-    /// # Panics
-    /// When this release does not know the entry. To skip the entry would make this member's state differ.
-    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Self::Outcome;
+    /// # Errors
+    /// When this release does not know the entry. The member stops: to skip the entry would make its state differ.
+    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Result<Self::Outcome, TooOld>;
 
     /// Called when the first entry of a term, which is empty, is applied.
     fn on_term_start(&mut self, entry: EntryId);
@@ -30,6 +30,11 @@ pub trait StateMachine: Sized + Send + 'static {
 
     fn feature_level(&self) -> u32;
 
+    /// Checks that this release may hold a state of this feature level.
+    fn check_level(_level: u32) -> Result<(), TooOld> {
+        Ok(())
+    }
+
     /// Rebuilds a machine from the chunks of a view, in their order.
     fn restore(chunks: &mut dyn Iterator<Item = Vec<u8>>) -> Result<Self, RestoreError>;
 }
@@ -39,6 +44,13 @@ pub trait View: Clone + Send + 'static {
     /// The state in pieces of at most [`CHUNK_BYTES_MAX`] bytes. Equal states give equal bytes.
     fn chunks(&self) -> Box<dyn Iterator<Item = Vec<u8>> + '_>;
 }
+
+/// A later release has written what this one does not know. The text says what that is.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this release is too old for its cluster: {0}. Start the release of the other servers with the same data directory"
+)]
+pub struct TooOld(pub String);
 
 /// The snapshot does not hold a valid state.
 #[derive(Debug, thiserror::Error)]

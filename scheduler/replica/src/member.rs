@@ -126,7 +126,8 @@ impl<M: StateMachine> Member<M> {
         let Some(work) = self.work.pop_front() else { return Ok(()) };
         let applied = match work {
             Work::Entries(entries) => {
-                let applied = self.applier.apply(&entries);
+                let applied =
+                    self.applier.apply(&entries).expect("all members of a harness are of one release");
                 observer.on_batch(self.applier.machine(), applied.entry, &applied.outcomes);
                 applied
             }

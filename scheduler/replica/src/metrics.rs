@@ -1,38 +1,27 @@
-//! Metrics of the consensus. They are atomics, so that any thread can update them and the scheduler can
-//! register them.
+//! Metrics of the consensus. Any thread can update them, and the scheduler registers them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the buckets of a [`Histogram`], in microseconds. One more bucket has no upper bound.
-pub const BUCKETS_MICROS: [u64; 14] = [
-    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-    5_000_000,
-];
+use prometheus_client::metrics::histogram::Histogram;
 
-/// Counts durations in buckets.
-#[derive(Debug, Default)]
-pub struct Histogram {
-    buckets: [AtomicU64; BUCKETS_MICROS.len() + 1],
-    sum_micros: AtomicU64,
+/// Upper bounds of the buckets of [`Durations`], in seconds.
+const BUCKETS: [f64; 14] =
+    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
+
+/// A histogram of seconds. Its clones count together.
+#[derive(Debug, Clone)]
+pub struct Durations(pub Histogram);
+
+impl Durations {
+    pub fn observe(&self, duration: Duration) {
+        self.0.observe(duration.as_secs_f64());
+    }
 }
 
-impl Histogram {
-    pub fn observe(&self, duration: Duration) {
-        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BUCKETS_MICROS.partition_point(|bound| *bound < micros);
-        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_micros.fetch_add(micros, Ordering::Relaxed);
-    }
-
-    /// The number of durations in each bucket, not cumulative. The last bucket has no upper bound.
-    pub fn counts(&self) -> [u64; BUCKETS_MICROS.len() + 1] {
-        std::array::from_fn(|bucket| self.buckets[bucket].load(Ordering::Relaxed))
-    }
-
-    /// The sum of all durations, in microseconds.
-    pub fn sum_micros(&self) -> u64 {
-        self.sum_micros.load(Ordering::Relaxed)
+impl Default for Durations {
+    fn default() -> Durations {
+        Durations(Histogram::new(BUCKETS))
     }
 }
 
@@ -40,7 +29,9 @@ impl Histogram {
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Duration of one durable write of the log.
-    pub fsync: Histogram,
+    pub fsync: Durations,
+    /// Durable writes of the log (counter).
+    pub writes: AtomicU64,
     /// Entries written to the log (counter).
     pub entries_written: AtomicU64,
     /// Writes that the disk has not finished (gauge).

@@ -73,6 +73,8 @@ pub enum Error {
     /// The chunks do not hold a valid state.
     #[error(transparent)]
     Restore(#[from] crate::machine::RestoreError),
+    #[error(transparent)]
+    TooOld(#[from] crate::machine::TooOld),
 }
 
 impl Error {

@@ -5,7 +5,7 @@ pub(crate) mod cluster;
 use std::sync::Arc;
 
 use crate::entry::EntryId;
-use crate::machine::{RestoreError, StateMachine, View};
+use crate::machine::{RestoreError, StateMachine, TooOld, View};
 
 /// A list of texts. The outcome of an entry is the number of texts.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -35,10 +35,10 @@ impl StateMachine for Notebook {
     type Outcome = usize;
     type View = Self;
 
-    fn apply(&mut self, _: EntryId, data: &[u8]) -> usize {
+    fn apply(&mut self, _: EntryId, data: &[u8]) -> Result<usize, TooOld> {
         Arc::make_mut(&mut self.lines).push(data.to_vec());
         self.hash = chained(self.hash, data);
-        self.lines.len()
+        Ok(self.lines.len())
     }
 
     fn on_term_start(&mut self, _: EntryId) {

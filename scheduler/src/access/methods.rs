@@ -50,6 +50,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Visits/Exec", Action::Submit),
     ("berth.v1.Visits/ReadFiles", Action::Read),
     ("berth.v1.Visits/Usage", Action::Read),
+    ("berth.v1.Upgrades/Status", Action::Read),
+    ("berth.v1.Upgrades/Finalize", Action::Operate),
     ("berth.v1.Operator/Members", Action::Read),
     ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),

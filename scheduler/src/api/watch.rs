@@ -218,7 +218,7 @@ mod tests {
             };
             let time = Timestamp(1_000_000);
             let bytes = request.into_envelope(self.machine.state(), 1, time).encode();
-            let applied = self.machine.apply(entry, &bytes);
+            let applied = self.machine.apply(entry, &bytes).unwrap();
             self.publisher.on_batch(&self.machine, entry, &[(entry, applied)]);
         }
 

@@ -1,7 +1,7 @@
 use berth_core::id::AttemptHandle;
-use berth_core::model::AttemptState;
-use berth_core::orders;
+use berth_core::model::{Attempt, AttemptState};
 use berth_core::state::State;
+use berth_core::{level, orders};
 use berth_proto::agent;
 use berth_proto::convert::order;
 
@@ -12,7 +12,7 @@ pub(super) fn order_for(state: &State, handle: AttemptHandle) -> Option<agent::O
         return None;
     }
     match orders::resolve(state, handle, berth_calendar::day_in) {
-        Ok(resolved) => Some(order::to_proto(&resolved, state.tables().header.feature_level)),
+        Ok(resolved) => Some(order::to_proto(&resolved, level_for(state, attempt))),
         Err(cause) => {
             // This should not happen: placing uses the same function, and ends an attempt that it cannot
             // resolve.
@@ -20,4 +20,15 @@ pub(super) fn order_for(state: &State, handle: AttemptHandle) -> Option<agent::O
             None
         }
     }
+}
+
+/// The feature level in which an order is written. It leaves out what the agent does not know, but nothing that the
+/// task asks for: an agent that went back to an older release after the placement refuses the order and says why.
+fn level_for(state: &State, attempt: &Attempt) -> u32 {
+    let (cluster, agent) = (state.tables().header.feature_level, state.node(attempt.node).facts.level());
+    if agent >= cluster {
+        return cluster;
+    }
+    let task = state.task_spec(state.step(state.task(attempt.task).step));
+    level::needed_for(task).map_or(agent, |needed| needed.max(agent))
 }

@@ -87,7 +87,7 @@ impl Cluster {
         self.index += 1;
         let entry = EntryId { term: 1, index: self.index };
         let bytes = request.into_envelope(self.machine.state(), 1, self.now.time).encode();
-        let applied = self.machine.apply(entry, &bytes);
+        let applied = self.machine.apply(entry, &bytes).unwrap();
         self.view.extend(&self.machine, entry, &[(entry, Arc::clone(&applied))]);
         (entry, applied)
     }

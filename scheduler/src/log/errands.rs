@@ -6,13 +6,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use berth_core::command::Envelope;
 use berth_core::reply::Reply;
-use berth_core::stored;
 use berth_core::time::Timestamp;
+use berth_core::{level, stored};
 use berth_proto::convert::status::{detail, to_status};
 use berth_proto::peer;
 use berth_proto::peer::errand::Errand;
 use berth_proto::peer::errand_reply::Answer;
-use berth_proto::v1::{ErrorCode, ErrorDetail};
+use berth_proto::v1::{ErrorCode, ErrorDetail, Release};
 use berth_replica::membership::MemberId;
 use berth_replica::transport::ForwardHandler;
 use prost::Message as _;
@@ -27,6 +27,8 @@ use crate::clocks;
 
 /// The longest wait for a member's address.
 const ADDRESS_MAX: Duration = Duration::from_millis(500);
+/// The longest wait for a member's release.
+const RELEASE_MAX: Duration = Duration::from_secs(1);
 
 impl Log {
     /// Has the leader apply a request.
@@ -110,9 +112,24 @@ impl Log {
         }
     }
 
+    /// What a member says about its release; `None` if it does not answer in time.
+    pub(super) async fn release_of(&self, member: MemberId) -> Option<Release> {
+        if member == self.node.identity().member {
+            return Some(this_release());
+        }
+        // Every release answers this question, and every answer says who gives it.
+        let asked = self.reply_of(member, Errand::AskAddress(peer::AskAddress {}));
+        let reply = timeout(RELEASE_MAX, asked).await.ok()??;
+        Some(Release { feature_level: reply.feature_level.max(level::BASE), version: reply.version })
+    }
+
     async fn ask(&self, member: MemberId, errand: Errand) -> Option<Answer> {
+        self.reply_of(member, errand).await?.answer
+    }
+
+    async fn reply_of(&self, member: MemberId, errand: Errand) -> Option<peer::ErrandReply> {
         let request = peer::Errand { errand: Some(errand) }.encode_to_vec();
-        peer::ErrandReply::decode(self.node.ask(member, request.into()).await.ok()?).ok()?.answer
+        peer::ErrandReply::decode(self.node.ask(member, request.into()).await.ok()?).ok()
     }
 
     async fn run_errand(&self, errand: Errand) -> Result<Answer, ErrorDetail> {
@@ -156,7 +173,9 @@ impl Forwarded {
         let starting = || detail(ErrorCode::NoLeader, "this server is starting");
         let log = self.log.get().ok_or_else(starting)?;
         let unreadable = |error: stored::Error| {
-            let why = format!("the leader cannot read what another server forwards: {error}");
+            let why = format!(
+                "the leader does not know this request ({error}); see `berth operator upgrade status`"
+            );
             detail(ErrorCode::Invalid, why)
         };
         let envelope = Envelope::decode(bytes).map_err(unreadable)?;
@@ -185,6 +204,11 @@ impl ForwardHandler for Forwarded {
             Some(Errand::AskHash(peer::AskHash { index })) => Answer::Hash(self.hash_at(index)),
             None => return Err(tonic::Status::invalid_argument("an errand of another kind")),
         };
-        Ok(peer::ErrandReply { answer: Some(answer) }.encode_to_vec().into())
+        let Release { feature_level, version } = this_release();
+        Ok(peer::ErrandReply { answer: Some(answer), feature_level, version }.encode_to_vec().into())
     }
+}
+
+fn this_release() -> Release {
+    Release { feature_level: level::KNOWN, version: env!("CARGO_PKG_VERSION").to_owned() }
 }

@@ -18,6 +18,7 @@ use berth_proto::v1::runs_server::RunsServer;
 use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
+use berth_proto::v1::upgrades_server::UpgradesServer;
 use berth_proto::v1::visits_server::VisitsServer;
 use berth_replica::node::NodeHandle;
 use tonic::transport::server::Router;
@@ -70,6 +71,7 @@ pub(super) fn routes(
         .add_service(NoticesServer::from_arc(Arc::clone(&api)))
         .add_service(NodesServer::from_arc(Arc::clone(&api)))
         .add_service(LogsServer::from_arc(Arc::clone(&api)))
+        .add_service(UpgradesServer::from_arc(Arc::clone(&api)))
         .add_service(VisitsServer::from_arc(Arc::clone(&api)))
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))
         .add_service(EntryServer::from_arc(Arc::clone(&api)))

@@ -179,6 +179,8 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Visits/Exec", Some(Invalid)),
         ("berth.v1.Visits/ReadFiles", Some(Invalid)),
         ("berth.v1.Visits/Usage", None),
+        ("berth.v1.Upgrades/Status", None),
+        ("berth.v1.Upgrades/Finalize", None),
         ("berth.v1.Operator/Members", None),
         ("berth.v1.Operator/AddMember", Some(Invalid)),
         ("berth.v1.Operator/RemoveMember", Some(UnknownMember)),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use berth_core::reply::Applied;
 use berth_replica::entry::EntryId;
-use berth_replica::machine::{Observer, RestoreError, StateMachine};
+use berth_replica::machine::{Observer, RestoreError, StateMachine, TooOld};
 use berth_scheduler::machine::{Machine, StateView};
 use berth_scheduler::publish::Publisher;
 
@@ -47,18 +47,18 @@ impl StateMachine for Watched {
     type Outcome = Arc<Applied>;
     type View = StateView;
 
-    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Arc<Applied> {
+    fn apply(&mut self, entry: EntryId, data: &[u8]) -> Result<Arc<Applied>, TooOld> {
         let Some(ledger) = self.ledger.get() else { return self.inner.apply(entry, data) };
         let mut ledger = ledger.lock();
         if ledger.knows(entry.index) {
-            let outcome = self.inner.apply(entry, data);
+            let outcome = self.inner.apply(entry, data)?;
             ledger.compare(entry, data, self.inner.state());
-            return outcome;
+            return Ok(outcome);
         }
         let before = self.inner.state().clone();
-        let outcome = self.inner.apply(entry, data);
+        let outcome = self.inner.apply(entry, data)?;
         ledger.first_applied(entry, data, &before, self.inner.state(), &outcome);
-        outcome
+        Ok(outcome)
     }
 
     fn on_term_start(&mut self, entry: EntryId) {

@@ -40,6 +40,8 @@ pub(crate) struct Server {
     pub(crate) peers: SocketAddr,
     pub(crate) metrics: SocketAddr,
     pub(crate) data_dir: PathBuf,
+    /// The `berth` of its next start.
+    pub(crate) program: PathBuf,
     pub(crate) daemon: Option<Daemon>,
 }
 
@@ -55,6 +57,8 @@ pub(crate) struct Agent {
     pub(crate) docker: Option<PathBuf>,
     /// What it joins the cluster with. Must be set before the agent starts.
     pub(crate) join: Option<String>,
+    /// The `berth` of its next start.
+    pub(crate) program: PathBuf,
     pub(crate) daemon: Option<Daemon>,
 }
 
@@ -89,6 +93,7 @@ impl Cluster {
             peers: ports::free(),
             metrics: ports::free(),
             data_dir: dir.path().join(format!("server-{id}")),
+            program: programs::program("berth"),
             daemon: None,
         };
         let servers = (1..=servers).map(server).collect();
@@ -171,7 +176,7 @@ impl Cluster {
         let log = self.path().join(format!("server-{at}.log"));
         let channels = self.channels();
         let server = &mut self.servers[at];
-        let mut command = programs::command("berth");
+        let mut command = programs::command_of(&server.program);
         command
             .args(["server", "--insecure", "--listen", &server.clients.to_string()])
             .args(flags)
@@ -190,6 +195,12 @@ impl Cluster {
     /// Kills a server with SIGKILL.
     pub(crate) fn kill_server(&mut self, at: usize) -> Result<()> {
         self.servers[at].daemon.take().context("this server does not run")?.kill()
+    }
+
+    /// Asks a server to end with SIGTERM, and waits until it has.
+    pub(crate) async fn stop_server(&mut self, at: usize) -> Result<()> {
+        self.servers[at].daemon.take().context("this server does not run")?.stop().await?;
+        Ok(())
     }
 
     /// The status of each server; `None` when it does not answer.
@@ -234,6 +245,7 @@ impl Cluster {
             cgroup,
             docker: None,
             join: None,
+            program: programs::program("berth"),
             daemon: None,
         });
         let at = self.agents.len() - 1;
@@ -246,7 +258,7 @@ impl Cluster {
         let (endpoints, shared, dir) = (self.endpoints(), self.shared(), self.path().to_owned());
         let agent = &mut self.agents[at];
         let log = agent.data_dir.with_extension("log");
-        let mut command = programs::command("berth");
+        let mut command = programs::command_of(&agent.program);
         command.args(["agent", "--metrics-listen", &agent.metrics.to_string(), "--name", &agent.name]);
         command.arg("--data-dir").arg(&agent.data_dir).arg("--shared-dir").arg(shared).stdout(Stdio::null());
         command.env("BERTH_SERVER", endpoints).env("BERTH_AGENT_CPU", &agent.cpu);

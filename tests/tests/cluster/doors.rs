@@ -63,7 +63,7 @@ pub(crate) async fn shows_metrics(at: SocketAddr, prefix: &str) -> Result<()> {
     .await
 }
 
-fn get(at: SocketAddr, path: &str) -> Result<String> {
+pub(crate) fn get(at: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(at)?;
     stream.set_read_timeout(Some(WITHIN))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n")?;

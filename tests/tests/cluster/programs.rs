@@ -39,20 +39,28 @@ fn folder() -> PathBuf {
     if let Some(folder) = env::var_os("BERTH_TEST_PROGRAMS") {
         return folder.into();
     }
+    let status = build(repository(), &PROGRAMS).status().expect("cargo can be started");
+    assert!(status.success(), "the programs cannot be built: {status}");
+    built()
+}
+
+/// The folder into which cargo builds programs.
+pub(crate) fn built() -> PathBuf {
     // target/PROFILE/deps/this-test
     let this = env::current_exe().expect("a test knows its own file");
-    let folder =
-        this.ancestors().nth(2).expect("tests are built into a folder of the target folder").to_owned();
-    let target = folder.parent().expect("profiles are folders of the target folder");
+    this.ancestors().nth(2).expect("tests are built into a folder of the target folder").to_owned()
+}
+
+/// The command that builds programs of a workspace into [`built`].
+pub(crate) fn build(workspace: &Path, programs: &[&str]) -> Command {
+    let folder = built();
     // The build is that of the whole workspace, so that libraries are compiled once for all programs.
     let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    build.current_dir(repository()).args(["build", "--quiet", "--workspace"]);
-    build.arg("--target-dir").arg(target);
+    build.current_dir(workspace).args(["build", "--quiet", "--workspace"]);
+    build.arg("--target-dir").arg(folder.parent().expect("profiles are folders of the target folder"));
     if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
         build.arg("--profile").arg(profile);
     }
-    build.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
-    let status = build.status().expect("cargo can be started");
-    assert!(status.success(), "the programs cannot be built: {status}");
-    folder
+    build.args(programs.iter().flat_map(|name| ["--bin", name]));
+    build
 }

@@ -70,11 +70,16 @@ impl<M: StateMachine, W: Observer<M>> Apply<M, W> {
 
     fn apply(&mut self, work: Work) -> bool {
         let applied = match work {
-            Work::Entries(entries) => {
-                let applied = self.applier.apply(&entries);
-                self.observer.on_batch(self.applier.machine(), applied.entry, &applied.outcomes);
-                applied
-            }
+            Work::Entries(entries) => match self.applier.apply(&entries) {
+                Ok(applied) => {
+                    self.observer.on_batch(self.applier.machine(), applied.entry, &applied.outcomes);
+                    applied
+                }
+                Err(error) => {
+                    self.end.with(Fatal::TooOld(error));
+                    return false;
+                }
+            },
             Work::Install(manifest) => match self.applier.install(&self.snapshots, &manifest) {
                 Ok(applied) => {
                     self.observer.on_restored(self.applier.machine(), applied.entry);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::driver;
+use crate::machine::TooOld;
 use crate::membership::MemberId;
 use crate::recovery;
 use crate::transport::Refusal;
@@ -37,6 +38,8 @@ pub enum Fatal {
     Log(#[source] store::Error),
     #[error("a snapshot could not be written or read; this member stops")]
     Snapshots(#[source] snapshots::Error),
+    #[error(transparent)]
+    TooOld(TooOld),
     /// The log says that this member was removed from the cluster.
     #[error(
         "member {member} was removed from the cluster; to bring this machine back empty its data directory, and \

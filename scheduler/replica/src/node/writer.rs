@@ -40,6 +40,7 @@ impl<O: Send + 'static> Writer<O> {
             }
             if batches.iter().any(WriteBatch::writes) {
                 self.metrics.fsync.observe(began.elapsed());
+                Metrics::add(&self.metrics.writes, 1);
                 Metrics::add(&self.metrics.entries_written, u64::try_from(entries).unwrap_or(u64::MAX));
             }
             let number = batches.last().expect("there is at least the first").number;

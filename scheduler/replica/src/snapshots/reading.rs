@@ -54,6 +54,7 @@ impl SnapshotStore {
 
     /// Rebuilds the state. Checks every chunk, the hash of all chunks, and the hash of the state.
     pub fn restore<M: StateMachine>(&self, manifest: &Manifest) -> Result<M, Error> {
+        M::check_level(manifest.header.feature_level)?;
         let index = manifest.header.entry.index;
         let mut hasher = blake3::Hasher::new();
         let mut failure = None;

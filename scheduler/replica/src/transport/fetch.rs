@@ -22,7 +22,7 @@ pub(crate) enum Fetched {
     Whole(Manifest),
     /// The peer no longer has the snapshot, or does not answer.
     NotToBeHad,
-    /// The disk of this member has failed.
+    /// The disk of this member has failed, or its release is too old.
     Failed(snapshots::Error),
 }
 
@@ -57,6 +57,12 @@ impl Fetcher {
                 Some(Ok(None)) => Fetched::NotToBeHad,
                 Some(Err(snapshots::Error::Absent { .. } | snapshots::Error::BadChunk { .. })) => {
                     Fetched::NotToBeHad
+                }
+                // No other snapshot would be better.
+                Some(Err(snapshots::Error::Unreadable { source, .. }))
+                    if matches!(*source, snapshots::Error::TooOld(_)) =>
+                {
+                    Fetched::Failed(*source)
                 }
                 Some(Err(error @ snapshots::Error::Unreadable { .. })) => {
                     tracing::error!(
