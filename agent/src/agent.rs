@@ -16,21 +16,24 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use berth_core::id::{AttemptHandle, JournalId};
 use berth_core::job_spec::ExecutorKind;
+use berth_core::model::NodeFacts;
 use berth_core::time::Millis;
 use berth_daemon::metrics::Registry;
-use berth_daemon::tasks::Tasks;
+use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{Event, EventSink, Executor};
 use berth_proto::bearer::Bearer;
 use berth_tls::Dialer;
 use tokio::runtime;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::budget;
 use crate::clock::Now;
 use crate::disk::Files;
 use crate::effect::Answer;
@@ -39,12 +42,14 @@ use crate::journal;
 use crate::performer::{Paths, Performer};
 use crate::retention::Retention;
 use crate::supervisor::{self, Figures, Input, Located, Opened};
+use budgets::Budgets;
 use contact::ContactFile;
 use driver::Driver;
 use performing::Performing;
 pub use secrets::SecretLine;
 use visits::Reception;
 
+mod budgets;
 mod connection;
 mod contact;
 mod driver;
@@ -88,6 +93,8 @@ pub struct Config {
     pub shared_dir: Option<SharedDir>,
     /// How long the logs of an attempt stay after the server has forgotten the attempt.
     pub retention: Retention,
+    /// How tenants share the disk of the data directory; `None` for no budgets.
+    pub disk: Option<budget::Settings>,
     /// True: the agent stops all attempts when it ends, and waits for them, as `berth dev` needs. False: they
     /// run on, and the next agent finds them.
     pub stop_tasks_at_end: bool,
@@ -108,6 +115,7 @@ impl Config {
             attributes: BTreeMap::new(),
             shared_dir: None,
             retention: Retention::default(),
+            disk: None,
             stop_tasks_at_end: false,
         }
     }
@@ -146,6 +154,8 @@ enum Request {
     Performed(Vec<Answer>),
     Locate(AttemptHandle, oneshot::Sender<Option<Located>>),
     Figures(oneshot::Sender<Figures>),
+    /// The disk needs a look within this time.
+    Upkeep(Duration),
 }
 
 /// Sends requests to a running agent. Cheap to clone.
@@ -232,6 +242,11 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
     let (data_dir, boot_id) = (directory(config.data_dir.clone())?, boot_id()?);
     let contact = ContactFile::open(identity(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
+    let run_dirs = run_dirs::RunDirs::new(inventory.run_dirs.clone());
+    let own_run_dirs = config.shared_dir.is_none().then(|| run_dirs.clone());
+    let budgets =
+        config.disk.map(|disk| Budgets::open(disk, data_dir.clone(), own_run_dirs, &parts.registry));
+    let over_budget = budgets.as_ref().map(Budgets::barred_before).unwrap_or_default();
     let opened = Opened::open(
         supervisor::Config {
             node: config.node.clone(),
@@ -244,7 +259,7 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
             paths: paths.clone(),
             run_dirs: inventory.run_dirs.clone(),
             kinds: offered.clone(),
-            facts: inventory.facts(health),
+            facts: NodeFacts { over_budget, ..inventory.facts(health) },
             retention: config.retention,
         },
         Files::new(config.data_dir.clone()),
@@ -283,14 +298,15 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
         inventory: inventory.clone(),
     };
     tasks.spawn_thread("agent.performer", move || performing.run()).map_err(Error::Thread)?;
-    let run_dirs = inventory.run_dirs.clone();
+    watch_disk(data_dir, handle.clone(), tasks);
     let driver = Driver::new(driver::Deps {
         supervisor,
         performer,
         contact,
-        run_dirs: run_dirs::RunDirs::new(run_dirs.clone()),
+        run_dirs,
+        budgets: Arc::new(Mutex::new(budgets)),
         config,
-        reception: Reception::new(handle.clone(), hosts, run_dirs),
+        reception: Reception::new(handle.clone(), hosts, inventory.run_dirs),
         meters: meters::Meters::new(&parts.registry),
         handle: handle.clone(),
         tasks: tasks.clone(),
@@ -299,6 +315,16 @@ pub fn start(config: Config, mut parts: Parts, tasks: &Tasks) -> Result<AgentHan
     let run = move || runtime.block_on(driver.run(inbox, stop));
     tasks.spawn_thread("agent.supervisor", run).map_err(Error::Thread)?;
     Ok(handle)
+}
+
+/// Has the driver look at the disk at once when it fills fast.
+fn watch_disk(data_dir: PathBuf, handle: AgentHandle, tasks: &Tasks) {
+    // If the queue is full, the next regular look finds the same.
+    let look = move || drop(handle.requests.try_send(Request::Upkeep(Duration::ZERO)));
+    let stop = tasks.token();
+    tasks.spawn("agent.disk", OnFailure::Log, async move {
+        stop.run_until_cancelled(budgets::watch(data_dir, look)).await;
+    });
 }
 
 fn inventory(config: &Config) -> Result<Inventory, Error> {

@@ -10,6 +10,8 @@ pub mod trash;
 
 mod files;
 pub(crate) mod measure;
+pub(crate) mod reserve;
+pub(crate) mod space;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
 

@@ -11,17 +11,14 @@ use berth_core::model::{ExecutorOffer, NodeFacts};
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_executors::cgroups::Mounts;
 use berth_executors::executor::Health;
-use nix::sys::statvfs::statvfs;
+
+use crate::disk::reserve::Reserve;
+use crate::disk::space::{FREE_MIN, Space};
 
 /// CPU that is reserved for the machine itself, in thousandths of a core.
 const RESERVED_CPU: u64 = 100;
 /// The least memory that is reserved for the machine itself, in bytes. Large machines reserve more.
 const RESERVED_MEMORY: u64 = 256 << 20;
-/// A node takes no new work when its disk has fewer free bytes than this, or than a hundredth of its size.
-const FREE_MIN: u64 = 4 << 20;
-/// With so many free bytes or inodes a disk is not full, whatever share of it that is.
-const FREE_ENOUGH: u64 = 4 << 30;
-const INODES_ENOUGH: u64 = 10_000;
 /// A control group v1 without a limit shows a number above this.
 const NO_LIMIT: u64 = 1 << 60;
 
@@ -84,6 +81,7 @@ impl Inventory {
             run_dirs: self.run_dirs.display().to_string(),
             shared: self.shared.clone(),
             trouble: shortage(&self.data_dir),
+            over_budget: BTreeMap::new(),
         }
     }
 
@@ -101,16 +99,13 @@ impl Inventory {
 /// Returns what the disk of a directory lacks, if it is almost full. The text has no amounts: whenever it
 /// changes, the node is registered again.
 pub(crate) fn shortage(dir: &Path) -> Option<String> {
-    let disk = statvfs(dir).ok()?;
-    let little = |free: u64, all: u64, least, enough| all > 0 && free < (all / 100).clamp(least, enough);
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    let (free, all) = (bytes(disk.blocks_available()), bytes(disk.blocks()));
-    if little(free, all, FREE_MIN, FREE_ENOUGH) {
+    let space = Space::of(dir)?;
+    // The reserve is there to be used, even if it is a small share of the disk.
+    let free_min = if Reserve::of(dir).is_released() { FREE_MIN } else { space.free_min() };
+    if space.free < free_min {
         return Some(format!("the disk of {} is almost full", dir.display()));
     }
-    let (free, all) = (disk.files_available(), disk.files());
-    little(free, all, 0, INODES_ENOUGH)
-        .then(|| format!("the disk of {} has almost no inodes left", dir.display()))
+    space.lacks_inodes().then(|| format!("the disk of {} has almost no inodes left", dir.display()))
 }
 
 /// The CPU that this process may use, in thousandths of a core: its affinity, within the quota of its control

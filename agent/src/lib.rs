@@ -27,6 +27,7 @@ pub mod fence;
 pub mod journal;
 
 pub mod attempts;
+pub mod budget;
 pub mod reconcile;
 pub mod reports;
 pub mod retention;

@@ -19,6 +19,7 @@ use berth_core::model::NodeFacts;
 use berth_core::time::Millis;
 
 pub use border::{Config, Figures, Input, Located, Output};
+pub(crate) use budgeting::DiskUsers;
 pub use opening::Opened;
 
 use crate::attempts::{Attempts, Forgotten};
@@ -34,6 +35,7 @@ use crate::trouble::Trouble;
 
 mod acting;
 mod border;
+mod budgeting;
 mod conversing;
 mod ending;
 mod opening;
@@ -130,7 +132,8 @@ impl Supervisor {
             Input::Facts(facts) => {
                 self.machine_trouble = facts.trouble.clone();
                 let trouble = self.config.facts.trouble.take();
-                let facts = NodeFacts { trouble, ..*facts };
+                let over_budget = self.config.facts.over_budget.clone();
+                let facts = NodeFacts { trouble, over_budget, ..*facts };
                 self.facts_told &= self.config.facts == facts;
                 self.config.facts = facts;
                 self.tell_trouble();
@@ -143,6 +146,7 @@ impl Supervisor {
                 let actions = reconcile::over_disk(&self.attempts, &used);
                 self.act(actions, now, &mut out);
             }
+            Input::OverBudget { barred, stop } => self.over_budget(barred, stop, now, &mut out),
             Input::Rogues(kind, names) => self.rogues_seen(kind, names, now.boot, &mut out),
             Input::StopAll => self.stop_all(&mut out),
             Input::Tick => {}

@@ -118,6 +118,13 @@ pub(crate) struct Agent {
     pub(crate) keep_images: Span,
     /// The space that these images may take, such as `50Gi`. Those that were not used for the longest time go first.
     pub(crate) image_space: String,
+    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tenant_disk: Option<String>,
+    /// The space that is held back for the others in case a tenant fills the disk, or `none`. `None` for a tenth of the disk,
+    /// and at most 1 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_reserve: Option<String>,
     /// How long the logs of attempts that succeeded are kept.
     pub(crate) keep_logs: Span,
     /// How long the logs of attempts that failed are kept.
@@ -175,6 +182,8 @@ impl Default for Agent {
             registry_logins: None,
             keep_images: Span::from_secs(14 * 24 * 3600),
             image_space: "50Gi".to_owned(),
+            tenant_disk: None,
+            disk_reserve: None,
             keep_logs: Span::from_secs(7 * 24 * 3600),
             keep_failed_logs: Span::from_secs(30 * 24 * 3600),
             insecure: false,
@@ -193,6 +202,8 @@ impl Sections for Tree {
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),
         ("agent.memory", Kind::String),
+        ("agent.tenant_disk", Kind::String),
+        ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
         ("agent.docker_socket", Kind::String),
         ("agent.registry_logins", Kind::String),
@@ -209,6 +220,15 @@ impl Agent {
     /// The offered CPU in thousandths of a core; `None` if it is not set.
     pub(crate) fn cpu_milli(&self) -> Result<Option<u64>, String> {
         offered(CPU, self.cpu.as_deref())
+    }
+
+    pub(crate) fn tenant_disk_bytes(&self) -> Result<Option<u64>, String> {
+        offered(MEMORY, self.tenant_disk.as_deref())
+    }
+
+    pub(crate) fn disk_reserve_bytes(&self) -> Result<Option<u64>, String> {
+        let text = self.disk_reserve.as_deref();
+        if text == Some("none") { Ok(Some(0)) } else { offered(MEMORY, text) }
     }
 
     /// The bytes that images may take.
@@ -283,6 +303,8 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     blame("agent.cpu", agent.cpu_milli().err());
     blame("agent.memory", agent.memory_bytes().err());
     blame("agent.image_space", agent.image_bytes().err());
+    blame("agent.tenant_disk", agent.tenant_disk_bytes().err());
+    blame("agent.disk_reserve", agent.disk_reserve_bytes().err());
     blame("agent.resources", agent.other_resources().err());
     blame("agent.name", illegal_node_name(agent));
     blame("agent.servers", agent.servers.is_empty().then(|| "name at least one server".to_owned()));

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_agent::agent::{self, Parts, SecretLine, executor_events};
+use berth_agent::budget;
 use berth_agent::inventory::{Capacity, SharedDir};
 use berth_agent::retention::Retention;
 use berth_client::{JoinedServer, Keys, RequestKey};
@@ -178,6 +179,10 @@ pub(crate) async fn start_agent(
         memory: config.memory_bytes().map_err(wrong)?,
         others: config.other_resources().map_err(wrong)?.0,
     };
+    let disk = budget::Settings {
+        tenant: config.tenant_disk_bytes().map_err(wrong)?,
+        reserve: config.disk_reserve_bytes().map_err(wrong)?,
+    };
     let line = SecretLine::new(tokio::runtime::Handle::current());
     let settings = agent::Config {
         capacity,
@@ -191,6 +196,8 @@ pub(crate) async fn start_agent(
             keep_failed: config.keep_failed_logs.millis(),
             ..Retention::default()
         },
+        // `berth dev` serves one person.
+        disk: (lifetime != TasksOfAgent::EndWithIt).then_some(disk),
         stop_tasks_at_end: lifetime == TasksOfAgent::EndWithIt,
         bearer: Bearer::new(token(config)?.as_deref()).map_err(|error| of_token(error.to_string()))?,
         dialer,

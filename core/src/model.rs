@@ -30,7 +30,7 @@ pub use deed::{Deed, DeedKind, DeedRecord};
 pub use done::DoneTask;
 pub use job::{Cursor, Job, Outcome, OutcomeKind, Pause, SpecRecord, Stopping, Superseded};
 pub use keep::Keep;
-pub use node::{Drain, ExecutorOffer, Isolation, Node, NodeFacts, NodeState, Removed, Trouble};
+pub use node::{Drain, ExecutorOffer, Isolation, Node, NodeFacts, NodeState, Removed, Trouble, Writes};
 pub use notice::{Failing, News, Notice, NoticeState};
 pub use output::{OUTPUT_BYTES_MAX, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use progress::Progress;

@@ -8,9 +8,10 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use berth_daemon::tasks::Tasks;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep_until};
 
+use super::budgets::Budgets;
 use super::connection::Connection;
 use super::contact::ContactFile;
 use super::meters::Meters;
@@ -37,6 +38,8 @@ pub(super) struct Deps {
     pub(super) performer: SyncSender<Vec<Effect>>,
     pub(super) contact: ContactFile,
     pub(super) run_dirs: RunDirs,
+    /// The running upkeep holds the lock: a slow upkeep delays only the next one.
+    pub(super) budgets: Arc<Mutex<Option<Budgets>>>,
     pub(super) config: Config,
     pub(super) reception: Reception,
     pub(super) meters: Meters,
@@ -53,8 +56,6 @@ pub(super) struct Driver {
     performing: bool,
     upkeep_at: Instant,
     upkeep_turn: u64,
-    /// The running upkeep holds it: a slow upkeep delays only the next one.
-    upkeep_free: Arc<Semaphore>,
 }
 
 impl Driver {
@@ -66,7 +67,6 @@ impl Driver {
             performing: false,
             upkeep_at: Instant::now() + Duration::from_secs(5),
             upkeep_turn: 0,
-            upkeep_free: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -137,6 +137,7 @@ impl Driver {
                 answers.into_iter().for_each(|answer| self.handle(Input::Answer(answer)));
                 self.hand_over();
             }
+            Request::Upkeep(within) => self.upkeep_at = self.upkeep_at.min(Instant::now() + within),
             // If the sender of the request is gone, it needs no answer.
             Request::Locate(attempt, answer) => drop(answer.send(self.deps.supervisor.locate(attempt))),
             Request::Figures(answer) => drop(answer.send(self.deps.supervisor.figures())),

@@ -2,6 +2,7 @@
 //!
 //! They can be on a mount that does not answer, so nothing else of the agent waits for this work.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -16,9 +17,9 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::unistd::geteuid;
 use tokio::runtime::Handle;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::line::Line;
@@ -29,6 +30,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 const IDLE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The most names in one question to the servers.
 const NAMES_MAX: usize = 1024;
+/// The longest wait for the owners of so many directories.
+const OWNERS_WITHIN: Duration = Duration::from_secs(3);
 /// Directories of runs have their own trash, because they can be on another file system than the agent's data.
 const TRASH: &str = ".berth-trash";
 
@@ -37,15 +40,35 @@ pub(super) struct RunDirs {
     path: PathBuf,
     /// When the next sweep is due. A sweep holds the lock, also beyond the end of its session.
     due: Arc<Mutex<Instant>>,
+    /// The connection of the latest session.
+    line: watch::Sender<Option<Line>>,
 }
 
 impl RunDirs {
     pub(super) fn new(path: PathBuf) -> RunDirs {
-        RunDirs { path, due: Arc::new(Mutex::new(Instant::now())) }
+        RunDirs { path, due: Arc::new(Mutex::new(Instant::now())), line: watch::Sender::new(None) }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Asks the servers whose directories these are, and blocks meanwhile. `None` if they do not answer.
+    pub(super) fn owners(&self, names: &[String]) -> Option<BTreeMap<String, proto::RunDirOwner>> {
+        let mut owners = BTreeMap::new();
+        for names in names.chunks(NAMES_MAX) {
+            let mut servers = AgentsClient::new(self.line.borrow().clone()?);
+            let question = servers.run_dir_owners(proto::RunDirs { names: names.to_vec() });
+            owners.extend(
+                Handle::current().block_on(timeout(OWNERS_WITHIN, question)).ok()?.ok()?.into_inner().owners,
+            );
+        }
+        Some(owners)
     }
 
     /// Sweeps again and again, until the session is over.
     pub(super) async fn look_after(&self, line: Line, session: CancellationToken) {
+        self.line.send_replace(Some(line.clone()));
         loop {
             let mut due = Arc::clone(&self.due).lock_owned().await;
             sleep_until(*due).await;

@@ -71,6 +71,13 @@ impl Agents for Leader {
         unimplemented!("this leader has no visitors")
     }
 
+    async fn run_dir_owners(
+        &self,
+        _: Call<proto::RunDirs>,
+    ) -> Result<Response<proto::RunDirOwnersReply>, Status> {
+        Err(Status::unimplemented("these agents have no budgets"))
+    }
+
     async fn unused_run_dirs(&self, _: Call<proto::RunDirs>) -> Result<Response<proto::RunDirs>, Status> {
         Ok(Response::new(proto::RunDirs::default()))
     }
@@ -149,7 +156,7 @@ async fn leader(tasks: &Tasks) -> (String, mpsc::Receiver<Came>) {
     let address = listener.local_addr().unwrap().to_string();
     let (came, arrivals) = mpsc::channel(16);
     let stop = tasks.token();
-    tasks.spawn("test.leader", berth_daemon::tasks::OnFailure::Log, async move {
+    tasks.spawn("test.leader", OnFailure::Log, async move {
         tonic::transport::Server::builder()
             .add_service(AgentsServer::new(Leader { came }))
             .serve_with_incoming_shutdown(TcpListenerStream::new(listener), stop.cancelled_owned())

@@ -13,15 +13,16 @@ use berth_shim::{OWN_DIR, TMP_DIR};
 /// The most directories that a walk has open, one for each level.
 const DEPTH_MAX: usize = 256;
 
-/// The bytes that each of these live attempts has on the disk, by its directory.
+/// The bytes that each of these live attempts has on the disk, by its directory. See [`weigh`] for `per_file`.
 pub(crate) fn of_live(
     attempts: &[(AttemptHandle, PathBuf)],
+    per_file: u64,
     stop: &impl Fn() -> bool,
 ) -> BTreeMap<AttemptHandle, u64> {
     let deleted = deleted_and_open(attempts);
     let measure = |(attempt, dir): &(AttemptHandle, PathBuf)| {
         let open = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
-        (*attempt, at_most(&dir.join(OWN_DIR), stop).saturating_add(open))
+        (*attempt, weigh(&dir.join(OWN_DIR), per_file, stop).saturating_add(open))
     };
     attempts.iter().map(measure).collect()
 }
@@ -34,9 +35,12 @@ pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
 }
 
 /// As [`bytes_in`], but what is too deep to be measured counts as more than any limit, so that a task cannot hide files there.
-pub(crate) fn at_most(path: &Path, stop: &impl Fn() -> bool) -> u64 {
-    let mut bytes = 0;
-    if walk(path, stop, |found| bytes += space(found)).too_deep { u64::MAX } else { bytes }
+///
+/// Empty files can use up a disk too, so the result is at least `per_file` bytes for each file.
+pub(crate) fn weigh(path: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
+    let (mut bytes, mut files) = (0, 0u64);
+    let missed = walk(path, stop, |found| (bytes, files) = (bytes + space(found), files + 1));
+    if missed.too_deep { u64::MAX } else { bytes.max(files.saturating_mul(per_file)) }
 }
 
 /// True if nothing in a directory has changed for so long. Dates in the future, as archives bring them, do not count.
@@ -133,7 +137,8 @@ mod tests {
                 fs::rename(&own, outer.join(name)).unwrap();
                 fs::rename(&outer, &own).unwrap();
             }
-            let bytes = of_live(&[(AttemptHandle(1), home.path().to_owned())], &|| false)[&AttemptHandle(1)];
+            let bytes =
+                of_live(&[(AttemptHandle(1), home.path().to_owned())], 0, &|| false)[&AttemptHandle(1)];
             let expected = if is_measured { 1 << 20..=2 << 20 } else { u64::MAX..=u64::MAX };
             assert!(expected.contains(&bytes), "{levels} levels: {bytes}");
         }

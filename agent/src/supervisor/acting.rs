@@ -90,6 +90,9 @@ impl Supervisor {
         if !self.config.kinds.contains(&kind) {
             return Some(format!("the node has no {} executor", kind.word()));
         }
+        if let Some(why) = self.budget_refusal(launch) {
+            return Some(why.to_owned());
+        }
         let run_dir = Path::new(launch.run_dir.as_deref()?);
         let named = run_dir.strip_prefix(&self.config.run_dirs).ok().and_then(|rest| {
             let mut parts = rest.components();

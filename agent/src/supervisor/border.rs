@@ -56,6 +56,12 @@ pub enum Input {
     Sizes(BTreeMap<AttemptHandle, u64>),
     /// How many bytes live attempts with such a limit have on the disk.
     OnDisk(BTreeMap<AttemptHandle, u64>),
+    /// The tenants that may leave no more files from now on, each with an explanation, and the attempts whose working
+    /// files are too large for the budget of their tenant.
+    OverBudget {
+        barred: BTreeMap<String, String>,
+        stop: Vec<AttemptHandle>,
+    },
     /// Everything that an executor sees and that belongs to none of its attempts. It comes after each check.
     Rogues(ExecutorKind, Vec<String>),
     /// The agent ends: stops all attempts and starts no more.

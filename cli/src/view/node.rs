@@ -123,6 +123,7 @@ mod tests {
             missing: Vec::new(),
         };
         let facts = NodeFacts {
+            over_budget: [].into(),
             capacity: amounts(4000, 8 << 30),
             attributes: [("kernel.version".to_owned(), "6.8.0".to_owned())].into(),
             executors: vec![

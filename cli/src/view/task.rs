@@ -33,6 +33,12 @@ pub(super) fn failure(failed: &FailedTask) -> String {
     if reason == "oom_killed" {
         text.push_str(&memory(task));
     }
+    if reason == "disk_exceeded" {
+        text.push_str("  it had more than its `disk_max`, or its tenant more than its disk budget on the node; write less,\n");
+        text.push_str(
+            "  delete a volume (`berth volume list`), or ask an operator to raise `agent.tenant_disk`\n",
+        );
+    }
     let Some(lines) = &failed.lines else { return text };
     let streams = [("stdout", &lines.stdout), ("stderr", &lines.stderr)];
     if streams.iter().all(|(_, lines)| lines.is_none()) {

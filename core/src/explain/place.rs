@@ -22,6 +22,8 @@ enum Blocker {
     /// It runs another task of an array that has one on each node.
     Taken,
     FilesElsewhere,
+    /// The tenant has too much on the disk of the node.
+    OverBudget,
     /// The whole node has less than the task asks for.
     Small(ResourceHandle),
     /// The node has less free than the task asks for.
@@ -67,7 +69,7 @@ pub(super) fn explain(state: &State, class: &RequestClass, ties: &[Tie<'_>], ste
         entry.nearest = entry.nearest.max(has);
     }
     let parts: Vec<String> =
-        blocked.iter().map(|(blocker, nodes)| part(state, *blocker, nodes, class, ties)).collect();
+        blocked.iter().map(|(blocker, nodes)| part(state, *blocker, nodes, class, ties, step)).collect();
     let plural = if nodes.len() == 1 { "" } else { "s" };
     format!("{} node{plural}: {}", nodes.len(), parts.join(", "))
 }
@@ -129,6 +131,9 @@ fn explain_home(
         Some((Blocker::SetAside, _)) => format!("is set aside ({})", trouble(node)),
         Some((Blocker::Unmet(place), _)) => format!("does not meet `{}`", class.constraints[place]),
         Some((Blocker::Lacking, _)) => "lacks its program or image".to_owned(),
+        Some((Blocker::OverBudget, _)) => {
+            format!("takes no more files: {}", state.budget_refusal(step, node).unwrap_or_default())
+        }
         Some((Blocker::Taken, _)) => "runs another task of the array".to_owned(),
         Some((Blocker::NoExecutor, _)) => format!("lacks {}", class.executor.word()),
         Some((Blocker::ExecutorDown, _)) => {
@@ -191,6 +196,9 @@ fn blocker(
     if !ties.iter().all(|tie| tie.reaches(handle, node)) {
         return Some((Blocker::FilesElsewhere, 0));
     }
+    if state.budget_refusal(step, node).is_some() {
+        return Some((Blocker::OverBudget, 0));
+    }
     let used = state.index().used_on(handle);
     let short = |(resource, asked)| {
         let all = node.capacity.get(resource);
@@ -211,6 +219,7 @@ fn part(
     nodes: &Blocked<'_>,
     class: &RequestClass,
     ties: &[Tie<'_>],
+    step: &Step,
 ) -> String {
     let count = nodes.count;
     let one_or_more = |one: &'static str, more: &'static str| if count == 1 { one } else { more };
@@ -223,6 +232,10 @@ fn part(
             format!("{count} {} not meet `{}`", one_or_more("does", "do"), class.constraints[place])
         }
         Blocker::Lacking => format!("{count} {} its program or image", one_or_more("lacks", "lack")),
+        Blocker::OverBudget => {
+            let why = state.budget_refusal(step, nodes.example).unwrap_or_default();
+            format!("{count} {} no more files ({why})", one_or_more("takes", "take"))
+        }
         Blocker::Taken => format!("{count} {} another task of the array", one_or_more("runs", "run")),
         Blocker::NoExecutor => format!("{count} {} {}", one_or_more("lacks", "lack"), class.executor.word()),
         Blocker::ExecutorDown => {

@@ -148,6 +148,26 @@ fn a_task_goes_only_to_nodes_that_meet_its_constraints_and_names_those_that_are_
 }
 
 #[test]
+fn a_tenant_over_its_disk_budget_leaves_files_only_on_other_nodes() {
+    let mut cluster = Cluster::new();
+    let job = a_job("j", vec![with_files(a_task("writes", &[])), a_task("plain", &[])]);
+    let mut full = a_node("n1");
+    full.facts.over_budget = [(job.tenant.clone(), "too much".to_owned())].into();
+    add(&mut cluster, full);
+    let run = cluster.run(job);
+    insta::assert_snapshot!(waits(&cluster, run, 0), @"placement: 1 node: 1 takes no more files (too much)");
+    let node_of = |cluster: &Cluster, place| {
+        let mut placements = Planner::new(&cluster.state).pass(&cluster.state, 10).into_iter();
+        placements
+            .find(|placement| placement.task == cluster.task(run, place, 0))
+            .map(|placement| placement.node)
+    };
+    assert_eq!((node_of(&cluster, 0), node_of(&cluster, 1)), (None, cluster.state.node_named("n1")));
+    let other = cluster.node("n2");
+    assert_eq!(node_of(&cluster, 0), Some(other));
+}
+
+#[test]
 fn a_volume_stays_where_its_first_task_ran_until_it_is_removed() {
     let mut cluster = Cluster::new();
     add(&mut cluster, a_node("n1"));

@@ -75,15 +75,39 @@ pub struct NodeFacts {
     pub shared: Option<String>,
     /// What is wrong with the machine, so that it takes no work. `None` if all is well.
     pub trouble: Option<String>,
+    /// The tenants that are over their disk budget here, each with an explanation for its people. The node takes none of
+    /// their tasks that can write to a volume or to the directory of a run on its disk.
+    pub over_budget: BTreeMap<String, String>,
 }
 
-canonical!(NodeFacts { 1: capacity, 2: attributes, 3: executors, 4: run_dirs, 5: shared, 6: trouble });
+canonical!(NodeFacts {
+    1: capacity,
+    2: attributes,
+    3: executors,
+    4: run_dirs,
+    5: shared,
+    6: trouble,
+    7: over_budget
+});
 
 impl NodeFacts {
+    /// Explains why the disk budget of a tenant keeps a task from the node; `None` if it does not.
+    pub fn budget_refusal(&self, tenant: &str, writes: Writes) -> Option<&str> {
+        let takes_space = writes.volume || (writes.run_dir && self.shared.is_none());
+        self.over_budget.get(tenant).filter(|_| takes_space).map(String::as_str)
+    }
+
     /// The highest feature level that the agent knows.
     pub fn level(&self) -> u32 {
         self.attributes.get(level::ATTRIBUTE).and_then(|level| level.parse().ok()).unwrap_or(level::BASE)
     }
+}
+
+/// Where a task can write files that outlive it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Writes {
+    pub volume: bool,
+    pub run_dir: bool,
 }
 
 /// What an agent says about one executor.

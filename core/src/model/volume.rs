@@ -23,4 +23,9 @@ impl Volume {
     pub fn dir_name(&self, tenant: &str, name: &str) -> String {
         format!("{tenant}.{name}.{}", self.number)
     }
+
+    /// The names of the tenant and of the volume in the name of a directory.
+    pub fn of_dir(dir: &str) -> Option<(&str, &str)> {
+        dir.rsplit_once('.')?.0.split_once('.')
+    }
 }

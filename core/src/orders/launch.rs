@@ -3,6 +3,7 @@
 use crate::canonical::canonical;
 use crate::id::RunId;
 use crate::job_spec::{Container, ExecutorKind, Handling, Rights};
+use crate::model::Writes;
 use crate::time::Millis;
 
 /// Everything that a node needs to run an attempt, with every variable replaced. It travels unchanged from
@@ -39,6 +40,14 @@ pub struct Launch {
 }
 
 impl Launch {
+    /// Where the attempt can leave files.
+    pub fn writes(&self) -> Writes {
+        Writes {
+            volume: self.volumes.iter().any(|volume| !volume.read_only),
+            run_dir: self.run_dir.is_some(),
+        }
+    }
+
     /// How long the attempt has to stop when its leash is over. What goes on elsewhere must not tidy up: its job of another system,
     /// for example, goes on as well.
     pub fn grace_of_leash(&self) -> Millis {

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
-use crate::model::{Files, Step};
+use crate::model::{Files, Step, Writes};
 use crate::state::{QueueKey, State};
 
 /// The steps with tasks that wait for a node, grouped by what decides where they can go. It is kept between
@@ -36,6 +36,7 @@ pub(super) struct GroupKey {
     pub(super) bound: Bound,
     /// Nodes that lack the program or image of the tasks, or run another task of an array that has one on each node.
     pub(super) lacking: Option<Arc<Vec<NodeHandle>>>,
+    pub(super) writes: Writes,
 }
 
 /// The nodes that a task is bound to, because they have the files of its run.
@@ -102,7 +103,8 @@ impl Demand {
         if state.volumes_for(step).next().is_some() {
             self.with_volumes.insert(handle);
         }
-        let group = GroupKey { tenant, class, bound, lacking: state.avoided_by(step) };
+        let group =
+            GroupKey { tenant, class, bound, lacking: state.avoided_by(step), writes: state.writes(step) };
         self.groups.entry(group.clone()).or_default().insert((behind, handle));
         self.queued.insert(handle, Queued { group, behind, unbound: waits.then_some(step.run) });
     }

@@ -35,6 +35,8 @@ pub struct Planner {
     /// Numbers for the lists of constraints that classes have.
     constraints: BTreeMap<Vec<Constraint>, usize>,
     demand: Demand,
+    /// The nodes on which some tenant is over its disk budget.
+    over_budget: BTreeSet<NodeHandle>,
     /// Nodes to look at again.
     dirty: BTreeSet<NodeHandle>,
     /// True if nodes came, went or changed what they offer.
@@ -60,6 +62,7 @@ impl Planner {
             shared: BTreeMap::new(),
             constraints: BTreeMap::new(),
             demand: Demand::of(state),
+            over_budget: BTreeSet::new(),
             dirty: BTreeSet::new(),
             members_changed: false,
         };
@@ -123,12 +126,7 @@ impl Planner {
                 tenant: tenant.expect("every tenant that asks is listed"),
                 class: place_of_class(key.class),
                 pin: self.pin(key),
-                except: key
-                    .lacking
-                    .iter()
-                    .flat_map(|nodes| nodes.iter())
-                    .filter_map(|n| self.place_of(*n))
-                    .collect(),
+                except: self.except(state, key),
                 asks,
             }
         });
@@ -175,6 +173,18 @@ impl Planner {
             grants: tenant.grants,
             rank,
         }
+    }
+
+    /// The positions of the nodes that take no task of a group.
+    fn except(&self, state: &State, key: &GroupKey) -> Vec<usize> {
+        let refuses = |node: &&NodeHandle| {
+            state.node(**node).facts.budget_refusal(&state.tenant(key.tenant).name, key.writes).is_some()
+        };
+        let lacking = key.lacking.iter().flat_map(|nodes| nodes.iter());
+        lacking
+            .chain(self.over_budget.iter().filter(refuses))
+            .filter_map(|node| self.place_of(*node))
+            .collect()
     }
 
     fn pin(&self, key: &GroupKey) -> Pin {
@@ -257,6 +267,7 @@ impl Planner {
 
     fn rebuild(&mut self, state: &State) {
         self.dirty.clear();
+        self.over_budget.clear();
         self.members_changed = false;
         self.offered = offered(state);
         // These come first, because each node is compared with all constraints.
@@ -268,6 +279,10 @@ impl Planner {
     }
 
     fn host(&mut self, state: &State, handle: NodeHandle, node: &Node) -> Host {
+        match node.facts.over_budget.is_empty() {
+            true => self.over_budget.remove(&handle),
+            false => self.over_budget.insert(handle),
+        };
         let capacity = match node.state {
             NodeState::Ready => dense(&self.offered, &node.capacity),
             NodeState::Lost { .. } | NodeState::Replaced { .. } | NodeState::Dead => {

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::id::NodeHandle;
-use crate::model::{Files, Node, Step, Volume};
+use crate::model::{Files, Node, Step, Volume, Writes};
 
 /// Files that the tasks of a step need, and that are not on every node.
 #[derive(Debug, Clone, Copy)]
@@ -64,6 +64,18 @@ impl State {
         tasks.flat_map(move |(place, task)| {
             task.volumes.iter().map(move |volume| (volume.name.as_str(), place == own))
         })
+    }
+
+    /// Where the tasks of a step can leave files.
+    pub(crate) fn writes(&self, step: &Step) -> Writes {
+        let volume = self.task_spec(step).volumes.iter().any(|volume| !volume.read_only);
+        Writes { volume, run_dir: self.class(self.step_class(step)).uses_run_dir }
+    }
+
+    /// Explains why the disk budget of their tenant keeps the tasks of a step from a node; `None` if it does not.
+    pub(crate) fn budget_refusal<'a>(&self, step: &Step, node: &'a Node) -> Option<&'a str> {
+        let tenant = self.tenant(self.job(self.run(step.run).job).tenant);
+        node.facts.budget_refusal(&tenant.name, self.writes(step))
     }
 
     /// True if other nodes see the directories of runs that are on the node of a volume.

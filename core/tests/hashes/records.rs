@@ -412,6 +412,7 @@ pub(crate) fn facts() -> NodeFacts {
         run_dirs: "/var/lib/berth/runs".into(),
         shared: Some("nfs".into()),
         trouble: Some("no room on /var/lib/berth".into()),
+        over_budget: [].into(),
     }
 }
 

@@ -41,6 +41,10 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
     if let Some(trouble) = &facts.trouble {
         text(trouble, FACT_TEXT_MAX, "trouble")?;
     }
+    for (tenant, why) in &facts.over_budget {
+        text(tenant, NAME_MAX, "over_budget")?;
+        text(why, FACT_TEXT_MAX, "over_budget")?;
+    }
     let mut executors = BTreeMap::new();
     for (place, offer) in facts.executors.into_iter().enumerate() {
         let fault = |error: Error| error.element(place).inside("executors");
@@ -60,6 +64,7 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         run_dirs: facts.run_dirs,
         shared: facts.shared,
         trouble: facts.trouble,
+        over_budget: facts.over_budget,
     })
 }
 
@@ -80,6 +85,7 @@ pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {
         run_dirs: facts.run_dirs.clone(),
         shared: facts.shared.clone(),
         trouble: facts.trouble.clone(),
+        over_budget: facts.over_budget.clone(),
     }
 }
 

@@ -349,6 +349,7 @@ pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
             run_dirs,
             shared,
             trouble,
+            over_budget: [("acme".to_owned(), "too much".to_owned())].into(),
         })
 }
 

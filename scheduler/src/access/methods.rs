@@ -65,6 +65,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Logs", Action::Serve),
     ("berth.agent.v1.Agents/Visit", Action::Serve),
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
+    ("berth.agent.v1.Agents/RunDirOwners", Action::Serve),
     ("berth.agent.v1.Agents/UnusedRunDirs", Action::Serve),
 ];
 

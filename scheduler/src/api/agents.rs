@@ -2,7 +2,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use berth_core::id::AttemptHandle;
-use berth_core::model::Run;
+use berth_core::model::{Run, RunState};
+use berth_core::state::State;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::Agents;
 use berth_proto::agent::{self, from_agent, log_frame, visit_answer};
@@ -204,6 +205,17 @@ impl Agents for AgentsService {
         Ok(Response::new(dirs))
     }
 
+    async fn run_dir_owners(
+        &self,
+        request: Request<agent::RunDirs>,
+    ) -> Result<Response<agent::RunDirOwnersReply>, Status> {
+        let (admitted, dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let view = admitted.read(false).await?;
+        let owners =
+            dirs.names.into_iter().filter_map(|name| owner(&view.state, &name).map(|owner| (name, owner)));
+        Ok(Response::new(agent::RunDirOwnersReply { owners: owners.collect() }))
+    }
+
     async fn visit(
         &self,
         request: Request<Streaming<agent::VisitAnswer>>,
@@ -220,4 +232,10 @@ impl Agents for AgentsService {
             false => Err(Status::cancelled("the visitor is gone")),
         }
     }
+}
+
+fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
+    let run = state.run(state.run_with_id(Run::id_of_dir(dir)?)?);
+    let in_use = !matches!(run.state, RunState::Ended { .. }) && run.dir_name() == dir;
+    Some(agent::RunDirOwner { tenant: state.tenant(state.job(run.job).tenant).name.clone(), in_use })
 }

@@ -191,6 +191,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SetUserIds", Some(Invalid)),
         ("berth.v1.Operator/Close", None),
         ("berth.agent.v1.Agents/Session", None),
+        ("berth.agent.v1.Agents/RunDirOwners", None),
         ("berth.agent.v1.Agents/UnusedRunDirs", None),
         // The handler refuses this without details.
         ("berth.agent.v1.Agents/Logs", Some(ErrorCode::Unspecified)),

@@ -139,6 +139,7 @@ impl Agent {
             run_dirs: "/runs".to_owned(),
             shared: None,
             trouble: None,
+            over_budget: [].into(),
         }
     }
 

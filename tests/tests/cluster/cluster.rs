@@ -57,6 +57,8 @@ pub(crate) struct Agent {
     pub(crate) docker: Option<PathBuf>,
     /// What it joins the cluster with. Must be set before the agent starts.
     pub(crate) join: Option<String>,
+    /// It has a disk of its own: it shares no directory, and holds a reserve. Must be set before the agent starts.
+    pub(crate) own_disk: bool,
     /// The `berth` of its next start.
     pub(crate) program: PathBuf,
     pub(crate) daemon: Option<Daemon>,
@@ -245,6 +247,7 @@ impl Cluster {
             cgroup,
             docker: None,
             join: None,
+            own_disk: false,
             program: programs::program("berth"),
             daemon: None,
         });
@@ -260,7 +263,10 @@ impl Cluster {
         let log = agent.data_dir.with_extension("log");
         let mut command = programs::command_of(&agent.program);
         command.args(["agent", "--metrics-listen", &agent.metrics.to_string(), "--name", &agent.name]);
-        command.arg("--data-dir").arg(&agent.data_dir).arg("--shared-dir").arg(shared).stdout(Stdio::null());
+        command.arg("--data-dir").arg(&agent.data_dir).stdout(Stdio::null());
+        if !agent.own_disk {
+            command.arg("--shared-dir").arg(shared).env("BERTH_AGENT_DISK_RESERVE", "none");
+        }
         command.env("BERTH_SERVER", endpoints).env("BERTH_AGENT_CPU", &agent.cpu);
         command.env("BERTH_POLICY_WRITABLE_PATHS", dir);
         command.env("BERTH_AGENT_CGROUP", &agent.cgroup).env("BERTH_AGENT_EXECUTORS", "exec");

@@ -34,6 +34,7 @@ mod busy_agent;
 mod container_examples;
 mod command_line;
 mod dev;
+mod disk_budget;
 mod doors;
 mod elsewhere;
 mod joining;

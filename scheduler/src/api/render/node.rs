@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use berth_core::id::NodeHandle;
 use berth_core::model::NodeState;
 use berth_core::state::State;
@@ -25,7 +27,8 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
             deadline_ms: drain.deadline.map(|deadline| deadline.0),
         }),
         epoch: node.epoch.0,
-        facts: Some(facts::to_proto(&node.facts)),
+        // Every tenant sees nodes, and must not learn of the volumes of others.
+        facts: Some(v1::NodeFacts { over_budget: BTreeMap::new(), ..facts::to_proto(&node.facts) }),
         used: named(state, state.index().used_on(handle)),
         attempts: state.index().attempts_on(handle).count() as u64,
         trouble: node

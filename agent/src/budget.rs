@@ -1,0 +1,134 @@
+//! Decides what follows when a tenant has too much on the disk of the node (`docs/adr/0032`).
+//!
+//! The mildest step that is enough is taken: directories of runs that are over are deleted; or tasks with large working
+//! files are stopped; or the tenant is barred from leaving more files. Volumes and the directories of active runs stay.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use berth_core::id::AttemptHandle;
+use berth_core::resources::{self, MEMORY};
+
+/// A task that has left fewer bytes is not why the disk is full.
+pub(crate) const LARGE: u64 = 1 << 20;
+
+/// How the tenants share the disk of the data directory, as far as the operator sets it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Settings {
+    /// The most bytes of one tenant; `None` for half of the disk.
+    pub tenant: Option<u64>,
+    /// The bytes that the agent holds back for the others; `None` for a tenth of the disk, and at most 1 GiB.
+    pub reserve: Option<u64>,
+}
+
+/// What one tenant has on the disk, each thing with its bytes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Holding {
+    pub(crate) volumes: Vec<(u64, String)>,
+    /// The directories of active runs.
+    pub(crate) active: Vec<(u64, String)>,
+    /// The directories of runs that are over.
+    pub(crate) finished: Vec<(u64, String)>,
+    /// The working files of attempts.
+    pub(crate) attempts: Vec<(u64, AttemptHandle)>,
+}
+
+/// What is to be done.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Verdict {
+    /// The directories of runs to delete.
+    pub(crate) delete: Vec<String>,
+    pub(crate) stop: Vec<AttemptHandle>,
+    /// The tenants that may leave no more files, each with an explanation.
+    pub(crate) barred: BTreeMap<String, String>,
+}
+
+/// Judges all tenants. `missing` is how many more bytes must be free so that the disk is no longer full.
+pub(crate) fn judge(tenants: &BTreeMap<String, Holding>, budget: u64, missing: u64) -> Verdict {
+    let mut verdict = Verdict::default();
+    let over = format!("is over its disk budget of {}", resources::display(MEMORY, budget));
+    for (tenant, holding) in tenants {
+        verdict.add(holding.cut_to(budget, tenant, &over));
+    }
+    if missing == 0 || !verdict.is_empty() {
+        return verdict;
+    }
+    // The disk is full although all keep their budgets. Each tenant that has what is missing could end that. If none can
+    // without a bar, all are barred: nobody knows which of them would take the reserve too.
+    let mut large: Vec<_> = tenants.iter().filter(|(_, holding)| holding.bytes() >= missing).collect();
+    large.sort_by_key(|(_, holding)| Reverse(holding.bytes()));
+    let cut = |(tenant, holding): (&String, &Holding)| {
+        holding.cut_to(holding.bytes() - missing, tenant, "has much on a disk that is full")
+    };
+    let cuts: Vec<Verdict> = large.into_iter().map(cut).filter(|cut| !cut.is_empty()).collect();
+    match cuts.iter().filter(|cut| cut.barred.is_empty()).min_by_key(|cut| !cut.stop.is_empty()) {
+        Some(mildest) => verdict.add(mildest.clone()),
+        None => cuts.into_iter().for_each(|cut| verdict.add(cut)),
+    }
+    verdict
+}
+
+impl Verdict {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.delete.is_empty() && self.stop.is_empty() && self.barred.is_empty()
+    }
+
+    fn add(&mut self, other: Verdict) {
+        self.delete.extend(other.delete);
+        self.stop.extend(other.stop);
+        self.barred.extend(other.barred);
+    }
+}
+
+impl Holding {
+    fn bytes(&self) -> u64 {
+        self.in_use().saturating_add(sum(&self.finished))
+    }
+
+    fn in_use(&self) -> u64 {
+        self.lasting().saturating_add(sum(&self.attempts))
+    }
+
+    /// The bytes that only a person can free.
+    fn lasting(&self) -> u64 {
+        sum(&self.volumes).saturating_add(sum(&self.active))
+    }
+
+    fn cut_to(&self, limit: u64, tenant: &str, problem: &str) -> Verdict {
+        if let Some(room) = limit.checked_sub(self.in_use()) {
+            let delete = beyond(&self.finished, room).map(|(_, dir)| dir).collect();
+            return Verdict { delete, ..Verdict::default() };
+        }
+        let stop = beyond(&self.attempts, limit.saturating_sub(self.lasting()));
+        let stop = stop.filter(|(bytes, _)| *bytes >= LARGE).map(|(_, attempt)| attempt).collect();
+        // The text has no present amounts: whenever it changes, the node is registered again.
+        let why = || (tenant.to_owned(), format!("tenant {tenant} {problem}; {}", self.way_out(tenant)));
+        Verdict { delete: Vec::new(), stop, barred: (self.lasting() > limit).then(why).into_iter().collect() }
+    }
+
+    fn way_out(&self, tenant: &str) -> String {
+        let volumes =
+            self.volumes.iter().map(|(bytes, name)| (bytes, format!("volume delete {tenant}/{name}")));
+        let run_of = |dir: &str| dir.split('.').next().unwrap_or(dir).to_owned();
+        let runs = self.active.iter().map(|(bytes, dir)| (bytes, format!("run cancel {}", run_of(dir))));
+        let verb = volumes.chain(runs).max().map(|(_, verb)| verb).unwrap_or_default();
+        format!("`berth {verb}` frees the most, or an operator gives it more room")
+    }
+}
+
+fn sum<T>(things: &[(u64, T)]) -> u64 {
+    things.iter().fold(0, |sum, (bytes, _)| sum.saturating_add(*bytes))
+}
+
+/// The largest things, as many as must go so that the others fit into `room`.
+fn beyond<T: Ord + Clone>(things: &[(u64, T)], room: u64) -> impl Iterator<Item = (u64, T)> {
+    let (mut things, mut kept) = (things.to_vec(), 0u64);
+    things.sort();
+    things.into_iter().skip_while(move |(bytes, _)| {
+        kept = kept.saturating_add(*bytes);
+        kept <= room
+    })
+}
