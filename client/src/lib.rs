@@ -68,6 +68,7 @@ mod audit;
 mod secrets;
 mod tenants;
 mod tokens;
+mod upgrades;
 mod visits;
 mod volumes;
 mod folder;

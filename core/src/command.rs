@@ -139,6 +139,8 @@ pub enum Command {
         tenant: String,
         name: String,
     },
+    /// Raises the cluster's feature level. The proposer has made sure that every member knows it.
+    RaiseLevel(u32),
     /// Lets nobody in any more without a certificate or token.
     Close,
     /// Sets a secret of a tenant. Its value was encrypted by a server.
@@ -203,6 +205,7 @@ canonical!(enum Command {
     80: KeepTraces(traces),
     81: Resume { 1: force },
     82: Adopt,
+    90: RaiseLevel(level),
 });
 
 /// A token as somebody wants it. Its secret stays with them.

@@ -22,6 +22,7 @@ mod runs;
 mod secrets;
 mod tenants;
 mod tokens;
+mod upgrades;
 mod visits;
 mod watch;
 

@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::iter;
 
 use berth_core::state::{State, snapshot};
-use berth_core::stored;
+use berth_core::{level, stored};
 use berth_replica::entry::EntryId;
 use berth_replica::identity::Identity;
 use berth_replica::membership::{MemberId, Membership};
@@ -102,6 +102,9 @@ impl Backup {
             (Some(error), _) => Err(damaged(error)),
             (None, Err(stored::Error::Unknown { .. })) => Err(Error::Later(about.release)),
             (None, Err(error)) => Err(damaged(error)),
+            (None, Ok(tables)) if tables.header.feature_level > level::KNOWN => {
+                Err(Error::Later(about.release))
+            }
             (None, Ok(tables)) => Ok(Backup { about, state: State::from_tables(tables) }),
         }
     }

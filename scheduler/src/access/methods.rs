@@ -54,6 +54,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Recovery/Forecast", Action::Operate),
     ("berth.v1.Recovery/Resume", Action::Operate),
     ("berth.v1.Recovery/TransferLeader", Action::Operate),
+    ("berth.v1.Upgrades/Status", Action::Read),
+    ("berth.v1.Upgrades/Finalize", Action::Operate),
     ("berth.v1.Operator/Members", Action::Read),
     ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),
@@ -68,6 +70,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Visit", Action::Serve),
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
     ("berth.agent.v1.Agents/KeepTraces", Action::Serve),
+    ("berth.agent.v1.Agents/RunDirOwners", Action::Serve),
     ("berth.agent.v1.Agents/UnusedRunDirs", Action::Serve),
 ];
 

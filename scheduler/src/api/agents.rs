@@ -3,7 +3,8 @@ use std::sync::Arc;
 
 use berth_core::command::{Command, Trace, Traces};
 use berth_core::id::{AttemptHandle, NodeEpoch};
-use berth_core::model::{NodeTraces, Run};
+use berth_core::model::{NodeTraces, Run, RunState};
+use berth_core::state::State;
 use berth_core::stored;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::Agents;
@@ -239,6 +240,20 @@ impl Agents for AgentsService {
         Ok(Response::new(agent::WantedTraces { from, earlier, epoch }))
     }
 
+    async fn run_dir_owners(
+        &self,
+        request: Request<agent::RunDirs>,
+    ) -> Result<Response<agent::RunDirOwnersReply>, Status> {
+        let (admitted, dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let view = admitted.read(false).await?;
+        if view.state.stands_still() {
+            return Err(Status::unavailable("the restored cluster does not know all its runs yet"));
+        }
+        let owners =
+            dirs.names.into_iter().filter_map(|name| owner(&view.state, &name).map(|owner| (name, owner)));
+        Ok(Response::new(agent::RunDirOwnersReply { owners: owners.collect() }))
+    }
+
     async fn visit(
         &self,
         request: Request<Streaming<agent::VisitAnswer>>,
@@ -255,4 +270,10 @@ impl Agents for AgentsService {
             false => Err(Status::cancelled("the visitor is gone")),
         }
     }
+}
+
+fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
+    let run = state.run(state.run_with_id(Run::id_of_dir(dir)?)?);
+    let in_use = !matches!(run.state, RunState::Ended { .. }) && run.dir_name() == dir;
+    Some(agent::RunDirOwner { tenant: state.tenant(state.job(run.job).tenant).name.clone(), in_use })
 }

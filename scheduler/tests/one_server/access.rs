@@ -179,6 +179,8 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Visits/Exec", Some(Invalid)),
         ("berth.v1.Visits/ReadFiles", Some(Invalid)),
         ("berth.v1.Visits/Usage", None),
+        ("berth.v1.Upgrades/Status", None),
+        ("berth.v1.Upgrades/Finalize", None),
         ("berth.v1.Operator/Members", None),
         ("berth.v1.Operator/AddMember", Some(Invalid)),
         ("berth.v1.Operator/RemoveMember", Some(UnknownMember)),
@@ -194,6 +196,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Recovery/Resume", None),
         ("berth.v1.Recovery/TransferLeader", Some(UnknownMember)),
         ("berth.agent.v1.Agents/KeepTraces", None),
+        ("berth.agent.v1.Agents/RunDirOwners", None),
         ("berth.agent.v1.Agents/UnusedRunDirs", None),
         // The handler refuses this without details.
         ("berth.agent.v1.Agents/Logs", Some(ErrorCode::Unspecified)),

@@ -77,7 +77,10 @@ impl Site<'_> {
         );
         let mut spec = specs::shell(job, count, "100m", &line)?;
         change(&mut spec);
-        Ok(fs::write(dir.join(format!("{job}.yaml")), berth_spec::to_yaml(&spec).replace("HERE", "${spec.dir}"))?)
+        Ok(fs::write(
+            dir.join(format!("{job}.yaml")),
+            berth_spec::to_yaml(&spec).replace("HERE", "${spec.dir}"),
+        )?)
     }
 
     /// How many lines a file in `work` has. Fails if one is there twice.

@@ -191,7 +191,7 @@ fn volumes_from_after_the_backup_are_adopted_or_stay() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     /// The backup is of any moment, any traces are missing, and one node comes late.
     #[test]
@@ -224,6 +224,8 @@ proptest! {
         let mut restored = restored.resumed();
         restored.state.ceilings = former.cluster.state.ceilings;
         let first_new = restored.state.tables().header.next.attempt;
+        // The new machines on which everything ends would have to send traces, too.
+        restored.state.tables.header.restore = None;
         random::settle(&mut restored);
 
         let state = &restored.state;

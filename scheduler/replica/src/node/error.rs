@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::driver;
+use crate::machine::TooOld;
 use crate::membership::MemberId;
 use crate::recovery;
 use crate::transport::Refusal;
@@ -20,6 +21,8 @@ pub enum StartError {
     /// The files do not hold a valid member.
     #[error(transparent)]
     Recovery(#[from] recovery::Error),
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
     /// Raft refuses the recovered state.
     #[error(transparent)]
     Driver(#[from] driver::StartError),
@@ -37,6 +40,8 @@ pub enum Fatal {
     Log(#[source] store::Error),
     #[error("a snapshot could not be written or read; this member stops")]
     Snapshots(#[source] snapshots::Error),
+    #[error(transparent)]
+    TooOld(TooOld),
     /// The log says that this member was removed from the cluster.
     #[error(
         "member {member} was removed from the cluster; to bring this machine back empty its data directory, and \

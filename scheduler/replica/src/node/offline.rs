@@ -24,7 +24,7 @@ pub const FILES: [&str; 3] = [FOUNDED, LOG, SNAPSHOTS];
 pub fn read<M: StateMachine>(directory: &Path, initial: M) -> Result<(Identity, Applier<M>), StartError> {
     let Opened { identity, mut applier, start, .. } = open(directory, &Birth::Existing, initial)?;
     for entry in start.tail.after(start.applied.index) {
-        applier.apply(std::slice::from_ref(entry));
+        applier.apply(std::slice::from_ref(entry))?;
     }
     Ok((identity, applier))
 }
