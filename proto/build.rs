@@ -8,6 +8,7 @@ const PLAIN_JSON: &[&str] = &[
     "BackfillView",
     "DeedView",
     "DrainView",
+    "FailingView",
     "KeepView",
     "RunRetries",
     "Silence",

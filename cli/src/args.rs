@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::global::Global;
 use crate::verb::{
     agent, audit, config, connection, context, cp, dev, exec, explain, import, job, login, logs, node,
-    notify, operator, progress, run, schedule, secret, server, tenant, token, top, transfer, volume,
+    notify, operator, progress, run, schedule, secret, server, tenant, token, top, transfer, ui, volume,
 };
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
@@ -41,6 +41,8 @@ pub(crate) enum Command {
     Exec(exec::Exec),
     /// Watch what running tasks use
     Top(top::Top),
+    /// Open the page of the cluster in a browser
+    Ui(ui::Ui),
     /// Say how far a task is, from within it
     Progress(progress::Progress),
     /// List notices, send them again, and test channels

@@ -64,6 +64,17 @@ pub(crate) struct Server {
     /// The file that says where messages to people go. It has secrets, and only the server may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) channels: Option<PathBuf>,
+    /// The address of the page and of REST; `None` for 127.0.0.1:7080, if that is free.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_listen: Option<SocketAddr>,
+    /// The address of the page in browsers and in the links of messages, such as `https://berth.example.org`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_url: Option<String>,
+    /// The PEM files with a certificate that browsers trust, and with its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_key: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +161,10 @@ impl Default for Server {
             insecure: false,
             make_keys: false,
             channels: None,
+            page_listen: None,
+            page_url: None,
+            page_certificate: None,
+            page_key: None,
         }
     }
 }
@@ -187,6 +202,10 @@ impl Sections for Tree {
         ("server.advertise", Kind::String),
         ("server.join", Kind::String),
         ("server.channels", Kind::String),
+        ("server.page_listen", Kind::String),
+        ("server.page_url", Kind::String),
+        ("server.page_certificate", Kind::String),
+        ("server.page_key", Kind::String),
         ("agent.name", Kind::String),
         ("agent.token_file", Kind::String),
         ("agent.join", Kind::String),

@@ -103,6 +103,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         raft: Settings::default(),
         pace: Pace::default(),
         channels: config.channels.clone(),
+        page_url: config.page_url.clone(),
     };
     let server =
         Server::start(settings, tasks, &registry, &health).await.map_err(|error| cannot("server", &error))?;

@@ -45,7 +45,7 @@ pub(crate) fn address(socket: &Path) -> String {
 }
 
 /// Anybody can make directories in `/tmp`, also with the name of this user's.
-fn is_trusted(socket: &Path) -> bool {
+pub(crate) fn is_trusted(socket: &Path) -> bool {
     let above = socket.ancestors().nth(2).and_then(|dir| fs::symlink_metadata(dir).ok());
     above.is_some_and(|dir| dir.is_dir() && (dir.uid() == 0 || dir.uid() == geteuid().as_raw()))
 }

@@ -37,6 +37,7 @@ mod session;
 mod complete;
 
 mod daemons;
+mod page;
 mod progress;
 mod spec_file;
 mod largest_node;

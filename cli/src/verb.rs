@@ -26,4 +26,5 @@ pub(crate) mod tenant;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod transfer;
+pub(crate) mod ui;
 pub(crate) mod volume;

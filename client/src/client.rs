@@ -1,14 +1,16 @@
 //! The client, and how it sends one request to a cluster with failed servers.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_proto::bearer::Bearer;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use crate::config::Config;
 use crate::endpoint::{Connection, Endpoint};
-use crate::error::{Error, Tried};
+use crate::error::{Error, Refusal, Tried};
 use crate::key::RequestKey;
 use crate::pool::Pool;
 use crate::round::{GivenUp, Options, Passed, Round};
@@ -45,6 +47,8 @@ pub(crate) use call;
 pub struct Client {
     pool: Arc<Pool>,
     stale_ok: bool,
+    /// The caller whose requests this client passes on.
+    relayed: Option<Arc<Bearer>>,
 }
 
 impl Client {
@@ -54,14 +58,33 @@ impl Client {
     /// # Errors
     /// [`Error::Endpoint`] when an address is not valid, or when there is none.
     pub fn connect(config: Config) -> Result<Client, Error> {
-        Ok(Client { pool: Arc::new(Pool::new(config)?), stale_ok: false })
+        Ok(Client { pool: Arc::new(Pool::new(config)?), stale_ok: false, relayed: None })
     }
 
     /// The same client, but every member answers its reads from its present state, even without a leader. The
     /// answers may be old.
     #[must_use]
     pub fn reading_stale(&self) -> Client {
-        Client { pool: Arc::clone(&self.pool), stale_ok: true }
+        Client { stale_ok: true, ..self.clone() }
+    }
+
+    /// The same client for a gateway beside a server: it shows the token that a caller has sent from the address `from`.
+    /// Requests have the rights of that token, and none of this process.
+    ///
+    /// # Errors
+    /// [`Error::Token`] when the text is no token, or when this client reaches a server in another way than by its socket.
+    pub fn relaying(&self, token: &str, from: IpAddr) -> Result<Client, Error> {
+        let refuse = |message: String| Error::Token(Refusal { code: String::new(), message });
+        if !self.pool.configured().iter().all(|endpoint| endpoint.is_local()) {
+            return Err(refuse("tokens of others are passed on only over the socket of a server".to_owned()));
+        }
+        let bearer = Bearer::relayed(token, from).map_err(|error| refuse(error.to_string()))?;
+        Ok(Client { relayed: Some(Arc::new(bearer)), ..self.clone() })
+    }
+
+    /// The connection to a server, with the token that this client shows.
+    pub(crate) fn connection(&self, endpoint: &Endpoint) -> Connection {
+        endpoint.connection(self.relayed.as_deref())
     }
 
     /// Whether any server has answered this client or a clone of it.
@@ -138,7 +161,7 @@ impl Client {
         loop {
             let endpoint = Arc::clone(asking.round.server());
             let time = self.config().attempt_timeout.min(asking.remaining());
-            let verdict = match tokio::time::timeout(time, request(endpoint.connection())).await {
+            let verdict = match tokio::time::timeout(time, request(self.connection(&endpoint))).await {
                 Ok(Ok(reply)) => {
                     self.pool.prefer(&endpoint);
                     return Ok((reply.into_inner(), endpoint));

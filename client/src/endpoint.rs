@@ -98,7 +98,7 @@ impl Endpoint {
 
     /// Whether a server answers there, whatever it says.
     pub(crate) async fn is_there(&self) -> bool {
-        let mut client = Grpc::new(self.connection());
+        let mut client = Grpc::new(self.connection(None));
         if client.ready().await.is_err() {
             return false;
         }
@@ -107,14 +107,14 @@ impl Endpoint {
         asked.err().is_none_or(|status| std::error::Error::source(&status).is_none())
     }
 
-    /// The connection. Call this within a tokio runtime.
-    pub(crate) fn connection(&self) -> Connection {
+    /// The connection. It shows `bearer`, or else the configured token. Call this within a tokio runtime.
+    pub(crate) fn connection(&self, bearer: Option<&Bearer>) -> Connection {
         let connect = || match self.is_local() {
             true => self.address.connect_lazy(),
             false => self.address.connect_with_connector_lazy(Connector(self.dialer.clone())),
         };
         let channel = self.channel.get_or_init(connect).clone();
-        InterceptedService::new(channel, self.bearer.clone())
+        InterceptedService::new(channel, bearer.unwrap_or(&self.bearer).clone())
     }
 }
 

@@ -226,7 +226,8 @@ impl Client {
     /// The jobs of a tenant, or of all tenants that the caller sees, ordered by tenant and name.
     pub fn jobs(&self, tenant: Option<&str>) -> Pages<JobView> {
         Pages::new(self, tenant.unwrap_or_default().to_owned(), |client, tenant, page_token| async move {
-            let request = ListJobsRequest { tenant, page_size: 0, page_token, stale_ok: client.stale_ok() };
+            let request =
+                ListJobsRequest { tenant, page_token, stale_ok: client.stale_ok(), ..Default::default() };
             let reply = client.read(call!(JobsClient::list, request)).await?;
             Ok((reply.jobs, reply.next_page_token))
         })

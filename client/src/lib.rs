@@ -56,6 +56,7 @@ mod pages;
 mod run_ref;
 
 mod backfill;
+mod encoded;
 mod entry;
 mod validation;
 mod jobs;
@@ -80,6 +81,7 @@ mod watch;
 pub use backfill::{Backfill, BackfillMode};
 pub use client::Client;
 pub use config::Config;
+pub use encoded::Repeat;
 pub use entry::JoinedServer;
 pub use error::{Error, Missing, Refusal, Tried, Violation};
 pub use folder::Folder;

@@ -34,6 +34,14 @@ pub struct LogText {
 }
 
 impl LogDecoder {
+    /// How many bytes of a stream wait for the rest of their character.
+    pub fn pending(&self, stream: LogStream) -> usize {
+        match stream {
+            LogStream::Stdout => self.stdout.len(),
+            LogStream::Stderr => self.stderr.len(),
+        }
+    }
+
     /// The text that this piece completes; `None` if there is none yet. A gap or the end of a stream also
     /// ends an incomplete character.
     pub fn text(&mut self, piece: &LogPiece) -> Option<LogText> {

@@ -120,7 +120,7 @@ impl Client {
     pub async fn status_of_each(&self) -> Vec<(String, Result<StatusReply, Error>)> {
         let mut answers = Vec::new();
         for endpoint in self.pool().configured() {
-            let mut server = OperatorClient::new(endpoint.connection());
+            let mut server = OperatorClient::new(self.connection(endpoint));
             let asked =
                 tokio::time::timeout(self.config().attempt_timeout, server.status(StatusRequest {})).await;
             let silent = |answer: String| Error::Unreachable {

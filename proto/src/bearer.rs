@@ -1,5 +1,7 @@
 //! How a caller shows its token: as a header of each request.
 
+use std::net::IpAddr;
+
 use berth_core::id::TokenHash;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -7,6 +9,8 @@ use tonic::{Request, Status};
 
 /// The header with the token.
 pub const HEADER: &str = "authorization";
+/// The header with the address of the caller for whom a server's page passes a request on.
+pub const RELAYED_HEADER: &str = "berth-relayed-for";
 /// Stands before the token.
 const SCHEME: &str = "Bearer ";
 /// Begins each token, so that people and programs that look for secrets know one when they see it.
@@ -30,7 +34,10 @@ pub fn trusting(secret: &str, authority: &str) -> String {
 
 /// Adds a token to each request, if there is one.
 #[derive(Debug, Clone, Default)]
-pub struct Bearer(Option<MetadataValue<Ascii>>);
+pub struct Bearer {
+    token: Option<MetadataValue<Ascii>>,
+    relayed_for: Option<MetadataValue<Ascii>>,
+}
 
 /// The text cannot be sent as a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +48,7 @@ impl Bearer {
     /// # Errors
     /// The text is no token.
     pub fn new(token: Option<&str>) -> Result<Bearer, NotAToken> {
-        let Some(token) = token else { return Ok(Bearer(None)) };
+        let Some(token) = token else { return Ok(Bearer::default()) };
         let (token, _) = parts(token);
         if !token.starts_with(PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(NotAToken);
@@ -49,18 +56,29 @@ impl Bearer {
         let mut value: MetadataValue<Ascii> = format!("{SCHEME}{token}").parse().map_err(|_| NotAToken)?;
         // It is in no log then.
         value.set_sensitive(true);
-        Ok(Bearer(Some(value)))
+        Ok(Bearer { token: Some(value), relayed_for: None })
+    }
+
+    /// The token of somebody else, who has sent it from this address.
+    ///
+    /// # Errors
+    /// The text is no token.
+    pub fn relayed(token: &str, from: IpAddr) -> Result<Bearer, NotAToken> {
+        Ok(Bearer { relayed_for: from.to_string().parse().ok(), ..Bearer::new(Some(token))? })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.token.is_none()
     }
 }
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.0 {
+        if let Some(value) = &self.token {
             request.metadata_mut().insert(HEADER, value.clone());
+        }
+        if let Some(value) = &self.relayed_for {
+            request.metadata_mut().insert(RELAYED_HEADER, value.clone());
         }
         Ok(request)
     }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use crate::convert::job_spec::schedule_from_proto;
 use crate::v1::{
     AttemptView, DeedView, EndReason, JobView, MemberView, NodeView, NoticeView, Notify, OutcomeView,
-    Pattern, Progress, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage, TaskView, TenantView,
-    TokenView, VolumeView, WaitReason, end_reason, pattern,
+    Pattern, Progress, QueuedStep, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage, TaskView,
+    TenantView, TokenView, VolumeView, WaitReason, WhoAmIReply, end_reason, pattern,
 };
 use crate::words;
 
@@ -116,6 +116,19 @@ fn wait(wait: &WaitReason) -> Value {
     json!({ "word": words::wait_word(wait), "text": wait.text, "tasks": wait.tasks, "at_ms": wait.at_ms })
 }
 
+pub fn queued(step: &QueuedStep) -> Value {
+    json!({
+        "tenant": step.tenant,
+        "job": step.job,
+        "run": step.run,
+        "task": step.task,
+        "ready": step.ready,
+        "priority": step.priority,
+        "created_ms": step.created_ms,
+        "wait": step.wait.as_ref().map(wait),
+    })
+}
+
 /// A message to people.
 pub fn notice(notice: &NoticeView) -> Value {
     json!({
@@ -158,6 +171,8 @@ pub fn job(job: &JobView) -> Value {
         "kind": words::job_kind(job.kind()),
         "priority": job.priority,
         "schedule": job.schedule.as_ref().map(|when| schedule_json(when, &job.schedule_text)),
+        "starts": some(&job.schedule_text),
+        "failing": job.failing,
         "next_fire_ms": job.next_fire_ms,
         "next_ms": job.next_ms,
         "updated_ms": job.updated_ms,
@@ -329,6 +344,10 @@ pub fn token(token: &TokenView) -> Value {
         "by": token.by,
         "expires_ms": token.expires_ms,
     })
+}
+
+pub fn caller(who: &WhoAmIReply) -> Value {
+    json!({ "subject": who.subject, "role": words::role(who.role()), "tenant": some(&who.tenant) })
 }
 
 pub fn usage(task: &TaskUsage) -> Value {

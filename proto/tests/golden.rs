@@ -66,6 +66,8 @@ fn no_field_of_a_json_document_is_removed() {
         ("job", json::job(&job)),
         ("node", json::node(&Default::default())),
         ("tenant", json::tenant(&Default::default())),
+        ("queued", json::queued(&Default::default())),
+        ("caller", json::caller(&Default::default())),
         ("member", json::member(&Default::default())),
         ("status", json::status(&Default::default())),
         ("notice", json::notice(&Default::default())),

@@ -38,6 +38,8 @@ pub struct Config {
     pub pace: Pace,
     /// The file that says where messages to people go. Without it, none can be delivered.
     pub channels: Option<PathBuf>,
+    /// The address of the page, such as `https://berth.example.org`. With it, messages to people have links.
+    pub page_url: Option<String>,
 }
 
 /// How a new data directory becomes a member's directory.

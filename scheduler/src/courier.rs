@@ -69,13 +69,21 @@ pub struct Courier {
     cluster: ClusterId,
     /// The file that says what the channels are.
     channels: Option<PathBuf>,
+    /// The address of the page, for links.
+    page_url: Option<String>,
     post: Post,
 }
 
 impl Courier {
     pub fn new(log: Log, hub: LogHub, vault: Option<Arc<Vault>>, channels: Option<PathBuf>) -> Courier {
         let cluster = ClusterId(log.node().identity().cluster.0);
-        Courier { log, hub, vault, cluster, channels, post: Post::default() }
+        Courier { log, hub, vault, cluster, channels, page_url: None, post: Post::default() }
+    }
+
+    /// Adds a link to the page at this address to each message.
+    #[must_use]
+    pub fn linking_to(self, page_url: Option<String>) -> Courier {
+        Courier { page_url, ..self }
     }
 
     /// Runs until the server stops.
@@ -178,7 +186,8 @@ impl Courier {
         }
         // A cluster that was restored from a backup counts its notices again.
         let id = format!("{}-{epoch}-{handle}", self.cluster);
-        let message = Message { id, cluster: self.cluster, notice, witness };
+        let message =
+            Message { id, cluster: self.cluster, notice, witness, page_url: self.page_url.as_deref() };
         match channel {
             Channel::Webhook(webhook) => self.send_webhook(&webhook, &message).await,
             Channel::Mail(mail) => mail.send(&message).await.map_err(|error| Undelivered::new(chain(&error))),

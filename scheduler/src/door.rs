@@ -18,6 +18,7 @@ pub use layer::{Access, AccessLayer, AccessService};
 mod hand_on;
 mod identify;
 mod layer;
+mod relayed;
 
 /// Who is at the other end of a connection, as far as the connection tells.
 #[derive(Debug, Clone, PartialEq, Eq)]

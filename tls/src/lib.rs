@@ -15,6 +15,7 @@ mod incoming;
 mod keys;
 mod private_file;
 mod provider;
+mod public;
 mod stream;
 mod trust;
 
@@ -23,6 +24,7 @@ pub use connect::{Connector, Dialer, Peering};
 pub use incoming::{Accepted, Admits, Newcomer, incoming};
 pub use keys::{Error, Keys, Letter, OwnKey};
 pub use private_file::write_private_file;
+pub use public::PublicCertificate;
 pub use stream::{Duplex, Stream};
 
 #[cfg(test)]

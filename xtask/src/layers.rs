@@ -5,9 +5,12 @@ use anyhow::{Result, ensure};
 use crate::command::{cargo, quiet};
 
 /// A package, and what must not be in its dependency tree. A shim exists for each task and outlives its
-/// agent, so it has no async runtime. The replicated log knows no jobs.
-const APART: [(&str, &[&str]); 2] =
-    [("berth-shim", &["tokio"]), ("berth-replica", &["berth-core", "berth-daemon"])];
+/// agent, so it has no async runtime. The replicated log knows no jobs. The page reaches a server only as its client.
+const APART: [(&str, &[&str]); 3] = [
+    ("berth-web", &["berth-scheduler", "berth-replica"]),
+    ("berth-shim", &["tokio"]),
+    ("berth-replica", &["berth-core", "berth-daemon"]),
+];
 
 /// Checks each tree as cargo resolves it.
 pub(crate) fn check() -> Result<()> {

@@ -12,11 +12,12 @@ use crate::guest;
 use crate::image;
 use crate::layers;
 use crate::machine::Machine;
+use crate::page;
 use crate::setup;
 use crate::stores;
 use crate::summary::Summary;
 
-const STEPS: [&str; 6] = ["fmt", "layers", "clippy", "tests", "guest", LONG];
+const STEPS: [&str; 7] = ["fmt", "layers", "clippy", "tests", "page", "guest", LONG];
 /// This step runs only when it is named. It sets the variable `BERTH_TEST_LONG` for the tests.
 const LONG: &str = "long";
 
@@ -43,6 +44,13 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
     }
     if wanted(LONG) {
         tests(machine, &mut summary, true);
+    }
+    if wanted("page") || wanted(LONG) {
+        match page::browser(machine) {
+            Ok(Ok(browser)) => summary.step("page", || page::test(&browser, wanted(LONG))),
+            Ok(Err(missing)) => summary.skip("page", missing),
+            Err(error) => summary.step("page", || Err(error)),
+        }
     }
     if wanted("guest") {
         guest(machine, &mut summary);

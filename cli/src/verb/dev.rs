@@ -9,6 +9,7 @@ use berth_client::api::{NodeState, RunView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
+use berth_web::{Entrance, Listener};
 use clap::Args;
 
 use crate::daemons::{self, StartedAgent, StartedServer, TasksOfAgent};
@@ -21,7 +22,7 @@ use crate::spec_file::Wanted;
 use crate::verb::job::{JobOrFile, Started, Upload, conclude, start};
 use crate::verb::logs::Printer;
 use crate::verb::server::STOP_WITHIN;
-use crate::{config, local, spec_file};
+use crate::{config, local, page, spec_file};
 
 /// How long server and agent may take until the node is ready.
 const READY_WITHIN: Duration = Duration::from_secs(20);
@@ -89,7 +90,11 @@ impl Dev {
         tasks: &Tasks,
         agents: &Tasks,
     ) -> Result<Exit, Failure> {
-        let config = self.server(dir);
+        let page = match self.run {
+            Some(_) => None,
+            None => Some(page::on_loopback(0).await?),
+        };
+        let config = config::Server { page_url: page.as_ref().map(Listener::url), ..self.server(dir) };
         let socket = local::address(&config.socket);
         let server = daemons::start_server(&config, tasks).await?;
         // Where tasks can have no sandboxes and networks of their own, they run all the same.
@@ -117,9 +122,11 @@ impl Dev {
         match &self.run {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
+                let entrance = Entrance { by_link: Some(client.clone()), by_token: Some(client) };
+                let link = page.map(|page| page.serve(entrance, tasks)).unwrap_or_default();
                 let found =
                     session.config().is_ok_and(|found| found.endpoints == [local::address(&config.socket)]);
-                greet(server, (&config.socket, found), &agent, dir);
+                greet(server, (&config.socket, found), &agent, dir, &link);
                 tasks.stopping().await;
                 Err(self.stopped(tasks))
             }
@@ -235,7 +242,13 @@ async fn print_result(session: &Session, client: &Client, run: &RunView) -> Resu
 }
 
 /// Says how to use it. `found`: other commands of this user go to it without being told.
-fn greet(server: StartedServer, (socket, found): (&Path, bool), agent: &StartedAgent, dir: &Path) {
+fn greet(
+    server: StartedServer,
+    (socket, found): (&Path, bool),
+    agent: &StartedAgent,
+    dir: &Path,
+    link: &str,
+) {
     let server_metrics = server.metrics;
     let agent_metrics = agent.metrics;
     let way = match found {
@@ -249,6 +262,7 @@ fn greet(server: StartedServer, (socket, found): (&Path, bool), agent: &StartedA
         "berth dev is up: one server, one agent, in {}\n\n  \
          {way}berth job run FILE --wait\n  \
          berth node show {}\n\n\
+         page: {link}   (signs in once; `berth ui` gives another link)\n\
          programs: {}, with a token of `berth token create`\n\
          metrics: http://{server_metrics}/metrics and http://{agent_metrics}/metrics\n\
          Ctrl-C ends it, stops its tasks and removes everything.",

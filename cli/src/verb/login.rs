@@ -4,9 +4,9 @@ use std::io::{self, BufRead, IsTerminal};
 
 use berth_client::api::WhoAmIReply;
 use berth_client::{Client, Config};
+use berth_proto::json;
 use berth_spec::escape;
 use clap::Args;
-use serde_json::{Value, json};
 
 use crate::answered::is_same;
 use crate::contexts::{Context, Contexts, USUAL};
@@ -56,7 +56,7 @@ impl Login {
         session.output.data(
             || escape(text.trim_end()) + "\n",
             || {
-                let mut json = view(&who);
+                let mut json = json::caller(&who);
                 (json["context"], json["servers"]) = (name.as_str().into(), servers.clone().into());
                 json
             },
@@ -68,7 +68,7 @@ impl Login {
 /// `berth whoami`
 pub(crate) async fn who_am_i(session: &Session) -> Result<Exit, Failure> {
     let who = session.client()?.who_am_i().await?;
-    session.output.data(|| format!("{}\n", escape(&words_for(&who))), || view(&who))
+    session.output.data(|| format!("{}\n", escape(&words_for(&who))), || json::caller(&who))
 }
 
 fn words_for(who: &WhoAmIReply) -> String {
@@ -77,11 +77,6 @@ fn words_for(who: &WhoAmIReply) -> String {
         "" => format!("you are {}, {role} of all tenants", who.subject),
         tenant => format!("you are {}, {role} of tenant {tenant}", who.subject),
     }
-}
-
-fn view(who: &WhoAmIReply) -> Value {
-    let tenant = Some(&who.tenant).filter(|tenant| !tenant.is_empty());
-    json!({ "subject": who.subject, "role": words::role(who.role()), "tenant": tenant })
 }
 
 /// Reads the token. A person types or pastes it unseen.

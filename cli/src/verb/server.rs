@@ -11,6 +11,7 @@ use clap::Args;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::page::ServerPage;
 use crate::session::Session;
 use crate::{config, daemons};
 
@@ -41,6 +42,18 @@ pub(crate) struct Server {
     /// Where /metrics is
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<String>,
+    /// Where the page and REST are; by default 127.0.0.1:7080, if that is free
+    #[arg(long, value_name = "IP:PORT")]
+    page_listen: Option<String>,
+    /// The address of the page in browsers and in the links of messages
+    #[arg(long, value_name = "URL")]
+    page_url: Option<String>,
+    /// A certificate for the page that browsers trust, with its chain, as PEM
+    #[arg(long, value_name = "FILE")]
+    page_certificate: Option<String>,
+    /// The key of that certificate, as PEM
+    #[arg(long, value_name = "FILE")]
+    page_key: Option<String>,
     /// What clients are told to use instead of --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -71,7 +84,9 @@ impl Server {
         telemetry::init(&loaded.log).map_err(|error| Failure::new(Exit::Other, None, error.to_string()))?;
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
+        let page = ServerPage::prepare(&loaded.server)?;
         let started = daemons::start_server(&loaded.server, &tasks).await?;
+        page.start(&tasks).await?;
         tracing::info!(clients = %started.clients, metrics = %started.metrics, "server is up");
         until_stopped(&tasks).await
     }
@@ -89,6 +104,10 @@ impl Server {
         flag("server.socket", "--socket", self.socket);
         flag("server.peer_listen", "--peer-listen", self.peer_listen);
         flag("server.metrics_listen", "--metrics-listen", self.metrics_listen);
+        flag("server.page_listen", "--page-listen", self.page_listen);
+        flag("server.page_url", "--page-url", self.page_url);
+        flag("server.page_certificate", "--page-certificate", self.page_certificate);
+        flag("server.page_key", "--page-key", self.page_key);
         flag("server.advertise", "--advertise", self.advertise);
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);

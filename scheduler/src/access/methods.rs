@@ -23,6 +23,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Tenants/Apply", Action::Operate),
     ("berth.v1.Tenants/Get", Action::Read),
     ("berth.v1.Tenants/List", Action::Read),
+    ("berth.v1.Tenants/ListQueue", Action::Read),
     ("berth.v1.Tenants/ListVolumes", Action::Read),
     ("berth.v1.Tenants/DeleteVolume", Action::Submit),
     ("berth.v1.Tokens/Create", Action::Manage),

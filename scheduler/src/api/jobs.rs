@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use berth_core::command::{BackfillRequest, Command, PauseRequest, Submit};
-use berth_core::id::{JobHandle, TenantHandle};
+use berth_core::id::JobHandle;
 use berth_core::reply::Reply;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
@@ -13,7 +13,7 @@ use berth_proto::v1::{self, ErrorCode};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{Api, backfill, failed, invalid, key, page, render, unknown};
+use super::{Api, backfill, failed, invalid, job_list, key, render, unknown};
 use crate::access::{Resource, Scope};
 use crate::{admission, courier};
 
@@ -189,33 +189,9 @@ impl Jobs for Api {
     ) -> Result<Response<v1::ListJobsReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (tenant, job) = request.page_token.split_once('/').unwrap_or_default();
-        let wanted = |name: &str| admitted.scope().sees(name) && name >= tenant;
-        let jobs =
-            view.state.index().tenants.iter().filter(|(name, _)| wanted(name)).flat_map(|(name, owner)| {
-                let first = if name == tenant { job } else { "" };
-                jobs_of(&view.state, *owner, first)
-                    .map(move |(job, handle)| (format!("{name}/{job}"), handle))
-            });
-        let (jobs, next_page_token) = page::cut(
-            jobs,
-            page::size(request.page_size),
-            |(_, handle)| render::job(&view.state, *handle, 1, false),
-            |(token, _)| token.clone(),
-        );
+        let (jobs, next_page_token) = job_list::list(&view.state, admitted.scope(), &request);
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
     }
-}
-
-/// The jobs of a tenant, ordered by name, beginning with the name `first`.
-pub(super) fn jobs_of(
-    state: &State,
-    owner: TenantHandle,
-    first: &str,
-) -> impl Iterator<Item = (String, JobHandle)> {
-    let from = (owner, first.to_owned());
-    let jobs = state.index().jobs.range(from..).take_while(move |((tenant, _), _)| *tenant == owner);
-    jobs.map(|((_, name), handle)| (name.clone(), *handle))
 }
 
 /// The job with this name. `scope` must be a single tenant.

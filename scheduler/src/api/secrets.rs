@@ -6,7 +6,7 @@ use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::jobs::jobs_of;
+use super::job_list::jobs_of;
 use super::{Api, invalid, key, unknown};
 use crate::access::Resource;
 
@@ -18,11 +18,11 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The jobs of a tenant that use a secret, some of them if there are many.
 fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
-    let uses = jobs_of(state, owner, "").filter(|(_, job)| {
+    let uses = jobs_of(state, owner, "").filter(|job| {
         let spec = state.spec(state.job(*job).spec);
         spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
     });
-    uses.map(|(job, _)| job).take(USERS_MAX).collect()
+    uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
 }
 
 #[tonic::async_trait]

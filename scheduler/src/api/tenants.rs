@@ -7,7 +7,7 @@ use berth_proto::v1::tenants_server::Tenants;
 use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
-use super::{Api, failed, invalid, key, page, render, unknown};
+use super::{Api, failed, invalid, key, page, queue, render, unknown};
 use crate::access::Resource;
 
 #[tonic::async_trait]
@@ -53,6 +53,16 @@ impl Tenants for Api {
             |(name, _)| name.clone(),
         );
         Ok(Response::new(v1::ListTenantsReply { tenants, next_page_token, as_of_index: view.applied.index }))
+    }
+
+    async fn list_queue(
+        &self,
+        request: Request<v1::ListQueueRequest>,
+    ) -> Result<Response<v1::ListQueueReply>, Status> {
+        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let (steps, next_page_token) = queue::list(&view.state, admitted.scope(), &request)?;
+        Ok(Response::new(v1::ListQueueReply { steps, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn list_volumes(

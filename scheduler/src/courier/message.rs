@@ -16,6 +16,8 @@ pub(super) struct Message<'a> {
     pub(super) notice: &'a Notice,
     /// The task that failed first, or the last one of a run that succeeded. `None` if its record is gone.
     pub(super) witness: Option<Witness>,
+    /// The address of the page, if the server knows one.
+    pub(super) page_url: Option<&'a str>,
 }
 
 impl Message<'_> {
@@ -52,6 +54,16 @@ impl Message<'_> {
         }
     }
 
+    /// Where the page shows the run, or else the job.
+    pub(super) fn link(&self) -> Option<String> {
+        let page = self.page_url?.trim_end_matches('/');
+        Some(match (self.notice.news.run(), &self.notice.news) {
+            (Some(run), _) => format!("{page}/runs/{run}"),
+            (None, News::Test { .. }) => format!("{page}/notifications"),
+            (None, _) => format!("{page}/jobs/{}", self.subject()),
+        })
+    }
+
     /// The commands that show more, and the one that repairs a failed run.
     pub(super) fn commands(&self) -> Vec<String> {
         let Some(run) = self.notice.news.run() else {
@@ -81,6 +93,9 @@ impl Message<'_> {
     pub(super) fn text(&self) -> String {
         let mut text = format!("{}\n\n", self.title());
         let mut fact = |name: &str, value: String| text.push_str(&format!("{name:<14} {value}\n"));
+        if let Some(link) = self.link() {
+            fact("page", link);
+        }
         if let Some(run) = self.notice.news.run() {
             fact("run", run.to_string());
         }

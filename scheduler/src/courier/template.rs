@@ -10,7 +10,7 @@ use super::message::Message;
 
 /// The most characters of a text that services for chats get. Discord takes 2,000.
 const CHAT_MAX: usize = 1_900;
-const VARIABLES: [&str; 5] = ["title", "text", "job", "run", "on"];
+const VARIABLES: [&str; 6] = ["title", "text", "job", "run", "on", "link"];
 
 /// Changes the text of a message to what a service shows best.
 type Dress = fn(&str) -> String;
@@ -77,6 +77,7 @@ impl Template {
             "title" => Some(message.title()),
             "text" => Some((self.dress)(&message.text())),
             "job" => Some(message.subject()),
+            "link" => Some(message.link().unwrap_or_default()),
             "run" => Some(news.run().map(|run| run.to_string()).unwrap_or_default()),
             "on" => Some(news.word().to_owned()),
             _ => None,
@@ -139,7 +140,8 @@ mod tests {
             error: String::new(),
             state: NoticeState::Waiting { at },
         };
-        let message = Message { id: "1".into(), cluster: ClusterId(1), notice: &notice, witness: None };
+        let message =
+            Message { id: "1".into(), cluster: ClusterId(1), notice: &notice, witness: None, page_url: None };
         serde_json::from_slice(&template.fill(&message)).unwrap()
     }
 

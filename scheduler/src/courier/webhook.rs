@@ -69,6 +69,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "first_failed_run": failing.map(|failing| failing.first.to_string()),
             "failure": witness.as_ref().filter(|_| !succeeded),
             "result": witness.as_ref().filter(|_| succeeded),
+            "link": message.link(),
             "commands": message.commands(),
         },
     });

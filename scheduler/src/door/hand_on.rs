@@ -15,7 +15,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::identify::{ACTOR_HEADER, name_of};
-use crate::door::Peer;
+use crate::door::{Peer, relayed};
 use crate::log::Log;
 
 /// What only the leader knows or does.
@@ -115,6 +115,7 @@ where
         if self.way.log.leads() || !OF_LEADER.contains(&request.uri().path()) {
             return Box::pin(self.inner.call(request));
         }
+        relayed::drop_false_claim(request.headers_mut(), &Peer::Local { user });
         // The leader records the user, not this server.
         if let Ok(name) = name_of(user).parse() {
             request.headers_mut().insert(ACTOR_HEADER, name);

@@ -132,6 +132,8 @@ impl Bearers {
     fn known(&self, headers: &HeaderMap, from: Peer) -> Result<Caller, Stranger> {
         let Some(header) = headers.get(bearer::HEADER) else {
             return match from {
+                // The page never lends the rights of its server.
+                _ if headers.contains_key(bearer::RELAYED_HEADER) => Err(Stranger::NoToken),
                 Peer::Local { user } if user == 0 || user == self.own_user => Ok(operator(name_of(user))),
                 Peer::Local { user } => Err(Stranger::LocalUser(user)),
                 Peer::Remote(Newcomer { who: Some(who), .. }) => {

@@ -10,7 +10,7 @@ use tower_service::Service;
 
 use crate::access::{Action, Caller, Denied, Entry, Grant, Resource, authorize, check_role, entry};
 use crate::door::Peer;
-use crate::door::{Identify, Stranger};
+use crate::door::{Identify, Stranger, relayed};
 
 /// Guards every public service. Refuses unknown methods and callers whose role is too low. Adds an [`Access`]
 /// to all other requests.
@@ -69,7 +69,7 @@ impl<S> AccessService<S> {
             None => return Err(Refused::of(Status::unimplemented(format!("there is no method {path}")))),
         };
         let from = request.extensions().get::<Peer>().cloned().unwrap_or_else(Peer::unknown);
-        let (address, way) = (from.address(), from.way());
+        let (address, way) = relayed::source(request.headers(), &from);
         let caller = self.identify.identify(request.headers(), from);
         let caller = caller.map_err(|stranger| Refused {
             status: to_status(&stranger.detail()),

@@ -152,6 +152,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Tenants/Apply", Some(Invalid)),
         ("berth.v1.Tenants/Get", Some(UnknownTenant)),
         ("berth.v1.Tenants/List", None),
+        ("berth.v1.Tenants/ListQueue", None),
         ("berth.v1.Tenants/ListVolumes", None),
         ("berth.v1.Tenants/DeleteVolume", Some(UnknownTenant)),
         ("berth.v1.Tokens/Create", Some(Invalid)),

@@ -40,6 +40,11 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         outcomes: Vec::new(),
         backfills: Vec::new(),
         next_ms: Vec::new(),
+        failing: job.failing.as_ref().map(|failing| v1::FailingView {
+            since_ms: failing.since.0,
+            runs: failing.runs.into(),
+            first_run: failing.first.to_string(),
+        }),
         pause: job.pause.as_ref().map(|pause| v1::Pause {
             note: pause.note.clone(),
             until_ms: pause.until.map(|until| until.0),

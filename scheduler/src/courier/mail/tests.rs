@@ -88,7 +88,8 @@ async fn send(smtp: &str, to: &str, offers: &str) -> (Result<(), Error>, String)
         error: String::new(),
         state: NoticeState::Waiting { at },
     };
-    let message = Message { id: "c-1-7".into(), cluster: ClusterId(1), notice: &notice, witness: None };
+    let message =
+        Message { id: "c-1-7".into(), cluster: ClusterId(1), notice: &notice, witness: None, page_url: None };
     tokio::join!(mail.send(&message), serve)
 }
 

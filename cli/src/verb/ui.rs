@@ -1,0 +1,66 @@
+//! `berth ui`
+
+use std::io::{self, Write as _};
+use std::process::Stdio;
+
+use berth_daemon::shutdown;
+use berth_daemon::tasks::Tasks;
+use berth_web::Entrance;
+use clap::Args;
+use serde_json::json;
+use tempfile::NamedTempFile;
+use tokio::process::Command;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::page;
+use crate::session::Session;
+use crate::verb::server::until_stopped;
+
+#[derive(Debug, Args)]
+pub(crate) struct Ui {
+    /// The port on 127.0.0.1; by default any free one
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Only print the link
+    #[arg(long)]
+    no_open: bool,
+}
+
+impl Ui {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let client = session.client()?;
+        let subject = client.who_am_i().await?.subject;
+        let tasks = Tasks::new();
+        shutdown::on_signals(&tasks)?;
+        let listener = page::on_loopback(self.port.unwrap_or(0)).await?;
+        let link = listener.serve(Entrance { by_link: Some(client), by_token: None }, &tasks);
+        match session.output.is_json() {
+            true => session.output.json_line(&json!({ "link": link, "subject": subject }))?,
+            false => session.output.raw(format!("{link}\n").as_bytes())?,
+        }
+        session.output.say(&format!("This link signs in once, as {subject}. Ctrl-C closes the page."));
+        // The file stays until the end.
+        let opened = (!self.no_open).then(|| open(&link));
+        if let Some(Err(error)) = &opened {
+            session.output.say(&format!("Open it in a browser: xdg-open did not start ({error})."));
+        }
+        until_stopped(&tasks).await
+    }
+}
+
+/// Starts the browser with a private file that leads to the link. Other users would see the link itself among its arguments.
+fn open(link: &str) -> io::Result<NamedTempFile> {
+    let mut file = tempfile::Builder::new().prefix("berth-ui-").suffix(".html").tempfile()?;
+    write!(file, r#"<!doctype html><title>Berth</title><meta http-equiv="refresh" content="0;url={link}">"#)?;
+    let mut browser = Command::new("xdg-open");
+    // In a group of its own, the browser outlives Ctrl-C.
+    browser
+        .arg(file.path())
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    browser.spawn()?;
+    Ok(file)
+}

@@ -1,0 +1,47 @@
+// Runs in lists.
+
+import { jobLink, runLink } from "../address.js";
+import { html } from "../ui.js";
+import { instant, number, runState, shortId, tone } from "../words.js";
+import { Choice, Lasted, State, Time, percent } from "./basics.js";
+
+export const JobName = ({ tenant, job, href = jobLink(tenant, job) }) =>
+  html`<a href=${href} title="${tenant}/${job}"><span class="dim">${tenant}/</span>${job}</a>`;
+
+export const RunId = ({ id }) => html`<a class="id" href=${runLink(id)}>${shortId(id)}</a>`;
+
+export function TaskCounts({ run }) {
+  const counts = { good: run.tasks_succeeded, bad: run.tasks_failed, busy: run.tasks_running };
+  return html`<span class="use">
+    <span>${number(run.tasks_succeeded)}<span class="dim"> of ${number(run.tasks)}</span></span>
+    <span class="bar">
+      ${Object.entries(counts).map(
+        ([kind, count]) => html`<span class=${kind} style=${{ width: percent(count, run.tasks) }} />`,
+      )}
+    </span>
+  </span>`;
+}
+
+/** The latest runs of a job, the newest at the right. */
+export function RunStrip({ runs }) {
+  const failed = runs.filter((run) => runState(run) === "failed").length;
+  return html`<span class="strip" role="img" aria-label="${failed} of the last ${runs.length} runs failed">
+    ${runs
+      .toReversed()
+      .map((run) => html`<span class=${tone(runState(run))} title="${instant(run.created_ms)}: ${runState(run)}" />`)}
+  </span>`;
+}
+
+export const StateFilter = ({ value }) => html`<${Choice} name="state" value=${value}
+  choices=${{ "": "All", running: "Running", waiting: "Waiting", failed: "Failed", succeeded: "Succeeded" }} />`;
+
+export const RUN_COLUMNS = [
+  { name: "Run", width: "7rem", cell: (run) => html`<${RunId} id=${run.id} />` },
+  { name: "Job", width: "24%", cell: (run) => html`<${JobName} tenant=${run.tenant} job=${run.job} />` },
+  { name: "State", width: "9rem", cell: (run) => html`<${State} of=${runState(run)} />` },
+  { name: "Tasks", cell: (run) => html`<${TaskCounts} run=${run} />` },
+  { name: "Cause", cell: (run) => run.cause },
+  { name: "For", width: "12rem", cell: (run) => instant(run.nominal_ms) },
+  { name: "Began", cell: (run) => html`<${Time} ms=${run.created_ms} />` },
+  { name: "Took", cell: (run) => html`<${Lasted} from=${run.created_ms} until=${run.ended_ms} />` },
+];

@@ -1,0 +1,52 @@
+// The tasks of a run over time: a bar for each attempt, and a thin line for each wait before one.
+
+import { here } from "../address.js";
+import { useNow } from "../live/hooks.js";
+import { html } from "../ui.js";
+import { span, taskName, taskState, tone } from "../words.js";
+import { State, percent } from "./basics.js";
+import { PagedTable } from "./table.js";
+
+function Track({ task, from, until }) {
+  const between = (start, end) => ({
+    left: percent(start - from, until - from),
+    width: percent(end - start, until - from),
+  });
+  const wait = (start, end, why) =>
+    html`<span class="pause" style=${between(start, end)} title="${why}: ${span(end - start)}" />`;
+  const [marks, words] = [[], []];
+  let free = from;
+  for (const attempt of task.attempts.filter((one) => (one.ended_ms ?? until) >= from)) {
+    const [start, end] = [attempt.started_ms ?? attempt.placed_ms, attempt.ended_ms ?? until];
+    const title = `attempt ${attempt.number} on ${attempt.node}: ${attempt.reason?.text ?? attempt.state}, ${span(end - start)}`;
+    marks.push(wait(free, start, "waited"));
+    marks.push(html`<span class="attempt ${tone(taskState(attempt))}" style=${between(start, end)} title=${title} />`);
+    words.push(title);
+    free = end;
+  }
+  if (task.wait) marks.push(wait(free, until, task.wait.text));
+  return html`<span class="track" role="img" aria-label=${words.join("; ") || "no attempt in this time"}>${marks}</span>`;
+}
+
+export function Timeline({ run, from, selected, only }) {
+  const now = useNow(!run.ended_ms);
+  const until = run.ended_ms ?? now;
+  const took = (attempt) => (attempt?.started_ms ? span((attempt.ended_ms ?? until) - attempt.started_ms) : "–");
+  const link = (task) =>
+    html`<a href=${here({ task: task.name, index: task.index || "", attempt: "" })}>${taskName(task)}</a>`;
+  const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${span(((until - from) * quarter) / 4)}</span>`);
+  const columns = [
+    { name: "Task", width: "17%", cell: link },
+    { name: "State", width: "9.5rem", cell: (task) => html`<${State} of=${taskState(task)} />` },
+    { name: "Node", width: "11%", cell: (task) => task.attempts.at(-1)?.node ?? "–" },
+    { name: "Took", width: "6rem", cell: (task) => took(task.attempts.at(-1)) },
+    {
+      head: html`<span class="axis">${ticks}</span>`,
+      cell: (task) => html`<${Track} task=${task} from=${from} until=${until} />`,
+    },
+  ];
+  return html`<${PagedTable} dense label="Tasks" columns=${columns} parts=${["runs", run.id, "tasks"]}
+    query=${{ failed_only: only === "failed", states: only === "running" && "starting,running,stopping" }}
+    isSelected=${(task) => task.name === selected.task && task.index === selected.index}
+    empty=${only ? "No task is in this state." : "No task has begun."} />`;
+}

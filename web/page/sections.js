@@ -1,0 +1,47 @@
+// The sections of the page: address, key after `g`, icon as a path of SVG, and who is offered it.
+
+import { hasRole, seesCluster } from "./caller.js";
+import { Audit } from "./pages/audit.js";
+import { Job } from "./pages/job.js";
+import { Jobs } from "./pages/jobs.js";
+import { Nodes } from "./pages/nodes.js";
+import { Notifications } from "./pages/notifications.js";
+import { Overview } from "./pages/overview.js";
+import { Run } from "./pages/run.js";
+import { Runs } from "./pages/runs.js";
+import { Servers } from "./pages/servers.js";
+import { Tenants } from "./pages/tenants.js";
+
+const isAdmin = (caller) => hasRole(caller, "admin");
+
+export const SECTIONS = [
+  { name: "", title: "Overview", key: "o", page: Overview, icon: "M3 14V8M8 14V2M13 14V5" },
+  { name: "jobs", title: "Jobs", key: "j", page: Jobs, icon: "M2 4h12v10H2zM2 7h12M5 2v2M11 2v2" },
+  { name: "runs", title: "Runs", key: "r", page: Runs, icon: "M4 2l10 6-10 6z" },
+  {
+    name: "nodes",
+    title: "Nodes",
+    key: "n",
+    page: Nodes,
+    offered: seesCluster,
+    icon: "M2 2h4v4H2zM10 2h4v4h-4zM2 10h4v4H2zM10 10h4v4h-4z",
+  },
+  { name: "tenants", title: "Tenants", key: "t", page: Tenants, icon: "M8 2a6 6 0 1 0 .1 0M8 2v6l5 3" },
+  { name: "notifications", title: "Notifications", key: "m", page: Notifications, icon: "M2 3h12v10H2zM2 4l6 5 6-5" },
+  { name: "audit", title: "Audit", key: "a", page: Audit, offered: isAdmin, icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
+  {
+    name: "servers",
+    title: "Servers",
+    key: "s",
+    page: Servers,
+    offered: seesCluster,
+    icon: "M2 2h12v12H2zM2 8h12M5 5h1M5 11h1",
+  },
+];
+
+/** The page for the parts of an address, if there is one. */
+export function pageAt([name = "", ...rest]) {
+  if (name === "jobs" && rest.length === 2) return Job;
+  if (name === "runs" && rest.length === 1) return Run;
+  return rest.length ? null : SECTIONS.find((section) => section.name === name)?.page;
+}

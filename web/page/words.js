@@ -1,0 +1,75 @@
+// Numbers, times and states, for people.
+
+const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
+const two = (value) => String(value).padStart(2, "0");
+
+export const number = (value) => NUMBER.format(value);
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const shortId = (id) => id.slice(0, 8);
+export const taskName = ({ name, index, array }) => (array ? `${name}[${index}]` : name);
+
+export function span(ms) {
+  const s = Math.round(ms / 1000);
+  if (ms < 1000) return `${Math.max(0, Math.round(ms))}ms`;
+  if (ms < 10_000) return `${Math.round(ms / 100) / 10}s`;
+  if (s < 60) return `${s}s`;
+  if (s < 3600) return `${Math.floor(s / 60)}m ${s % 60}s`;
+  if (s < 86400) return `${Math.floor(s / 3600)}h ${Math.floor(s / 60) % 60}m`;
+  return `${Math.floor(s / 86400)}d ${Math.floor(s / 3600) % 24}h`;
+}
+
+/** Such as `5m ago` or `in 2h 10m`. */
+export function relative(ms, now) {
+  const apart = Math.round(Math.abs(ms - now) / 1000) * 1000;
+  if (apart < 2000) return "now";
+  return ms < now ? `${span(apart).split(" ")[0]} ago` : `in ${span(apart)}`;
+}
+
+/** Days and times are in the zone of the browser. */
+export function day(ms) {
+  const date = new Date(ms);
+  return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
+}
+
+export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
+export const instant = (ms) => `${day(ms)} ${clock(ms)}`;
+
+export function bytes(count) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));
+  return `${Math.round((count / 1024 ** power) * 10) / 10} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+export const amount = (resource, value = 0) => (resource === "memory" ? bytes(value) : number(value / 1000));
+
+/** Where a run stands, in the words of `berth run list`. */
+export function runState(run) {
+  if (run.state !== "ended") return run.state === "active" ? "running" : run.state;
+  if (run.stale) return "stale";
+  return ["succeeded", "cancelled"].includes(run.reason?.word) ? run.reason.word : "failed";
+}
+
+export function stepState(step) {
+  if (step.first_failure?.word === "upstream_failed") return "upstream_failed";
+  if (step.state !== "open") return step.state;
+  return step.live ? "running" : "waiting";
+}
+
+/** The state of a task or an attempt, or how it has ended. */
+export const taskState = (task) => (task.state === "ended" ? (task.reason?.word ?? "unknown") : task.state);
+
+export function nodeState(node) {
+  if (node.state !== "ready") return node.state;
+  if (node.drain) return node.attempts ? "draining" : "drained";
+  return node.trouble ? "set_aside" : "ready";
+}
+
+const TONES = {
+  good: ["succeeded", "ready", "delivered", "reachable", "live"],
+  busy: ["running", "starting"],
+  wait: ["waiting", "cancelling", "stopping", "draining", "paused", "set_aside", "reconnecting"],
+  idle: ["cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
+};
+
+/** The class that gives a state its colour and its sign. */
+export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "bad";

@@ -1,0 +1,179 @@
+//! Signs browsers in and out, and finds the client with which a request is passed on.
+
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use berth_client::{Client, Repeat};
+use berth_proto::v1::ListTenantsRequest;
+use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
+use http::{HeaderMap, StatusCode};
+use prost::Message;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::origins::Origin;
+use crate::problem::Problem;
+use crate::response::{self, Response};
+use crate::sessions::{LIFETIME, Rights, Secrets, Session, Sessions};
+
+/// The header with the second secret of a session.
+const PROOF_HEADER: &str = "berth-csrf";
+
+/// The ways in which callers come in.
+#[derive(Debug)]
+pub struct Entrance {
+    /// The one browser that follows the link gets all rights of this client.
+    pub by_link: Option<Client>,
+    /// Callers show tokens, and this client passes them on: see [`Client::relaying`].
+    pub by_token: Option<Client>,
+}
+
+/// The body of a request to sign in.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SignIn {
+    Code(String),
+    Token(String),
+}
+
+/// What a request shows of its sender.
+pub(crate) struct Sender<'a> {
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) origin: &'a Origin,
+    pub(crate) address: IpAddr,
+}
+
+pub(crate) struct Caller {
+    pub(crate) client: Client,
+    session: Option<Session>,
+}
+
+impl Caller {
+    /// Makes sure that the caller is no stranger. Only a server knows whether a token is valid, so this makes a cheap read.
+    pub(crate) async fn verify(&self) -> Result<(), Problem> {
+        if self.session.is_none() {
+            let read = ListTenantsRequest { page_size: 1, stale_ok: true, ..Default::default() };
+            self.client
+                .call_encoded("berth.v1.Tenants/List", read.encode_to_vec().into(), Repeat::Freely)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the end of the caller's session. Answers that go on for long end with it.
+    pub(crate) async fn signed_out(self) {
+        let Some(session) = self.session else { return std::future::pending().await };
+        let left = session.expires.duration_since(SystemTime::now()).unwrap_or_default();
+        let _ = timeout(left, session.removed.cancelled()).await;
+    }
+}
+
+/// Holds the clients. No other part of this crate gets one without a session or a token.
+pub(crate) struct Callers {
+    entrance: Entrance,
+    sessions: Mutex<Sessions>,
+}
+
+impl Callers {
+    /// Also returns the code of the link, if there is one.
+    pub(crate) fn new(entrance: Entrance) -> (Callers, Option<String>) {
+        let mut sessions = Sessions::default();
+        let code = entrance.by_link.is_some().then(|| sessions.make_link(SystemTime::now()));
+        (Callers { entrance, sessions: Mutex::new(sessions) }, code)
+    }
+
+    pub(crate) fn takes_tokens(&self) -> bool {
+        self.entrance.by_token.is_some()
+    }
+
+    pub(crate) fn identify(&self, sender: &Sender<'_>) -> Result<Caller, Problem> {
+        if let Some(token) = sender.token() {
+            return Ok(Caller {
+                client: self.client(&Rights::Token(token.to_owned()), sender)?,
+                session: None,
+            });
+        }
+        let session = sender.secrets().find_map(|secrets| self.sessions().find(&secrets, SystemTime::now()));
+        let session = session.ok_or_else(|| self.stranger())?;
+        Ok(Caller { client: self.client(&session.rights, sender)?, session: Some(session) })
+    }
+
+    pub(crate) async fn sign_in(&self, shown: SignIn, sender: &Sender<'_>) -> Result<Response, Problem> {
+        let (rights, tenant) = match shown {
+            SignIn::Code(code) if self.sessions().use_link(&code, SystemTime::now()) => {
+                (Rights::Own, String::new())
+            }
+            SignIn::Code(_) => {
+                let message = "this link was used before or is too old; `berth ui` gives a new one";
+                return Err(Problem::new(StatusCode::UNAUTHORIZED, message));
+            }
+            SignIn::Token(token) => {
+                let rights = Rights::Token(token.trim().to_owned());
+                let tenant = self.client(&rights, sender)?.who_am_i().await?.tenant;
+                (rights, tenant)
+            }
+        };
+        let Secrets { cookie, proof } = self.sessions().begin(rights, tenant, SystemTime::now());
+        Ok(with_cookie(&json!({ "proof": proof }), sender.origin, &cookie, LIFETIME))
+    }
+
+    pub(crate) fn sign_out(&self, sender: &Sender<'_>) -> Response {
+        sender.secrets().for_each(|secrets| self.sessions().end(&secrets));
+        with_cookie(&json!({}), sender.origin, "", Duration::ZERO)
+    }
+
+    fn client(&self, rights: &Rights, sender: &Sender<'_>) -> Result<Client, Problem> {
+        match (rights, &self.entrance) {
+            (Rights::Own, Entrance { by_link: Some(client), .. }) => Ok(client.clone()),
+            (Rights::Token(token), Entrance { by_token: Some(client), .. }) => {
+                Ok(client.relaying(token, sender.address)?)
+            }
+            _ => Err(self.stranger()),
+        }
+    }
+
+    fn stranger(&self) -> Problem {
+        let message = match self.takes_tokens() {
+            true => {
+                "sign in, or send the header `Authorization: Bearer TOKEN`; `berth token create` makes a token"
+            }
+            false => {
+                "this listener answers only the browser that has followed its link; `berth ui` gives a new one"
+            }
+        };
+        Problem::new(StatusCode::UNAUTHORIZED, message)
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Sender<'_> {
+    fn token(&self) -> Option<&str> {
+        let (scheme, token) = self.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    }
+
+    /// The proof with each cookie of our name. A page at another port may have set more of them.
+    fn secrets(&self) -> impl Iterator<Item = Secrets> {
+        let prefix = format!("{}=", self.origin.cookie_name());
+        let proof = self.headers.get(PROOF_HEADER).and_then(|proof| proof.to_str().ok());
+        let lines = self.headers.get_all(COOKIE).iter();
+        lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).filter_map(move |pair| {
+            let cookie = str::from_utf8(pair).ok()?.trim().strip_prefix(&prefix)?;
+            Some(Secrets { cookie: cookie.to_owned(), proof: proof?.to_owned() })
+        })
+    }
+}
+
+fn with_cookie(body: &Value, origin: &Origin, value: &str, lifetime: Duration) -> Response {
+    let (name, seconds) = (origin.cookie_name(), lifetime.as_secs());
+    let secure = if origin.secure { "; Secure" } else { "" };
+    let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    let mut response = response::json(body);
+    response.headers_mut().insert(SET_COOKIE, cookie.parse().expect("all parts are ASCII"));
+    response
+}

@@ -1,0 +1,77 @@
+//! The files of the page, and the headers that keep everything else out of it.
+
+use std::sync::LazyLock;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use ring::digest::{SHA256, digest};
+
+use crate::problem::Problem;
+use crate::response::{self, Response};
+
+/// Paths and contents.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+const INDEX: &str = include_str!("../page/index.html");
+
+/// Scripts and styles come only from these files, and no text can become markup. The import map is the one inline script.
+static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
+    let map =
+        INDEX.split_once(r#"<script type="importmap">"#).and_then(|(_, rest)| rest.split_once("</script>"));
+    let hash = hash(map.expect("index.html has an import map").0);
+    let policy = format!(
+        "default-src 'none'; script-src 'self' 'sha256-{hash}'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types worker"
+    );
+    policy.parse().expect("the policy is ASCII")
+});
+
+/// A file below `/page/`. Every other path is a view, which `index.html` shows. No file has data of the cluster.
+pub(crate) fn get(path: &str, headers: &HeaderMap) -> Result<Response, Problem> {
+    let (content_type, text) = match FILES.iter().find(|(known, _)| *known == path) {
+        Some((_, text)) => (content_type(path), *text),
+        None if path.starts_with("/page/") => {
+            return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"));
+        }
+        None => ("text/html; charset=utf-8", INDEX),
+    };
+    let tag: HeaderValue = format!("\"{}\"", hash(text)).parse().expect("base64 is ASCII");
+    let (status, text) = if headers.get(IF_NONE_MATCH) == Some(&tag) {
+        (StatusCode::NOT_MODIFIED, "")
+    } else {
+        (StatusCode::OK, text)
+    };
+    let mut response = response::whole(content_type, text);
+    *response.status_mut() = status;
+    response.headers_mut().extend([(ETAG, tag), (CACHE_CONTROL, HeaderValue::from_static("no-cache"))]);
+    Ok(response)
+}
+
+/// Adds the headers that every response has.
+pub(crate) fn protect(headers: &mut HeaderMap) {
+    headers.insert(CONTENT_SECURITY_POLICY, POLICY.clone());
+    for (name, value) in [
+        ("cache-control", "no-store"),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "same-origin"),
+        ("cross-origin-opener-policy", "same-origin"),
+        ("cross-origin-resource-policy", "same-origin"),
+    ] {
+        headers.entry(name).or_insert(HeaderValue::from_static(value));
+    }
+}
+
+fn content_type(path: &str) -> &'static str {
+    match path.rsplit('.').next() {
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    }
+}
+
+fn hash(text: &str) -> String {
+    STANDARD.encode(digest(&SHA256, text.as_bytes()))
+}

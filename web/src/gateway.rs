@@ -1,0 +1,108 @@
+//! Answers one request. Every request takes this way: the host first, then the caller, then the route.
+
+use std::net::IpAddr;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use http::request::Parts;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::entrance::{Caller, Callers, Sender};
+use crate::origins::Origins;
+use crate::problem::Problem;
+use crate::response::{self, JSON, Response};
+use crate::rest::routes::Reply;
+use crate::rest::{self, Call};
+use crate::{files, live, logs, openapi};
+
+/// The largest body of a known caller, and that of a request to sign in.
+const BODY_BYTES_MAX: usize = 2 << 20;
+const SIGN_IN_BYTES_MAX: usize = 1 << 10;
+const BODY_WITHIN: Duration = Duration::from_secs(30);
+/// How long the status of a log waits for the first line. A task that is followed may be silent.
+const FIRST_LINE_WITHIN: Duration = Duration::from_secs(2);
+
+static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi::document().to_string());
+
+pub(crate) struct Gateway {
+    pub(crate) origins: Origins,
+    pub(crate) callers: Callers,
+}
+
+impl Gateway {
+    pub(crate) async fn answer(&self, request: Request<Incoming>, from: IpAddr) -> Response {
+        let (head, body) = request.into_parts();
+        let mut response =
+            Box::pin(self.route(&head, body, from)).await.unwrap_or_else(Problem::into_response);
+        files::protect(response.headers_mut());
+        response
+    }
+
+    async fn route(&self, head: &Parts, body: Incoming, address: IpAddr) -> Result<Response, Problem> {
+        let sender = Sender { headers: &head.headers, origin: self.origins.check(&head.headers)?, address };
+        match (head.method.as_str(), head.uri.path()) {
+            ("GET" | "HEAD", path) if !path.starts_with("/v1/") => files::get(path, &head.headers),
+            ("GET", "/v1/openapi.json") => Ok(response::whole(JSON, OPENAPI.as_str())),
+            ("GET", "/v1/session") => {
+                Ok(response::json(&json!({ "takes_tokens": self.callers.takes_tokens() })))
+            }
+            ("POST", "/v1/session") => {
+                self.callers.sign_in(read(body, SIGN_IN_BYTES_MAX).await?, &sender).await
+            }
+            ("DELETE", "/v1/session") => Ok(self.callers.sign_out(&sender)),
+            _ => pass_on(self.callers.identify(&sender)?, head, body).await,
+        }
+    }
+}
+
+async fn pass_on(caller: Caller, head: &Parts, body: Incoming) -> Result<Response, Problem> {
+    let mut bytes_max = 0;
+    if head.method != Method::GET {
+        // A stranger must not make this process parse specs or follow topics.
+        caller.verify().await?;
+        bytes_max = BODY_BYTES_MAX;
+    }
+    if head.method == Method::POST && head.uri.path() == "/v1/live" {
+        let lines = live::follow(&caller.client, read(body, bytes_max).await?)?;
+        return Ok(response::lines(lines.take_until(caller.signed_out())));
+    }
+    let (verb, target) =
+        (head.method.clone(), head.uri.path_and_query().map(ToString::to_string).unwrap_or_default());
+    let given = read(body, bytes_max).await?;
+    // A large spec takes long to parse, and this runtime also carries the messages of a server.
+    let call = spawn_blocking(move || Call::new(&verb, &target, given)).await;
+    let call = call.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
+    match call.route.reply {
+        Reply::One(render) => {
+            let key =
+                head.headers.get("idempotency-key").map(|key| rest::key(key.to_str().unwrap_or_default()));
+            Ok(response::json(&call.send(&caller.client, render, key.transpose()?).await?))
+        }
+        Reply::Log => {
+            let mut lines = logs::read(&caller.client, &call).fuse();
+            let first = timeout(FIRST_LINE_WITHIN, lines.next()).await.ok().flatten().transpose()?;
+            let lines = stream::iter(first).chain(lines.map(|line| line.unwrap_or_else(Problem::into_json)));
+            Ok(response::lines(lines.take_until(caller.signed_out())))
+        }
+    }
+}
+
+/// Reads a body of JSON. An empty one counts as an empty object.
+async fn read<T: DeserializeOwned>(body: Incoming, bytes_max: usize) -> Result<T, Problem> {
+    let too_large = format!("the body of this request may have at most {bytes_max} bytes");
+    let bytes = timeout(BODY_WITHIN, Limited::new(body, bytes_max).collect())
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
+        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?
+        .to_bytes();
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }).map_err(|error| {
+        Problem::invalid(format!("the body is not the JSON object that this path takes: {error}"))
+    })
+}

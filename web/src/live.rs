@@ -1,0 +1,124 @@
+//! `POST /v1/live`: the answers to many reads on one connection, each again whenever it changes. Browsers open only six
+//! connections to a host, so all tabs share this one.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_client::Client;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use http::Method;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use crate::logs;
+use crate::problem::Problem;
+use crate::rest::Call;
+use crate::rest::routes::{Render, Reply};
+
+const TOPICS_MAX: usize = 200;
+/// How many topics of a connection are read at the same time. The others wait, so only so many answers are in memory.
+const READS_AT_ONCE: usize = 6;
+/// The shortest and the longest pause between two reads of a topic.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A pause is so many times as long as the read before it, so that a busy server is asked less often.
+const PAUSE_FACTOR: u32 = 10;
+/// How often an empty line tells the reader that the connection works.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// How fast one log is sent. A task that floods its log must not freeze the browser.
+const LOG_BYTES_PER_MS: usize = 2_000;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Subscription {
+    /// Paths for `GET` with their queries, under names that the caller chooses.
+    topics: BTreeMap<String, String>,
+}
+
+/// Lines with `topic` and either `data` or `error`, without end.
+pub(crate) fn follow(
+    client: &Client,
+    wanted: Subscription,
+) -> Result<impl Stream<Item = Value> + use<>, Problem> {
+    if wanted.topics.len() > TOPICS_MAX {
+        return Err(Problem::invalid(format!(
+            "one connection follows at most {TOPICS_MAX} topics; close some tabs"
+        )));
+    }
+    let turns = Arc::new(Semaphore::new(READS_AT_ONCE));
+    let topics = wanted.topics.into_iter().map(|(name, target)| {
+        answers(client, &target, &turns).map(move |answer| {
+            let mut line = answer.map_or_else(Problem::into_json, |data| Value::from_iter([("data", data)]));
+            line["topic"] = name.as_str().into();
+            line
+        })
+    });
+    let heartbeats = stream::repeat(()).then(|()| sleep(HEARTBEAT)).map(|()| json!({}));
+    Ok(stream::select(stream::select_all(topics), heartbeats))
+}
+
+fn answers(
+    client: &Client,
+    target: &str,
+    turns: &Arc<Semaphore>,
+) -> BoxStream<'static, Result<Value, Problem>> {
+    match Call::new(&Method::GET, target, Map::new()) {
+        Err(problem) => stream::iter([Err(problem)]).boxed(),
+        Ok(call) => match call.route.reply {
+            Reply::One(render) => {
+                let topic = Topic {
+                    client: client.clone(),
+                    call,
+                    render,
+                    turns: Arc::clone(turns),
+                    last: None,
+                    pause: Duration::ZERO,
+                };
+                stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
+            }
+            Reply::Log => logs::read(client, &call).then(paced).boxed(),
+        },
+    }
+}
+
+/// A read that is repeated. Each passes the server's door, so a revoked token gets no further answer.
+struct Topic {
+    client: Client,
+    call: Call,
+    render: Render,
+    turns: Arc<Semaphore>,
+    /// The hash of the answer that was sent last.
+    last: Option<u64>,
+    pause: Duration,
+}
+
+impl Topic {
+    /// Reads until the answer differs from the one before.
+    async fn changed(&mut self) -> Result<Value, Problem> {
+        loop {
+            sleep(self.pause).await;
+            let _turn = self.turns.acquire().await;
+            let began = Instant::now();
+            let answer = self.call.send(&self.client, self.render, None).await;
+            self.pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&answer);
+            if self.last.replace(hash) != Some(hash) {
+                return answer;
+            }
+        }
+    }
+}
+
+async fn paced(line: Result<Value, Problem>) -> Result<Value, Problem> {
+    let line = line?;
+    let ms = line["text"].as_str().map_or(0, str::len) / LOG_BYTES_PER_MS;
+    if ms > 0 {
+        sleep(Duration::from_millis(ms as u64)).await;
+    }
+    Ok(line)
+}

@@ -1,0 +1,96 @@
+//! The output of a task as lines of JSON. The client goes on at the next byte when a server fails.
+
+use berth_client::{Client, LogDecoder, LogFrom, LogPiece, LogQuery, LogStream, RunRef};
+use berth_proto::v1::{self, read_logs_request};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use serde_json::{Value, json};
+
+use crate::problem::Problem;
+use crate::rest::Call;
+
+/// The lines that a call of `Logs/Read` asks for. They end after the first problem.
+pub(crate) fn read(client: &Client, call: &Call) -> BoxStream<'static, Result<Value, Problem>> {
+    let request = call.request.transcode_to().expect("the message was made from this type's descriptor");
+    let mut decoder = LogDecoder::default();
+    let lines = client.logs(query(request)).flat_map(move |piece| {
+        stream::iter(match piece {
+            Ok(piece) => lines(&piece, &mut decoder).map(Ok).collect(),
+            Err(error) => vec![Err(error.into())],
+        })
+    });
+    lines.boxed()
+}
+
+fn query(request: v1::ReadLogsRequest) -> LogQuery {
+    LogQuery {
+        index: request.index,
+        attempt: Some(request.attempt).filter(|attempt| *attempt > 0),
+        stream: match request.stream() {
+            v1::LogStream::Stdout => Some(LogStream::Stdout),
+            v1::LogStream::Stderr => Some(LogStream::Stderr),
+            v1::LogStream::Both | v1::LogStream::Unspecified => None,
+        },
+        from: match request.from {
+            None => LogFrom::Beginning,
+            Some(read_logs_request::From::Offset(offset)) => LogFrom::Offset(offset),
+            Some(read_logs_request::From::TailBytes(bytes)) => LogFrom::TailBytes(bytes),
+            Some(read_logs_request::From::TailLines(lines)) => LogFrom::TailLines(lines),
+            Some(read_logs_request::From::SinceMs(ms)) => LogFrom::Since(ms),
+        },
+        follow: request.follow,
+        times: request.times,
+        ..LogQuery::of(RunRef::from(request.run).of_tenant(request.tenant), &request.task)
+    }
+}
+
+/// The text that a piece completes, and then its gap or end. A reader that was cut off asks again from `next_offset`.
+fn lines(piece: &LogPiece, decoder: &mut LogDecoder) -> impl Iterator<Item = Value> + use<> {
+    let text = decoder.text(piece);
+    let (text_end, written_ms, rest) = match *piece {
+        LogPiece::Data { stream, offset, ref bytes, written_ms, .. } => {
+            let end = offset.saturating_add(bytes.len() as u64);
+            (end.saturating_sub(decoder.pending(stream) as u64), written_ms, None)
+        }
+        LogPiece::Gap { stream, offset, bytes } => {
+            let next = offset.saturating_add(bytes);
+            let gap =
+                json!({ "stream": name(stream), "offset": offset, "gap_bytes": bytes, "next_offset": next });
+            (offset, None, Some(gap))
+        }
+        LogPiece::End { stream, offset, complete } => {
+            (offset, None, Some(json!({ "stream": name(stream), "complete": complete })))
+        }
+    };
+    let text = text.map(|text| {
+        json!({
+            "stream": name(text.stream),
+            "offset": text.offset,
+            "text": text.text,
+            "written_ms": written_ms,
+            "next_offset": text_end,
+        })
+    });
+    text.into_iter().chain(rest)
+}
+
+fn name(stream: LogStream) -> &'static str {
+    match stream {
+        LogStream::Stdout => "stdout",
+        LogStream::Stderr => "stderr",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_goes_on_before_a_character_that_was_cut() {
+        let bytes = b"\xffgr\xc3".to_vec();
+        let piece =
+            LogPiece::Data { stream: LogStream::Stdout, attempt: 1, offset: 10, bytes, written_ms: None };
+        let line = lines(&piece, &mut LogDecoder::default()).next().unwrap();
+        assert_eq!((&line["text"], &line["next_offset"]), (&json!("\u{fffd}gr"), &json!(13)));
+    }
+}

@@ -1,0 +1,83 @@
+//! Why a request fails: a status of HTTP, and the error as `-o json` writes it.
+
+use berth_client::Error;
+use berth_spec::Code;
+use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use http::{HeaderValue, StatusCode};
+use serde_json::{Value, json};
+
+use crate::response::{self, Response};
+
+#[derive(Debug, Clone, PartialEq, Hash)]
+pub(crate) struct Problem {
+    pub(crate) status: StatusCode,
+    error: Value,
+}
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Problem {
+        let code = match status {
+            StatusCode::UNAUTHORIZED => Code::Token,
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Code::NotVisible,
+            StatusCode::INTERNAL_SERVER_ERROR => Code::Internal,
+            _ => Code::Invalid,
+        };
+        Problem { status, error: json!({ "code": code.as_str(), "message": message.into() }) }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// The status is part of it, because a line of a stream has no other.
+    pub(crate) fn into_json(mut self) -> Value {
+        self.error["status"] = self.status.as_u16().into();
+        json!({ "error": self.error })
+    }
+
+    pub(crate) fn into_response(self) -> Response {
+        let status = self.status;
+        let mut response = response::json(&self.into_json());
+        *response.status_mut() = status;
+        response.headers_mut().extend(match status {
+            StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Some((RETRY_AFTER, 1.into())),
+            _ => None,
+        });
+        response
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(failed: Error) -> Problem {
+        let mut error = json!({ "code": failed.code(), "message": failed.to_string() });
+        let status = match &failed {
+            Error::Spec(report) => {
+                error = report.to_json();
+                StatusCode::BAD_REQUEST
+            }
+            Error::Invalid { violations, .. } => {
+                error["errors"] = violations
+                    .iter()
+                    .map(|one| json!({ "path": one.path, "code": one.code, "message": one.message, "help": one.help }))
+                    .collect();
+                StatusCode::BAD_REQUEST
+            }
+            Error::OutcomeUnknown { key, .. } => {
+                error["key"] = key.to_string().into();
+                StatusCode::GATEWAY_TIMEOUT
+            }
+            Error::AmbiguousRun(_) => StatusCode::BAD_REQUEST,
+            Error::Token(_) => StatusCode::UNAUTHORIZED,
+            Error::Denied(_) => StatusCode::FORBIDDEN,
+            Error::NotFound { .. } => StatusCode::NOT_FOUND,
+            Error::NeverFits(_) | Error::Conflict(_) | Error::KeyReused(_) | Error::Full(_) => {
+                StatusCode::CONFLICT
+            }
+            Error::Overloaded { .. } => StatusCode::TOO_MANY_REQUESTS,
+            other if other.is_safe_to_repeat() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Problem { status, error }
+    }
+}

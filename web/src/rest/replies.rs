@@ -1,0 +1,66 @@
+//! What stands around the objects of `berth_proto::json` in a reply.
+
+use berth_proto::convert::job_spec;
+use berth_proto::{json as form, v1};
+use serde_json::{Value, json};
+
+pub(super) fn list<T>(items: &[T], form: fn(&T) -> Value) -> Value {
+    json!({ "items": items.iter().map(form).collect::<Value>() })
+}
+
+pub(super) fn page<T>(items: &[T], form: fn(&T) -> Value, next: &str) -> Value {
+    let mut page = list(items, form);
+    page["next_page_token"] = some(next).into();
+    page
+}
+
+pub(super) fn job(reply: v1::GetJobReply) -> Value {
+    let job = reply.job.unwrap_or_default();
+    with_spec(form::job(&job), job.spec)
+}
+
+pub(super) fn run(reply: v1::GetRunReply) -> Value {
+    let run = reply.run.unwrap_or_default();
+    with_spec(form::run(&run), run.spec)
+}
+
+pub(super) fn submitted(reply: &v1::SubmitReply) -> Value {
+    json!({ "version": reply.version, "changed": reply.changed, "run": some(&reply.run) })
+}
+
+pub(super) fn validated(reply: &v1::ValidateReply) -> Value {
+    let violations = reply.violations.iter().map(|one| {
+        let warning = one.severity() == v1::Severity::Warning;
+        json!({ "path": one.path, "code": one.code, "message": one.message, "help": some(&one.help), "warning": warning })
+    });
+    json!({ "changes": reply.changes, "violations": violations.collect::<Value>() })
+}
+
+pub(super) fn usage(reply: v1::UsageReply) -> Value {
+    let mut usage = list(&reply.tasks, form::usage);
+    usage["silent_nodes"] = reply.silent_nodes.into();
+    usage["cut"] = reply.cut.into();
+    usage
+}
+
+/// Adds the spec as people write it, and the parts of it that a graph and a form need.
+fn with_spec(mut object: Value, spec: Option<v1::JobSpec>) -> Value {
+    let Some(spec) = spec else { return object };
+    let tasks = spec.tasks.iter().map(|task| {
+        let after = task.after.iter().filter_map(|place| spec.tasks.get(*place as usize));
+        json!({ "name": task.name, "after": after.map(|before| before.name.as_str()).collect::<Value>() })
+    });
+    let params = spec.params.iter().map(|param| {
+        let kind = param.kind().as_str_name().trim_start_matches("PARAM_KIND_").to_lowercase();
+        json!({ "name": param.name, "kind": kind, "default": param.default_value, "description": param.description })
+    });
+    let (tasks, params): (Value, Value) = (tasks.collect(), params.collect());
+    // A newer server may have specs that this release cannot write.
+    let yaml = job_spec::from_proto(spec).ok().map(|spec| berth_spec::to_yaml(&spec));
+    object["spec"] = json!({ "yaml": yaml, "tasks": tasks, "params": params });
+    object
+}
+
+fn some(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}

@@ -1,0 +1,8 @@
+// The tests of the page and of REST, one suite after the other: `cargo xtask test page`.
+
+import "./units.js";
+import "./link.js";
+import "./rest.js";
+import "./pages.js";
+import "./scale.js";
+import "./fail-over.js";

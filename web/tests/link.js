@@ -1,0 +1,94 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import fs from "node:fs";
+import { createServer } from "node:http";
+import { describe, it } from "node:test";
+
+import { inspect, inspectSections, press, sees, setUp } from "./support/browser.js";
+import { ask, until } from "./support/cluster.js";
+
+describe("the link that signs in", () => {
+  const suite = setUp((cluster) => cluster.addServer());
+
+  it("is printed by berth dev, works once, and leaves the address", async () => {
+    const args = ["dev", "--listen", "127.0.0.1:0", "--socket", suite.cluster.path("dev.sock")];
+    const { said: link } = await suite.cluster.start(args, /http\S+#code=\S+/);
+    const page = await suite.open(link);
+    await sees(page, "operator of all tenants");
+    assert.equal(new URL(page.url()).hash, "");
+    const second = await suite.open(link);
+    await sees(second, "This link was used before");
+    await inspect(second, "sign-in");
+  });
+
+  it("reaches the browser in a private file, and shows each page of an empty cluster", async () => {
+    const { cluster } = suite;
+    fs.writeFileSync(cluster.path("xdg-open"), '#!/bin/sh\n/bin/ln -s "$1" opened\n', { mode: 0o755 });
+    await cluster.start(["ui", "--server", `unix:${cluster.servers[0].socket}`], /#code=/, {
+      env: { PATH: cluster.dir },
+    });
+    await until("the browser", () => fs.existsSync(cluster.path("opened")));
+    const file = fs.readlinkSync(cluster.path("opened"));
+    assert.equal(fs.statSync(file).mode & 0o77, 0);
+    await inspectSections(await suite.open(`file://${file}`), "empty");
+  });
+
+  it("begins the only session that berth ui answers", async () => {
+    const page = await suite.open(await suite.cluster.ui());
+    await sees(page, "olivia");
+    const [{ name, value, httpOnly, sameSite }] = await page.context().cookies();
+    assert.deepEqual([httpOnly, sameSite], [true, "Strict"]);
+    const cookie = { cookie: `${name}=${value}` };
+    const proof = { "berth-csrf": await page.evaluate(() => localStorage["berth.proof"]) };
+    const both = { ...cookie, ...proof };
+    const { origin, port } = new URL(page.url());
+    const status = async (headers) => (await ask(`${origin}/v1/jobs`, { headers })).status;
+    for (const [headers, expected] of [
+      [both, 200],
+      [{}, 401],
+      [cookie, 401],
+      [proof, 401],
+      [{ authorization: `Bearer ${suite.cluster.token}` }, 401],
+      [{ ...both, origin: "http://127.0.0.1:1" }, 403],
+      [{ ...both, host: `evil.example:${port}` }, 421],
+    ]) {
+      assert.equal(await status(headers), expected, Object.keys(headers).join());
+    }
+    const live = await fetch(`${origin}/v1/live`, {
+      method: "POST",
+      headers: both,
+      body: '{"topics":{}}',
+      signal: AbortSignal.timeout(30_000),
+    });
+    await press(page, "Sign out");
+    await live.text();
+    assert.equal(await status(both), 401);
+  });
+
+  it("is of no use to a page at another port of the machine", async (test) => {
+    const page = await suite.open(await suite.cluster.ui());
+    await sees(page, "olivia");
+    const target = `${page.url()}v1/tenants`;
+    const evil = createServer((_, response) => response.end("evil")).listen(0, "127.0.0.1");
+    test.after(() => evil.close());
+    await once(evil, "listening");
+    await page.goto(`http://127.0.0.1:${evil.address().port}`);
+    const forged = {
+      method: "POST",
+      mode: "no-cors",
+      credentials: "include",
+      body: '{"tenant":{"name":"evil","weight":1}}',
+    };
+    await page.evaluate((request) => fetch(...request).catch(() => {}), [target, forged]);
+    assert.equal((await suite.cluster.ask("GET", "tenants/evil")).status, 404);
+  });
+
+  it("leads to a page in which no text can become markup", async () => {
+    const page = await suite.open(await suite.cluster.ui());
+    await assert.rejects(
+      page.evaluate(() => (document.body.innerHTML = "<b>")),
+      /TrustedHTML/,
+    );
+    await until("the report of the browser", () => suite.errors.splice(0).length);
+  });
+});

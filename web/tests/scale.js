@@ -1,0 +1,66 @@
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+
+import { inspectSections, sees, setUp } from "./support/browser.js";
+import { fake, until } from "./support/cluster.js";
+
+const [NODES, RUNS] = process.env.BERTH_TEST_LONG ? [200, 100_000] : [30, 1_000];
+const AT_ONCE = 50;
+
+/** Scrolls a list until its last row is there. Only a few rows may be in the document then. */
+async function scrollThrough(page, count) {
+  const atEnd = (list, last) => {
+    list.scrollTop = list.scrollHeight;
+    return Boolean(list.querySelector(`[aria-rowcount="${last}"] [aria-rowindex="${last}"]`));
+  };
+  await until(`row ${count}`, () => page.locator(".paged").evaluate(atEnd, count + 1), 60_000 + count * 10);
+  assert.ok((await page.locator(".paged tr").count()) < 100);
+}
+
+describe("a large cluster", () => {
+  let cluster, wide;
+  const suite = setUp(async (made) => {
+    cluster = made;
+    await cluster.addServer();
+    for (let at = 0; at < NODES; at += 5) {
+      await Promise.all([0, 1, 2, 3, 4].map((one) => cluster.addAgent(`node-${100 + at + one}`, "fake")));
+    }
+    await Promise.all([cluster.addTenant("wide", { cpu: NODES * 12_000 }), cluster.addTenant("many")]);
+    const shards = fake("shard", { runs_for: "5h" }, { count: 5_000, resources: { cpu: "3", memory: "8Gi" } });
+    wide = await cluster.submit("wide/render", { tasks: [shards] });
+  });
+
+  it("shows each page", async () => {
+    const page = await suite.visit("nodes");
+    await sees(page, `${NODES} nodes`);
+    await inspectSections(page, "large");
+  });
+
+  it("shows a run with 5,000 tasks within 2 s", async (test) => {
+    const page = await suite.visit("jobs");
+    // Other work on the machine can only make it slower, so one load in time is enough.
+    await until("a load within 2 s", async () => {
+      await page.goto(`${cluster.url}/runs/${wide}`);
+      await page.locator("tr[aria-rowindex='5']").waitFor();
+      const ms = await page.evaluate(() => Math.round(performance.now()));
+      test.diagnostic(`${ms} ms`);
+      return ms < 2_000;
+    });
+    await scrollThrough(page, 5_000);
+    await page.getByRole("link", { name: "shard[4999]" }).click();
+    await sees(page, "Log of shard[4999]");
+  });
+
+  it(`scrolls through ${RUNS} runs`, async () => {
+    const firsts = [];
+    for (let made = 0; made < RUNS; made += AT_ONCE) {
+      // A job keeps only so many runs.
+      const job = `many/job-${Math.floor(made / 100)}`;
+      firsts.push(await cluster.submit(job, { tasks: [fake("main")] }));
+      await Promise.all(Array.from({ length: AT_ONCE - 1 }, () => cluster.submit(job)));
+    }
+    const page = await suite.visit("runs?tenant=many");
+    await scrollThrough(page, RUNS);
+    await sees(page.locator(".paged tr").last(), firsts[0].slice(0, 8));
+  });
+});
