@@ -5,6 +5,9 @@ export const PROOF = "berth.proof";
 /** The event of the window after which nothing can be read without signing in. */
 export const SIGNED_OUT = "berth:signed-out";
 
+const TRIES_MAX = 3;
+const RETRY_MS = 200;
+
 let clockOffset = 0;
 /** The last change and its key, while it is not known whether it was applied. */
 let unanswered = null;
@@ -29,13 +32,20 @@ function keyOf(change) {
   return unanswered.key;
 }
 
+async function fetchPatiently(target, options) {
+  for (let tries = 0; tries < TRIES_MAX; tries++) {
+    const response = await fetch(target, options).catch(() => null);
+    if (response) return response;
+    await new Promise((done) => setTimeout(done, RETRY_MS));
+  }
+  throw new Error("the server does not answer");
+}
+
 /** Returns the response, or throws the error of the API. */
 export async function send(method, target, body) {
   const headers = { "berth-csrf": proof(), "content-type": "application/json" };
   if (method !== "GET") headers["idempotency-key"] = keyOf(JSON.stringify([target, body]));
-  const response = await fetch(target, { method, headers, body: JSON.stringify(body) }).catch(() => {
-    throw new Error("the server does not answer");
-  });
+  const response = await fetchPatiently(target, { method, headers, body: JSON.stringify(body) });
   if (method !== "GET" && response.status < 500) unanswered = null;
   // The header has whole seconds.
   const offset = Date.parse(response.headers.get("date")) - Date.now();

@@ -39,4 +39,5 @@ function App() {
   return html`<${Caller.Provider} value=${state.caller}><${Frame} key=${state.caller.subject} /><//>`;
 }
 
-render(html`<${App} />`, document.getElementById("app"));
+// `index.html` may load the page again until then, which would lose the code of a link.
+addEventListener("berth:loaded", () => render(html`<${App} />`, document.getElementById("app")));

@@ -13,15 +13,25 @@ use crate::response::{self, Response};
 
 /// Paths and contents.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
-const INDEX: &str = include_str!("../page/index.html");
 
-/// Scripts and styles come only from these files, and no text can become markup. The import map is the one inline script.
+/// It names all modules, so that a browser need not find them import by import.
+static INDEX: LazyLock<String> = LazyLock::new(|| {
+    let modules = FILES.iter().filter(|(path, _)| path.ends_with(".js") && !path.ends_with("/worker.js"));
+    let links: Vec<_> =
+        modules.map(|(path, _)| format!(r#"<link rel="modulepreload" href="{path}" />"#)).collect();
+    include_str!("../page/index.html").replace("<!-- preloads -->", &links.join("\n    "))
+});
+
+/// Scripts and styles come only from these files, and no text can become markup. The scripts within `index.html` are allowed by
+/// their hashes.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
-    let map =
-        INDEX.split_once(r#"<script type="importmap">"#).and_then(|(_, rest)| rest.split_once("</script>"));
-    let hash = hash(map.expect("index.html has an import map").0);
+    let scripts =
+        INDEX.split("<script").skip(1).filter_map(|rest| rest.split_once('>')?.1.split("</script>").next());
+    let hashes: Vec<_> =
+        scripts.filter(|text| !text.is_empty()).map(|text| format!("'sha256-{}'", hash(text))).collect();
+    let hashes = hashes.join(" ");
     let policy = format!(
-        "default-src 'none'; script-src 'self' 'sha256-{hash}'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+        "default-src 'none'; script-src 'self' {hashes}; style-src 'self'; img-src 'self'; connect-src 'self'; \
          worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
          require-trusted-types-for 'script'; trusted-types worker"
     );
@@ -35,7 +45,7 @@ pub(crate) fn get(path: &str, headers: &HeaderMap) -> Result<Response, Problem> 
         None if path.starts_with("/page/") => {
             return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"));
         }
-        None => ("text/html; charset=utf-8", INDEX),
+        None => ("text/html; charset=utf-8", INDEX.as_str()),
     };
     let tag: HeaderValue = format!("\"{}\"", hash(text)).parse().expect("base64 is ASCII");
     let (status, text) = if headers.get(IF_NONE_MATCH) == Some(&tag) {

@@ -33,6 +33,13 @@ describe("the link that signs in", () => {
     await inspectSections(await suite.open(`file://${file}`), "empty");
   });
 
+  it("works although the browser has dropped requests", async () => {
+    const page = await suite.open("about:blank");
+    for (const lost of ["**/frame.js", "**/v1/whoami"]) await page.route(lost, (route) => route.abort(), { times: 1 });
+    await page.goto(await suite.cluster.ui(), { waitUntil: "commit" });
+    await sees(page, "No job is failing");
+  });
+
   it("begins the only session that berth ui answers", async () => {
     const page = await suite.open(await suite.cluster.ui());
     await sees(page, "olivia");

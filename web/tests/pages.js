@@ -117,7 +117,7 @@ describe("a cluster with three nodes", () => {
   it("starts one run when a person tries again after a lost answer", async () => {
     await cluster.submit("billing/once", { tasks: [fake("main")] }, {});
     const page = await suite.visit("jobs/billing/once");
-    await page.route("**/v1/jobs/billing/once", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+    await page.route("**/v1/jobs/billing/once", (route) => route.fetch().then(() => route.abort()), { times: 3 });
     await press(page, "Run now…");
     await press(page, "Run now");
     await sees(page, "The server does not answer");

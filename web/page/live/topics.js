@@ -6,6 +6,7 @@ import { SIGNED_OUT, proof } from "../api.js";
 export const TROUBLE = "berth:trouble";
 
 const WORKER = "/page/live/worker.js";
+const RESTART_MS = 1000;
 /** The status of an error while the cluster does not answer. */
 const UNAVAILABLE = 503;
 
@@ -13,7 +14,8 @@ const UNAVAILABLE = 503;
 const topics = new Map();
 const uniqueName = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 const lock = holdLock();
-const port = startWorker();
+const policy = self.trustedTypes?.createPolicy("worker", { createScriptURL: () => WORKER });
+let port = startWorker();
 let connectionTrouble = null;
 
 /** Takes a lock for the life of this tab, and returns its name. Only secure origins have locks. */
@@ -25,12 +27,19 @@ function holdLock() {
 }
 
 function startWorker() {
-  const url =
-    self.trustedTypes?.createPolicy("worker", { createScriptURL: () => WORKER }).createScriptURL("") ?? WORKER;
-  return self.SharedWorker ? new SharedWorker(url, { type: "module" }).port : new Worker(url, { type: "module" });
+  const worker = new (self.SharedWorker ?? Worker)(policy?.createScriptURL("") ?? WORKER, { type: "module" });
+  // Its file did not arrive.
+  worker.onerror = () => setTimeout(restartWorker, RESTART_MS);
+  return Object.assign(worker.port ?? worker, { onmessage: receive });
 }
 
-port.onmessage = ({ data: line }) => {
+function restartWorker() {
+  port.terminate?.();
+  port = startWorker();
+  refresh();
+}
+
+function receive({ data: line }) {
   if (line.error?.status === 401) return dispatchEvent(new Event(SIGNED_OUT));
   if ("trouble" in line) connectionTrouble = line.trouble;
   const topic = topics.get(line.topic);
@@ -39,7 +48,7 @@ port.onmessage = ({ data: line }) => {
   topic?.listeners.forEach((listener) => listener(line));
   const unavailable = [...topics.values()].find(({ last }) => last?.error?.status === UNAVAILABLE);
   dispatchEvent(new CustomEvent(TROUBLE, { detail: connectionTrouble ?? unavailable?.last.error.message ?? null }));
-};
+}
 
 /** Tells the worker all topics. It reads them again at once. */
 export async function refresh() {

@@ -12,6 +12,7 @@ const SILENCE_MS = 15_000;
 /** By the port of a tab: `{ target, offset, done }` for the name of each of its topics. */
 const tabs = new Map();
 let proof, connection, timer;
+let brokeAt = -Infinity;
 
 function welcome(port) {
   port.onmessage = ({ data }) => {
@@ -59,6 +60,14 @@ function deliver(line) {
   }
 }
 
+/** A single break of a connection that has worked is mended at once. People hear of all others. */
+function broke(hasWorked, trouble) {
+  const isSingle = hasWorked && performance.now() - brokeAt > RETRY_MS;
+  brokeAt = performance.now();
+  if (!isSingle) tellAll({ trouble });
+  connectIn(isSingle ? GATHER_MS : RETRY_MS);
+}
+
 async function connect() {
   timer = null;
   connection?.abort();
@@ -67,12 +76,14 @@ async function connect() {
   if (!open.length) return;
   const body = JSON.stringify({ topics: Object.fromEntries(open.map(([name, topic]) => [name, resumed(topic)])) });
   let silence = setTimeout(() => own.abort(), SILENCE_MS);
+  let opened = false;
   let trouble = "the server does not answer";
   try {
     const headers = { "berth-csrf": proof };
     const response = await fetch("/v1/live", { method: "POST", headers, body, signal: own.signal });
     if (response.status === 401) return tellAll(await response.json());
     if (!response.ok) return void (trouble = (await response.json()).error.message);
+    opened = true;
     tellAll({ trouble: null });
     for await (const line of jsonLines(response)) {
       if (connection !== own) return;
@@ -84,10 +95,7 @@ async function connect() {
     // A connection that breaks is treated like one that ends.
   } finally {
     clearTimeout(silence);
-    if (connection === own) {
-      tellAll({ trouble });
-      connectIn(RETRY_MS);
-    }
+    if (connection === own) broke(opened && !own.signal.aborted, trouble);
   }
 }
 

@@ -44,7 +44,8 @@ function Details({ job, parts, query }) {
     ${
       pause &&
       html`<p class="note wait">
-        <b>Paused by <bdi>${pause.by}</bdi>${pause.until_ms && ` until ${instant(pause.until_ms)}`}.</b> <bdi>${pause.note}</bdi>
+        <b>Paused by <bdi>${pause.by}</bdi>${pause.until_ms && ` until ${instant(pause.until_ms)}`}. </b>
+        <bdi>${pause.note}</bdi>
       </p>`
     }
     ${job.backfills

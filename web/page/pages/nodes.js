@@ -47,7 +47,8 @@ export function Nodes({ query }) {
     if (!shown.length) return html`<${Card}><${Empty} text=${empty} /><//>`;
     return html`
       <p class="legend">
-        <span class="dim">${counted(shown.length, "node")}. A block is a task, as wide as its cores.${cut && " Some tasks are not shown."}</span>
+        <span class="dim">${counted(shown.length, "node")}. A block is a task, as wide as its cores.
+          ${cut && " Some tasks are not shown."}</span>
         ${[...new Set(tasks.map((task) => task.tenant))]
           .sort()
           .map((name) => html`<span><i class=${colour(name)} />${name}</span>`)}

@@ -18,7 +18,8 @@ function Track({ task, from, until }) {
   let free = from;
   for (const attempt of task.attempts.filter((one) => (one.ended_ms ?? until) >= from)) {
     const [start, end] = [attempt.started_ms ?? attempt.placed_ms, attempt.ended_ms ?? until];
-    const title = `attempt ${attempt.number} on ${attempt.node}: ${attempt.reason?.text ?? attempt.state}, ${span(end - start)}`;
+    const state = attempt.reason?.text ?? attempt.state;
+    const title = `attempt ${attempt.number} on ${attempt.node}: ${state}, ${span(end - start)}`;
     marks.push(wait(free, start, "waited"));
     marks.push(html`<span class="attempt ${tone(taskState(attempt))}" style=${between(start, end)} title=${title} />`);
     words.push(title);
