@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
 import fs from "node:fs";
+import http2 from "node:http2";
+import net from "node:net";
 import { describe, it } from "node:test";
 
 import { setUp } from "./support/browser.js";
@@ -66,6 +69,19 @@ describe("REST", () => {
       if (verb === "get" || /validate|live/.test(path)) continue;
       assert.equal((await cluster.ask(verb, path, { token: viewer })).status, 403, path);
     }
+  });
+
+  it("would not get the rights of its server if it lost a token on the way", async (test) => {
+    const grpc = http2.connect("http://berth", { createConnection: () => net.connect(cluster.servers[0].socket) });
+    test.after(() => grpc.destroy());
+    const refusal = async (headers) => {
+      const call = grpc.request({ ":method": "POST", ":path": "/berth.v1.Tokens/WhoAmI", ...headers });
+      const [answer] = await once(call.end(Buffer.alloc(5)), "response");
+      return answer["grpc-status"];
+    };
+    const UNAUTHENTICATED = "16";
+    assert.equal(await refusal({}), undefined);
+    assert.equal(await refusal({ "berth-relayed-for": "10.0.0.1" }), UNAUTHENTICATED);
   });
 
   it("applies a request with a key once, and records who sent it from where", async () => {
