@@ -223,11 +223,8 @@ impl Server {
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
         let courier = Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone());
-        tasks.spawn(
-            "courier",
-            OnFailure::StopProcess,
-            courier.linking_to(config.page_url).run(tasks.token()),
-        );
+        let courier = courier.linking_to(config.page_url);
+        tasks.spawn("courier", OnFailure::StopProcess, courier.run(tasks.token()));
         let parts = Parts {
             log: log.clone(),
             address: reached_at,
