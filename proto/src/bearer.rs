@@ -1,5 +1,6 @@
 //! How a caller shows its token and the epoch that it knows: as headers of each request.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_core::id::TokenHash;
@@ -9,6 +10,8 @@ use tonic::{Request, Status};
 
 /// The header with the token.
 pub const HEADER: &str = "authorization";
+/// The header with the address of the caller for whom a server's page passes a request on.
+pub const RELAYED_HEADER: &str = "berth-relayed-for";
 /// The header with the signed statement of an epoch. A restored cluster puts it on each answer, and callers repeat it in
 /// each request. So it reaches servers from before the restore, and stops them.
 pub const EPOCH_HEADER: &str = "berth-epoch";
@@ -37,6 +40,7 @@ pub fn trusting(secret: &str, authority: &str) -> String {
 #[derive(Debug, Clone, Default)]
 pub struct Bearer {
     token: Option<MetadataValue<Ascii>>,
+    relayed_for: Option<MetadataValue<Ascii>>,
     pub epoch: KnownEpoch,
 }
 
@@ -84,6 +88,14 @@ impl Bearer {
         Ok(Bearer { token: Some(value), ..Bearer::default() })
     }
 
+    /// The token of somebody else, who has sent it from this address.
+    ///
+    /// # Errors
+    /// The text is no token.
+    pub fn relayed(token: &str, from: IpAddr) -> Result<Bearer, NotAToken> {
+        Ok(Bearer { relayed_for: from.to_string().parse().ok(), ..Bearer::new(Some(token))? })
+    }
+
     pub fn is_empty(&self) -> bool {
         self.token.is_none()
     }
@@ -96,6 +108,9 @@ impl Interceptor for Bearer {
         }
         if let Some(statement) = self.epoch.lock().clone() {
             request.metadata_mut().insert(EPOCH_HEADER, statement);
+        }
+        if let Some(value) = &self.relayed_for {
+            request.metadata_mut().insert(RELAYED_HEADER, value.clone());
         }
         Ok(request)
     }

@@ -20,6 +20,7 @@ mod epoch;
 mod hand_on;
 mod identify;
 mod layer;
+mod relayed;
 
 /// Who is at the other end of a connection, as far as the connection tells.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -227,6 +227,7 @@ impl Server {
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
         let courier = Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone());
+        let courier = courier.linking_to(config.page_url);
         tasks.spawn("courier", OnFailure::StopProcess, courier.run(tasks.token()));
         let parts = Parts {
             log: log.clone(),
