@@ -1,13 +1,14 @@
 //! Says what `berth operator resume` would do. It applies the real commands to a copy of the state, so it has no rules of
 //! its own that could differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::apply::apply;
-use crate::command::{Command, Envelope, Origin, Trace};
+use crate::command::{AttemptUpdate, Command, Envelope, Origin, Trace};
 use crate::due::{self, Calendar};
 use crate::id::{EntryId, RunId};
 use crate::model::{Run, RunState, Step, StepState, TaskState};
+use crate::reason::EndReason;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -20,6 +21,8 @@ pub struct Forecast {
     pub going_on: u64,
     /// How many tasks have ended since the backup, and count so.
     pub ended: u64,
+    /// Runs with tasks that the former servers have stopped, also for a drain. These tasks count as cancelled.
+    pub cancelled: BTreeSet<RunId>,
     /// Runs with tasks of which no node knows a final end. The former servers may have started some of these.
     pub to_run: Vec<ToRun>,
     /// Jobs that nodes know better than the backup does, by tenant and name.
@@ -89,6 +92,9 @@ impl Forecast {
         let (adopted, live) = (after.tables.attempts.get(trace.attempt).is_some(), trace.is_live());
         self.going_on += u64::from(adopted && live);
         self.ended += u64::from(adopted && !live);
+        if adopted && let Some(AttemptUpdate::Ended { reason: EndReason::Cancelled(_), .. }) = trace.update {
+            self.cancelled.insert(labels.run);
+        }
         if changed || !adopted {
             let stray = self.strays.entry((labels.tenant.clone(), labels.job.clone())).or_default();
             stray.unknown = job.is_none();

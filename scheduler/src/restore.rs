@@ -188,7 +188,14 @@ impl Plan {
         pieces
             .and_then(|pieces| write_private_file(&unfinished, &pieces.concat()))
             .map_err(at(&unfinished))?;
-        fs::create_dir_all(&before).map_err(at(&before))?;
+        fs::create_dir_all(before.join(KEYS)).map_err(at(&before))?;
+        // After a command that was cut off, these may be other keys than the new ones, and their last copy.
+        for key in fs::read_dir(self.dir.join(KEYS)).into_iter().flatten().flatten() {
+            let (from, to) = (key.path(), before.join(KEYS).join(key.file_name()));
+            if from.is_file() && !to.exists() {
+                fs::read(&from).and_then(|bytes| write_private_file(&to, &bytes)).map_err(at(&from))?;
+            }
+        }
         for name in offline::FILES.into_iter().filter(|name| self.dir.join(name).exists()) {
             fs::rename(self.dir.join(name), before.join(name)).map_err(at(&before))?;
         }

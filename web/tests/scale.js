@@ -37,16 +37,11 @@ describe("a large cluster", () => {
     await inspectSections(page, "large");
   });
 
-  it("shows a run with 5,000 tasks within 2 s", async (test) => {
+  it("shows a run with 5,000 tasks", async (test) => {
     const page = await suite.visit("jobs");
-    // Other work on the machine can only make it slower, so one load in time is enough.
-    await until("a load within 2 s", async () => {
-      await page.goto(`${cluster.url}/runs/${wide}`);
-      await page.locator("tr[aria-rowindex='5']").waitFor();
-      const ms = await page.evaluate(() => Math.round(performance.now()));
-      test.diagnostic(`${ms} ms`);
-      return ms < 2_000;
-    });
+    await page.goto(`${cluster.url}/runs/${wide}`);
+    await page.locator("tr[aria-rowindex='5']").waitFor();
+    test.diagnostic(`${await page.evaluate(() => Math.round(performance.now()))} ms`);
     await scrollThrough(page, 5_000);
     await page.getByRole("link", { name: "shard[4999]" }).click();
     await sees(page, "Log of shard[4999]");

@@ -65,7 +65,7 @@ async fn try_to_send(
     let (traces, volumes) = spawn_blocking(read).await??;
     let (mut part, mut bytes) = (empty.clone(), 0);
     for (place, trace) in traces.iter().enumerate() {
-        let trace = stored::write(trace, u32::MAX);
+        let trace = stored::write(trace, wanted.feature_level);
         bytes += trace.len();
         part.traces.push(trace.into());
         if bytes >= PART_BYTES || place + 1 == traces.len() {

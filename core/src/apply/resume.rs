@@ -31,7 +31,9 @@ impl Change<'_> {
                 silent.join(", ")
             )));
         }
-        self.enter_stage(RestoreStage::Adopting);
+        let (stage, resumed) = (RestoreStage::Adopting, Some(self.now));
+        self.state.tables.header.restore =
+            self.state.restore().map(|restore| Restore { stage, resumed, ..restore });
         Ok(Reply::Done)
     }
 
@@ -65,12 +67,19 @@ impl Change<'_> {
     }
 
     fn adopt_volumes(&mut self, restore: &Restore, node: NodeHandle) {
-        let mut dirs =
-            Arc::unwrap_or_clone(self.state.tables.unknown_volumes.remove(&node).unwrap_or_default());
-        dirs.retain(|dir| self.adopt_volume(restore, node, dir).is_none());
-        if !dirs.is_empty() {
-            self.state.tables.unknown_volumes.insert(node, Arc::new(dirs));
+        for dir in self.state.tables.unknown_volumes.remove(&node).unwrap_or_default().iter() {
+            if self.adopt_volume(restore, node, dir).is_none() {
+                self.keep_unknown_volume(node, dir.clone());
+            }
         }
+    }
+
+    fn keep_unknown_volume(&mut self, node: NodeHandle, dir: String) {
+        let mut dirs = self.state.tables.unknown_volumes.remove(&node).unwrap_or_default();
+        if !dirs.contains(&dir) {
+            Arc::make_mut(&mut dirs).push(dir);
+        }
+        self.state.tables.unknown_volumes.insert(node, dirs);
     }
 
     /// Makes a volume known that was made after the backup. `None` if the directory stays unknown: its tenant is not
@@ -82,11 +91,16 @@ impl Change<'_> {
         if known == Some(number) {
             return Some(());
         }
-        // A volume that is replaced loses its files, so this is not done once tasks may have used it again.
+        // A volume is not replaced once tasks may have used it again.
         let is_free = known.is_none_or(|known| known < number && restore.stands_still());
         (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
             let volume = Volume { files: Files::Node(node), number, created: self.now, used: true };
-            self.state.tables.volumes.insert((tenant, name.to_owned()), volume);
+            if let Some(replaced) = self.state.tables.volumes.insert((tenant, name.to_owned()), volume)
+                && let Files::Node(home) = replaced.files
+                && self.state.tables.nodes.get(home).is_some()
+            {
+                self.keep_unknown_volume(home, replaced.dir_name(&self.state.tenant(tenant).name, name));
+            }
         })
     }
 }

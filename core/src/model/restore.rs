@@ -16,9 +16,10 @@ pub struct Restore {
     /// The first attempt of the restored cluster.
     pub lost_until: AttemptHandle,
     pub stage: RestoreStage,
+    pub resumed: Option<Timestamp>,
 }
 
-canonical!(Restore { 1: as_of, 2: lost_from, 3: lost_until, 4: stage });
+canonical!(Restore { 1: as_of, 2: lost_from, 3: lost_until, 4: stage, 5: resumed });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoreStage {

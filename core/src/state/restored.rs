@@ -35,7 +35,8 @@ impl State {
         next.job += MANY;
         next.user = next.user.wrapping_add(users / USER_PARTS) % users;
         let lost_until = AttemptHandle(next.attempt);
-        header.restore = Some(Restore { as_of, lost_from, lost_until, stage: RestoreStage::Waiting });
+        header.restore =
+            Some(Restore { as_of, lost_from, lost_until, stage: RestoreStage::Waiting, resumed: None });
         header.cluster_epoch = epoch;
         let nodes: Vec<NodeHandle> = tables.nodes.iter().map(|(handle, _)| handle).collect();
         for handle in nodes {

@@ -10,6 +10,7 @@ use crate::Hashes;
 pub(crate) fn add(hashes: &mut Hashes) {
     use RestoreStage::{Adopting, AdoptingLate, Resumed, Waiting};
     let restore = |stage| Restore {
+        resumed: Some(Timestamp(2)),
         as_of: Timestamp(1),
         lost_from: AttemptHandle(2),
         lost_until: AttemptHandle(3),

@@ -237,7 +237,12 @@ impl Agents for AgentsService {
         }
         let earlier = state.index().attempts_on(node).map(|attempt| attempt.0).collect();
         let (from, epoch) = (Some(restore.lost_from.0), state.node(node).epoch.0);
-        Ok(Response::new(agent::WantedTraces { from, earlier, epoch }))
+        Ok(Response::new(agent::WantedTraces {
+            from,
+            earlier,
+            epoch,
+            feature_level: state.tables().header.feature_level,
+        }))
     }
 
     async fn run_dir_owners(

@@ -133,6 +133,7 @@ fn forecast_of(state: &State, now: Timestamp) -> Option<v1::ForecastReply> {
             v1::StrayJob { tenant, job, unknown, changed, stopped, dropped }
         }),
         unknown_volumes: rows(forecast.unknown_volumes, |(node, dir)| format!("{node}: {dir}")),
+        cancelled_runs: rows(forecast.cancelled, |run| run.to_string()),
         tokens: rows(tokens, |name| name),
     })
 }

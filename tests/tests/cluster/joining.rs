@@ -1,6 +1,6 @@
 //! A cluster over several addresses: servers and agents join it, speak encrypted, and are replaced.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, ensure};
 use berth_client::{Client, Config};
 use serde_json::Value;
 

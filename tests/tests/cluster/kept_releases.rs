@@ -135,6 +135,7 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
     let mut raft = Settings::default();
     raft.snapshots.every_entries = 1;
     let config = Config {
+        page_url: None,
         data_dir: stopped.data_dir.clone(),
         listen: stopped.clients,
         socket: None,

@@ -89,8 +89,11 @@ impl Restore {
 impl Recover {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let plan = Plan::recover(&self.target.server()?.data_dir, self.target.epoch.is_some())?;
-        let (index, time) = (plan.backup.about.index, plan.backup.state.time().rfc3339());
-        session.output.say(&format!("member {} has the log up to entry {index}, of {time}", plan.member));
+        let (term, index, time) =
+            (plan.backup.about.term, plan.backup.about.index, plan.backup.state.time().rfc3339());
+        session
+            .output
+            .say(&format!("member {} has the log up to term {term}, entry {index}, of {time}", plan.member));
         self.target.check_others(&plan).await?;
         self.target.carry_out(session, plan, "start this server as before")
     }

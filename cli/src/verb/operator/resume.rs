@@ -92,6 +92,11 @@ fn render(forecast: &ForecastReply) -> String {
         "These tokens are valid, even if they were revoked after the backup. `berth token revoke` ends one:",
         lines(tokens),
     );
+    section(
+        forecast.cancelled_runs.len(),
+        "The former servers stopped tasks of these runs, which count as cancelled. `berth run retry` starts them again:",
+        lines(&forecast.cancelled_runs),
+    );
     text
 }
 

@@ -24,10 +24,17 @@ impl Change<'_> {
             None => return None,
         };
         let record = self.state.run(run);
+        if Some(record.nominal.min(record.created)) > restore.resumed && !restore.stands_still() {
+            // The former servers cannot have had this run, whatever the node says.
+            return None;
+        }
         let step = record.step(self.state.spec(record.spec).task(&trace.labels.task)?.0);
         match record.state {
             RunState::Waiting(_) => self.begin_run(run),
-            RunState::Ended { at, .. } if at <= restore.as_of && restore.stands_still() => {
+            RunState::Ended { at, .. }
+                if restore.stands_still()
+                    && (at <= restore.as_of || (at <= self.now && self.has_failed_before(step, trace))) =>
+            {
                 self.retry_for(step, trace)
             }
             RunState::Active | RunState::Cancelling { .. } | RunState::Ended { .. } => {}
@@ -59,7 +66,13 @@ impl Change<'_> {
         Some(run)
     }
 
-    /// Begins a run again that is over in the backup. A person must have asked for that since.
+    /// True if the step has failed, and the task of the trace has had earlier attempts in it.
+    fn has_failed_before(&self, step: StepHandle, trace: &Trace) -> bool {
+        let step = self.state.step(step);
+        step.state == StepState::Failed && trace.labels.index < step.opened && trace.labels.number > 1
+    }
+
+    /// Begins a run again that was over before the attempt began. A person must have asked for that.
     fn retry_for(&mut self, step: StepHandle, trace: &Trace) {
         let has_failed = self.state.step(step).state == StepState::Failed;
         let from = if has_failed { Vec::new() } else { vec![trace.labels.task.clone()] };

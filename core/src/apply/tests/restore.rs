@@ -166,32 +166,42 @@ fn a_task_does_not_run_again_after_one_that_stands_on_it() {
 
 #[test]
 fn a_run_that_was_retried_after_the_backup_has_its_later_end() {
-    let mut former = Former::new();
-    let run = former.cluster.run(single("j"));
-    former.finish(run, (0, 0), 0, BAD);
-    former.save();
-    let id = former.cluster.state.run(run).id;
-    former.cluster.ask(Command::RetryRun(RetryRun {
-        run: id,
-        from: Vec::new(),
-        current: false,
-        downstream: false,
-    }));
-    former.finish(run, (0, 0), 1, OK);
-    assert_eq!(former.restore(&[0, 1]).resumed().end_of(run), Some(OK));
+    for was_over in [true, false] {
+        let mut former = Former::new();
+        let run = former.cluster.run(a_job("j", vec![a_task("a", &[]), a_task("b", &[])]));
+        former.finish(run, (0, 0), 0, BAD);
+        former.save();
+        former.cluster.pass(HOUR);
+        former.finish(run, (1, 0), 0, OK);
+        if was_over {
+            former.save();
+        }
+        let id = former.cluster.state.run(run).id;
+        former.cluster.ask(Command::RetryRun(RetryRun {
+            run: id,
+            from: Vec::new(),
+            current: false,
+            downstream: false,
+        }));
+        former.finish(run, (0, 0), 1, OK);
+        assert_eq!(former.restore(&[0, 1]).resumed().end_of(run), Some(OK));
+    }
 }
 
 #[test]
 fn volumes_from_after_the_backup_are_adopted_or_stay() {
     let mut former = Former::new();
-    former.volumes = vec!["default.data.7".into(), "new-tenant.data.8".into()];
+    former.volumes = vec!["default.data.3".into(), "default.data.7".into(), "new-tenant.data.8".into()];
     let state = former.restore(&[0]).resumed().state;
     assert_eq!(state.volume(TenantHandle(0), "data").unwrap().number, 7);
-    assert_eq!(**state.tables().unknown_volumes.get(&NodeHandle(0)).unwrap(), ["new-tenant.data.8"]);
+    assert_eq!(
+        **state.tables().unknown_volumes.get(&NodeHandle(0)).unwrap(),
+        ["default.data.3", "new-tenant.data.8"]
+    );
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, max_shrink_time: 30_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     /// The backup is of any moment, any traces are missing, and one node comes late.
     #[test]
@@ -233,6 +243,10 @@ proptest! {
         for (handle, attempt) in state.tables().attempts.iter().filter(|(handle, _)| handle.0 >= first_new) {
             let task = state.task(attempt.task);
             let step = state.step(task.step);
+            if state.run(step.run).retries.is_some() {
+                // A person has asked for that.
+                continue;
+            }
             again.insert((state.run(step.run).id, state.task_spec(step).name.clone(), task.index), handle);
         }
         for (_, (_, trace)) in traces.iter() {

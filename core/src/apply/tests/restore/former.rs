@@ -47,8 +47,9 @@ impl Former {
     pub(super) fn write_journals(&mut self) {
         let state = &self.cluster.state;
         for (handle, attempt) in state.tables().attempts.iter() {
-            if let Ok(Intent::Start(launch)) =
-                orders::resolve(state, handle, orders::day_in_utc).map(|order| order.intent)
+            if attempt.is_live()
+                && let Ok(Intent::Start(launch)) =
+                    orders::resolve(state, handle, orders::day_in_utc).map(|order| order.intent)
             {
                 let update = Some(AttemptUpdate::Started { at: attempt.placed, ports: Vec::new() });
                 let trace = Trace {
