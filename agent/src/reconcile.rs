@@ -79,8 +79,13 @@ fn stop_live(attempt: &Attempt, order: &Order) -> Option<Action> {
     match &order.intent {
         Intent::Start(_) => None,
         Intent::Stop { .. } if attempt.stopping => None,
-        Intent::Stop { grace, .. } => {
-            Some(Action::Stop { attempt: order.attempt, grace: *grace, cause: StopCause::Ordered })
+        Intent::Stop { grace, reason } => {
+            let cause = match reason {
+                EndReason::Cancelled(_) => StopCause::Cancelled,
+                EndReason::TimedOut => StopCause::RunTimedOut,
+                _ => StopCause::Ordered,
+            };
+            Some(Action::Stop { attempt: order.attempt, grace: *grace, cause })
         }
     }
 }

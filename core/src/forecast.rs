@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::apply::apply;
-use crate::command::{AttemptUpdate, Command, Envelope, Origin, Trace};
+use crate::command::{Command, Envelope, Origin, Trace};
 use crate::due::{self, Calendar};
 use crate::id::{EntryId, RunId};
-use crate::model::{Run, RunState, Step, StepState, TaskState};
-use crate::reason::EndReason;
+use crate::model::{Run, RunCause, RunState, Step, StepState, TaskState};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -21,7 +20,7 @@ pub struct Forecast {
     pub going_on: u64,
     /// How many tasks have ended since the backup, and count so.
     pub ended: u64,
-    /// Runs with tasks that the former servers have stopped, also for a drain. These tasks count as cancelled.
+    /// Runs that were cancelled after the backup.
     pub cancelled: BTreeSet<RunId>,
     /// Runs with tasks of which no node knows a final end. The former servers may have started some of these.
     pub to_run: Vec<ToRun>,
@@ -47,6 +46,8 @@ pub struct Stray {
     pub unknown: bool,
     /// Nodes have run a later version of the job.
     pub changed: bool,
+    /// A backfill of the job began after the backup, and will not go on.
+    pub backfill: bool,
     /// How many tasks still run, and will be stopped.
     pub stopped: u64,
     /// How many tasks have ended, and will not be in the history.
@@ -92,13 +93,17 @@ impl Forecast {
         let (adopted, live) = (after.tables.attempts.get(trace.attempt).is_some(), trace.is_live());
         self.going_on += u64::from(adopted && live);
         self.ended += u64::from(adopted && !live);
-        if adopted && let Some(AttemptUpdate::Ended { reason: EndReason::Cancelled(_), .. }) = trace.update {
+        if adopted && trace.is_cancelled() {
             self.cancelled.insert(labels.run);
         }
-        if changed || !adopted {
+        let cause = trace.origin.as_ref().map(|origin| origin.cause);
+        let backfill =
+            matches!(cause, Some(RunCause::Backfill { id }) if after.tables.backfills.get(&id).is_none());
+        if changed || backfill || !adopted {
             let stray = self.strays.entry((labels.tenant.clone(), labels.job.clone())).or_default();
             stray.unknown = job.is_none();
             stray.changed |= changed;
+            stray.backfill |= backfill;
             stray.stopped += u64::from(!adopted && live);
             stray.dropped += u64::from(!adopted && !live);
         }

@@ -269,6 +269,7 @@ fn the_hash_is_the_sum_of_the_records(state: &State) -> Check {
         sum(tables.deeds_of_rule.hash(), tables.deeds_of_rule.iter()),
         sum(tables.deeds_of_work.hash(), tables.deeds_of_work.iter()),
         sum(tables.deeds_of_runs.hash(), tables.deeds_of_runs.iter()),
+        sum(tables.earlier_specs.hash(), tables.earlier_specs.iter()),
         sum(tables.traces.hash(), tables.traces.iter()),
         sum(tables.latest_traces.hash(), tables.latest_traces.iter()),
         sum(tables.unknown_volumes.hash(), tables.unknown_volumes.iter()),
@@ -393,7 +394,8 @@ fn moves_are_legal(before: &State, after: &State) -> Check {
         let legal = match run.state {
             RunState::Ended { .. } => run.state == next.state || begins_again(handle),
             RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => {
-                run.state == next.state || run.state.may_become(&next.state)
+                // One adoption can end a run and begin it again.
+                run.state == next.state || run.state.may_become(&next.state) || begins_again(handle)
             }
         };
         holds("a run moves as the table says", legal, || format!("{handle:?} {run:?} {next:?}"))?;

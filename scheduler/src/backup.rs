@@ -80,13 +80,18 @@ impl Backup {
         iter::once(Ok(FIRST_LINE.to_vec())).chain(contents.map(|content| pack(&content)))
     }
 
+    /// Reads the first line of a file. True if it is that of a backup.
+    pub fn begins(mut file: impl Read) -> bool {
+        let mut first = [0; FIRST_LINE.len()];
+        file.read_exact(&mut first).is_ok() && first == FIRST_LINE
+    }
+
     /// Reads and checks a whole file.
     ///
     /// # Errors
     /// See [`Error`].
     pub fn read(mut file: impl Read) -> Result<Backup, Error> {
-        let mut first = [0; FIRST_LINE.len()];
-        if file.read_exact(&mut first).is_err() || first != FIRST_LINE {
+        if !Backup::begins(&mut file) {
             return Err(Error::NoBackup);
         }
         let mut file = zstd::Decoder::new(file).map_err(damaged)?;

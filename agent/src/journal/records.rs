@@ -36,6 +36,10 @@ pub struct State {
 pub enum StopCause {
     /// The server ordered it, or no longer names the attempt.
     Ordered,
+    /// The server ordered it, because its run was cancelled. Only servers that were restored need to be told that.
+    Cancelled,
+    /// The same, because its run reached its timeout.
+    RunTimedOut,
     /// The attempt reached its timeout.
     TimedOut,
     /// It used more of the disk than it may.
@@ -47,7 +51,9 @@ pub enum StopCause {
 }
 
 impl StopCause {
-    const ALL: [StopCause; 5] = [
+    const ALL: [StopCause; 7] = [
+        StopCause::Cancelled,
+        StopCause::RunTimedOut,
         StopCause::Ordered,
         StopCause::TimedOut,
         StopCause::DiskExceeded,
@@ -58,6 +64,8 @@ impl StopCause {
     fn word(self) -> &'static str {
         match self {
             StopCause::Ordered => "ordered",
+            StopCause::Cancelled => "cancelled",
+            StopCause::RunTimedOut => "run_timed_out",
             StopCause::TimedOut => "timed_out",
             StopCause::DiskExceeded => "disk_exceeded",
             StopCause::Disconnected => "disconnected",

@@ -11,9 +11,6 @@ use super::{ATTEMPTS, Error, Kept, StopCause, VOLUMES, failed_read, read_attempt
 use crate::disk::Disk;
 use crate::message::Intent;
 
-/// Shown as the one who cancelled a task.
-const FORMER_SERVERS: &str = "the servers before the restore";
-
 /// The traces of the wanted attempts, the oldest first, and the directories of all volumes.
 ///
 /// # Errors
@@ -52,14 +49,19 @@ fn last_update(kept: &Kept, now: Timestamp) -> Option<AttemptUpdate> {
         stopped: false,
         progress: None,
     };
-    // Only the former servers knew why they stopped it. If a person wanted that, it must not start again by itself.
-    let cancelled = |at| ended(EndReason::Cancelled(FORMER_SERVERS.into()), at);
-    let was_ordered = kept.state.stop == Some(StopCause::Ordered);
-    match (&kept.end, kept.forgotten) {
-        (Some(AttemptUpdate::Ended { at, stopped: true, .. }), _) if was_ordered => Some(cancelled(*at)),
-        (Some(end), _) => Some(end.clone()),
-        (None, forgotten) if was_ordered => Some(cancelled(forgotten.unwrap_or(now))),
-        (None, Some(at)) => Some(ended(EndReason::NodeLost, at)),
-        (None, None) => started.map(|at| AttemptUpdate::Started { at, ports: Vec::new() }),
+    // The executor knows only the signal. The former servers knew why they sent it.
+    let ordered = match kept.state.stop {
+        Some(StopCause::Cancelled) => Some(EndReason::Cancelled(Trace::CANCELLED_BY.into())),
+        Some(StopCause::RunTimedOut) => Some(EndReason::TimedOut),
+        Some(StopCause::Ordered) => Some(EndReason::Preempted),
+        Some(_) | None => None,
+    };
+    match (&kept.end, kept.forgotten, ordered) {
+        (Some(AttemptUpdate::Ended { at, stopped: true, .. }), _, Some(reason)) => Some(ended(reason, *at)),
+        (Some(end), _, _) => Some(end.clone()),
+        (None, Some(at), reason) => Some(ended(reason.unwrap_or(EndReason::NodeLost), at)),
+        // This one does not start again elsewhere, so nothing has to wait for its end.
+        (None, None, Some(reason @ EndReason::Cancelled(_))) => Some(ended(reason, now)),
+        (None, None, _) => started.map(|at| AttemptUpdate::Started { at, ports: Vec::new() }),
     }
 }

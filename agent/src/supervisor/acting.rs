@@ -33,6 +33,11 @@ impl Supervisor {
                 }
                 Action::Stop { attempt, grace, cause } => self.stop(attempt, grace, cause, out),
                 Action::Abandon { attempt } => {
+                    let name = self.attempts.get(attempt).map(|attempt| attempt.name.as_str());
+                    tracing::warn!(
+                        attempt = name,
+                        "an attempt is stopped, because the servers do not know it or have given it up"
+                    );
                     let grace = grace_of(&self.attempts, attempt);
                     self.attempts.update(attempt, |attempt| attempt.unwanted = true);
                     self.reports.withdraw(attempt);

@@ -98,7 +98,9 @@ fn true_reason(stop: Option<StopCause>, end: &End) -> EndReason {
     let by_itself = !end.stopped && !matches!(end.reason, EndReason::FailedSignal(_));
     match (stop, &end.reason) {
         (_, reason @ (EndReason::StartFailed(_) | EndReason::NodeLost)) => reason.clone(),
-        (None | Some(StopCause::Ordered), reason) => reason.clone(),
+        (None | Some(StopCause::Ordered | StopCause::Cancelled | StopCause::RunTimedOut), reason) => {
+            reason.clone()
+        }
         (Some(_), reason) if by_itself => reason.clone(),
         (Some(StopCause::TimedOut), _) => EndReason::TimedOut,
         (Some(StopCause::DiskExceeded), _) => EndReason::DiskExceeded,

@@ -6,7 +6,7 @@ mod run;
 use std::sync::Arc;
 
 use super::Change;
-use super::traces::task_key;
+use super::traces::{cancel_key, run_key, task_key};
 use crate::command::{AttemptReport, AttemptUpdate, Trace};
 use crate::id::{AttemptHandle, NodeHandle, StepHandle};
 use crate::model::{NodeState, Restore, TaskState};
@@ -26,7 +26,15 @@ impl Change<'_> {
         if self.state.tables.attempts.get(attempt).is_some() {
             self.replay(node, &trace);
         } else if let Some(step) = self.step_for(restore, &trace) {
-            self.adopt_in_step(restore, step, node, trace);
+            self.adopt_in_step(restore, step, node, Arc::clone(&trace));
+        }
+        // The cancel comes after the last trace of the run, so that what had succeeded counts.
+        if self.state.tables.latest_traces.get(&cancel_key(&trace)).is_some()
+            && self.waiting_trace(run_key(&trace)).is_none()
+            && let Some(run) = self.state.run_with_id(trace.labels.run)
+            && self.state.run(run).times_retried() == trace.retries()
+        {
+            self.cancel_run(run, Trace::CANCELLED_BY);
         }
         self.open_steps();
         (self.now, self.is_old_news) = (present, false);
@@ -38,7 +46,7 @@ impl Change<'_> {
             return;
         }
         if index > step.opened {
-            let lower = task_key(trace.labels.run, &trace.labels.task, Some(step.opened));
+            let lower = task_key(&trace, &trace.labels.task, Some(step.opened));
             match self.waiting_trace(lower) {
                 Some(lower) => self.adopt(restore, lower),
                 None => self.lose_next_index(handle, node),

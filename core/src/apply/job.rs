@@ -57,6 +57,11 @@ impl Change<'_> {
             let what = "changes of a schedule before its due instants are decided".into();
             return Err(Refusal::Full { what, limit: SUPERSEDED_MAX as u64 });
         }
+        if let Some(job) = known.filter(|_| self.state.stands_still()) {
+            let (version, spec) =
+                (self.state.job(job).version, Arc::clone(self.state.spec(self.state.job(job).spec)));
+            self.state.tables.earlier_specs.insert((job, version), spec);
+        }
         let (job, changed) = match (known, submit.spec) {
             (None, Some(spec)) => (self.add_job(tenant, &spec)?, true),
             (Some(job), Some(spec)) => (job, self.update_job(job, &spec)),

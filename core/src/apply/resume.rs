@@ -52,6 +52,7 @@ impl Change<'_> {
             self.adopt(&restore, first);
         }
         self.state.tables.latest_traces = Tables::new().latest_traces;
+        self.state.tables.earlier_specs = Tables::new().earlier_specs;
         let nodes = self.state.tables.nodes.iter().filter(|(_, node)| node.traces == NodeTraces::Received);
         for node in nodes.map(|(handle, _)| handle).collect::<Vec<_>>() {
             self.adopt_volumes(&restore, node);

@@ -6,7 +6,7 @@ use super::Change;
 use super::run_id::run_id;
 use crate::event::Event;
 use crate::hash;
-use crate::id::{JobHandle, RunHandle, RunId, StepHandle, TaskHandle};
+use crate::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
 use crate::job_spec::{Upon, Values};
 use crate::model::{Files, Run, RunCause, RunState, Step, StepState, TaskState, Timer};
 use crate::reason::EndReason;
@@ -55,17 +55,23 @@ impl Change<'_> {
             Some(earlier) => self.id_after(job, earlier),
             None => run_id(self.state, job, new.cause, new.nominal),
         };
-        self.make_run_with_id(id, job, new, state);
+        let record = self.state.job(job);
+        self.make_run_with_id(id, job, (record.spec, record.version), new, state);
         id
     }
 
-    pub(super) fn make_run_with_id(&mut self, id: RunId, job: JobHandle, new: NewRun, state: RunState) {
+    pub(super) fn make_run_with_id(
+        &mut self,
+        id: RunId,
+        job: JobHandle,
+        (spec, version): (SpecHandle, u64),
+        new: NewRun,
+        state: RunState,
+    ) {
         if self.state.knows_run(id) {
             return;
         }
         let NewRun { cause, nominal, params, follows, alone } = new;
-        let record = self.state.job(job);
-        let (spec, version) = (record.spec, record.version);
         self.state.retain_spec(spec);
         let tasks = Arc::clone(self.state.spec(spec));
         let steps = u16::try_from(tasks.tasks.len()).expect("a spec has at most 5,000 tasks");

@@ -5,15 +5,26 @@ use std::sync::Arc;
 use super::Change;
 use crate::command::{AttemptReport, Trace, Traces};
 use crate::hash;
-use crate::id::{AttemptHandle, JobHandle, NodeHandle, RunId};
+use crate::id::{AttemptHandle, JobHandle, NodeHandle};
 use crate::job_spec::Join;
 use crate::model::{NodeTraces, Restore, RestoreStage, RunCause};
 use crate::reply::{Refusal, Reply};
 use crate::time::Timestamp;
 
 /// The key of a task in the table of latest traces, or without `index` that of its whole step.
-pub(super) fn task_key(run: RunId, task: &str, index: Option<u32>) -> u128 {
-    hash::of(&(("task", run), (task, index)))
+/// The task is in the run of this trace, between the same two retries.
+pub(super) fn task_key(trace: &Trace, task: &str, index: Option<u32>) -> u128 {
+    hash::of(&(run_key(trace), (task, index)))
+}
+
+/// The key of the run of this trace, between two retries.
+pub(super) fn run_key(trace: &Trace) -> u128 {
+    hash::of(&("run", (trace.labels.run, trace.retries())))
+}
+
+/// This key is there if that run was cancelled.
+pub(super) fn cancel_key(trace: &Trace) -> u128 {
+    hash::of(&("cancelled", run_key(trace)))
 }
 
 /// The key of a run that follows other jobs, or without `nominal` that of all such runs of its job.
@@ -57,12 +68,16 @@ impl Change<'_> {
         if let Some(user) = trace.user {
             self.pass_user_id(user);
         }
-        match self.note_latest(task_key(labels.run, &labels.task, Some(labels.index)), handle) {
+        match self.note_latest(task_key(&trace, &labels.task, Some(labels.index)), handle) {
             Some(later) if later > handle => return,
             Some(earlier) => drop(self.state.tables.traces.remove(&earlier)),
             None => {}
         }
-        self.note_latest(task_key(labels.run, &labels.task, None), handle);
+        self.note_latest(task_key(&trace, &labels.task, None), handle);
+        self.note_latest(run_key(&trace), handle);
+        if trace.is_cancelled() {
+            self.note_latest(cancel_key(&trace), handle);
+        }
         if let Some(origin) = trace.origin.as_ref().filter(|origin| origin.cause == RunCause::After) {
             self.note_latest(follower_key(&labels.tenant, &labels.job, Some(origin.nominal)), handle);
             self.note_latest(follower_key(&labels.tenant, &labels.job, None), handle);
@@ -102,9 +117,14 @@ impl Change<'_> {
         }
         let job = self.state.job(job);
         let key = |nominal| follower_key(&self.state.tenant(job.tenant).name, &job.name, nominal);
+        let has_later = self.waiting_trace(key(None)).is_some();
+        // A job that the backup lacks may not have been there yet when the earlier job ended.
+        let is_new = self.state.restore().is_some_and(|restore| job.updated > restore.as_of);
         match self.state.spec(job.spec).after.as_ref().is_some_and(|after| after.join == Join::Latest) {
-            true => self.waiting_trace(key(None)).is_some(),
-            false => self.state.tables.latest_traces.get(&key(Some(nominal))).is_some(),
+            true => has_later,
+            false => {
+                (is_new && has_later) || self.state.tables.latest_traces.get(&key(Some(nominal))).is_some()
+            }
         }
     }
 }

@@ -86,6 +86,18 @@ pub struct Trace {
 canonical!(Trace { 1: attempt, 2: labels, 3: origin, 4: user, 5: update, 6: acknowledged });
 
 impl Trace {
+    /// Shown as the one who cancelled a run. The node does not know the name.
+    pub const CANCELLED_BY: &str = "somebody before the restore";
+
+    /// How often its run had begun again.
+    pub fn retries(&self) -> u32 {
+        self.origin.as_ref().map_or(0, |origin| origin.retries)
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        matches!(self.update, Some(AttemptUpdate::Ended { reason: EndReason::Cancelled(_), .. }))
+    }
+
     pub fn is_live(&self) -> bool {
         !matches!(self.update, Some(AttemptUpdate::Ended { .. }))
     }

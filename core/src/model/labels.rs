@@ -32,6 +32,17 @@ pub struct RunOrigin {
     pub follows: Option<RunId>,
     /// The size of the attempt's step.
     pub step_size: u32,
+    /// How often the run had begun again.
+    pub retries: u32,
 }
 
-canonical!(RunOrigin { 1: cause, 2: nominal, 3: version, 4: params, 5: alone, 6: follows, 7: step_size });
+canonical!(RunOrigin {
+    1: cause,
+    2: nominal,
+    3: version,
+    4: params,
+    5: alone,
+    6: follows,
+    7: step_size,
+    8: retries
+});

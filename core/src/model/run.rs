@@ -172,6 +172,11 @@ impl RunState {
 }
 
 impl Run {
+    /// How often the run has begun again.
+    pub fn times_retried(&self) -> u32 {
+        self.retries.as_ref().map_or(0, |retries| retries.count)
+    }
+
     /// The name of the run's directory on its nodes.
     pub fn dir_name(&self) -> String {
         match self.retries.as_ref().map_or(0, |retries| retries.new_dirs) {

@@ -94,7 +94,16 @@ impl<'a> Scene<'a> {
         let Run { cause, nominal, version, alone, .. } = *self.run;
         let params = self.run.params.as_deref().cloned().unwrap_or_default();
         let follows = self.run.follows.and_then(|run| self.state.tables().runs.get(run)).map(|run| run.id);
-        RunOrigin { cause, nominal, version, params, alone, follows, step_size: self.step.size }
+        RunOrigin {
+            cause,
+            nominal,
+            version,
+            params,
+            alone,
+            follows,
+            step_size: self.step.size,
+            retries: self.run.times_retried(),
+        }
     }
 
     /// Lets a value be missing if the program already runs. Its order then only says that it goes on. After a restore,

@@ -7,6 +7,7 @@ use crate::id::{
     AttemptHandle, ClassHandle, JobHandle, JournalId, NodeHandle, NoticeHandle, RequestId, ResourceHandle,
     RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
 };
+use crate::job_spec::JobSpec;
 use crate::model::{
     Attempt, Backfill, DeedRecord, DoneTask, Job, Node, Notice, Outcome, Outputs, Progress, Published,
     Removed, RequestClass, Run, RunSummary, Secret, SpecRecord, Step, Task, Tenant, Timer, Token, Upload,
@@ -154,12 +155,14 @@ tables! {
     72: deeds_of_rule: ColdTable<u64, DeedRecord>,
     73: deeds_of_work: ColdTable<u64, DeedRecord>,
     74: deeds_of_runs: ColdTable<u64, DeedRecord>,
-    /// Traces that are not adopted yet, with their nodes. Only the latest attempt of each task has one.
+    /// Traces that are not adopted yet, with their nodes. Only the latest attempt of each task has one, for each retry of its run.
     80: traces: ColdTable<AttemptHandle, (NodeHandle, Arc<Trace>)>,
     /// The latest trace of each task, step and run, by a hash of its names.
     81: latest_traces: ColdTable<u128, AttemptHandle>,
     /// Directories of volumes that a node has and the backup does not know. The node keeps them.
     82: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>>,
+    /// Versions of jobs that were replaced before the resume. Traces may be of them.
+    83: earlier_specs: ColdTable<(JobHandle, u64), Arc<JobSpec>>,
 }
 
 /// The reply to a request with a key.

@@ -27,6 +27,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         alone: true,
         follows: Some(RunId(6)),
         step_size: 7,
+        retries: 1,
     };
     let trace = Trace {
         attempt: AttemptHandle(8),

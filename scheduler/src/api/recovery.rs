@@ -129,9 +129,18 @@ fn forecast_of(state: &State, now: Timestamp) -> Option<v1::ForecastReply> {
             let tasks = tasks.into_iter().take(TASKS_OF_ROW_MAX).collect();
             v1::RunToRun { tenant, job, run: run.to_string(), nominal_ms: nominal.0, tasks }
         }),
-        strays: rows(forecast.strays, |((tenant, job), Stray { unknown, changed, stopped, dropped })| {
-            v1::StrayJob { tenant, job, unknown, changed, stopped, dropped }
-        }),
+        strays: rows(
+            forecast.strays,
+            |((tenant, job), Stray { unknown, changed, stopped, dropped, backfill })| v1::StrayJob {
+                tenant,
+                job,
+                unknown,
+                changed,
+                stopped,
+                dropped,
+                backfill,
+            },
+        ),
         unknown_volumes: rows(forecast.unknown_volumes, |(node, dir)| format!("{node}: {dir}")),
         cancelled_runs: rows(forecast.cancelled, |run| run.to_string()),
         tokens: rows(tokens, |name| name),

@@ -2,6 +2,7 @@ use berth_calendar::Plans;
 use berth_core::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_core::due;
 use berth_core::event::Event;
+use berth_core::explain::WAITS_FOR_RESUME;
 use berth_core::id::NodeHandle;
 use berth_core::model::{NodeState, Restore};
 use berth_core::placement::Planner;
@@ -68,6 +69,9 @@ pub(super) struct Duties {
 
 impl Duties {
     pub(super) fn new(lease: Millis, view: &View, now: Now) -> Duties {
+        if view.state.stands_still() {
+            tracing::warn!("{WAITS_FOR_RESUME}");
+        }
         Duties {
             leases: Leases::new(lease, &view.state, now.steady),
             silences: Silences::new(lease, &view.state, now.steady),

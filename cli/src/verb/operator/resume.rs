@@ -94,7 +94,7 @@ fn render(forecast: &ForecastReply) -> String {
     );
     section(
         forecast.cancelled_runs.len(),
-        "The former servers stopped tasks of these runs, which count as cancelled. `berth run retry` starts them again:",
+        "These runs were cancelled after the backup, and that counts:",
         lines(&forecast.cancelled_runs),
     );
     text
@@ -121,7 +121,8 @@ fn jobs(jobs: &[StrayJob]) -> String {
     for job in jobs {
         let why = match (job.unknown, job.changed) {
             (true, _) => "the backup does not have the job",
-            (false, true) => "the job was changed after the backup",
+            (false, true) => "the job was changed after the backup; its runs would go on with the older spec",
+            (false, false) if job.backfill => "a backfill began after the backup, and will not go on",
             (false, false) => "the tasks are over here, or not in the spec of their run",
         };
         table.row([

@@ -48,8 +48,15 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
     let cannot = |error: io::Error| {
         Failure::new(Exit::Other, None, format!("cannot write {}: {error}", path.display()))
     };
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+    if path == Path::new("-") || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(Failure::usage(format!("{} is not a plain file; name one", path.display())));
+    }
+    let is_other = |file: File| file.metadata().is_ok_and(|found| found.len() > 0) && !Backup::begins(file);
+    if File::open(path).is_ok_and(is_other) {
+        return Err(Failure::usage(format!(
+            "{} is there, and is no backup; name another file",
+            path.display()
+        )));
     }
     let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(dir).map_err(cannot)?;

@@ -1,5 +1,7 @@
 //! `berth operator transfer-leader`
 
+use std::time::Duration;
+
 use berth_client::api::MemberRole;
 use clap::Args;
 use serde_json::json;
@@ -7,6 +9,9 @@ use serde_json::json;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
+
+/// A new leader has heard of all live members within this time.
+const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct TransferLeader {
@@ -18,6 +23,10 @@ impl TransferLeader {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let mut fit = client.members().await?;
+        if fit.iter().any(|member| member.reachable != Some(true)) {
+            tokio::time::sleep(HEARD_WITHIN).await;
+            fit = client.members().await?;
+        }
         fit.retain(|member| member.role() == MemberRole::Voter && member.reachable == Some(true));
         let best = fit.iter().max_by_key(|member| member.match_index).map(|member| member.id);
         let to = self.id.or(best).ok_or_else(|| {

@@ -6,11 +6,11 @@ use crate::apply::Change;
 use crate::apply::run::NewRun;
 use crate::apply::task::End;
 use crate::apply::traces::task_key;
-use crate::command::{RetryRun, Trace};
+use crate::command::{MarkTask, RetryRun, Trace};
 use crate::id::{RunHandle, StepHandle, TaskHandle};
 use crate::job_spec::{Count, Trigger};
 use crate::model::{
-    Mark, Outcome, OutcomeKind, Restore, RunCause, RunOrigin, RunState, StepState, TaskState,
+    Job, Mark, Outcome, OutcomeKind, Restore, RunCause, RunOrigin, RunState, StepState, TaskState,
 };
 use crate::reason::EndReason;
 
@@ -33,7 +33,8 @@ impl Change<'_> {
             RunState::Waiting(_) => self.begin_run(run),
             RunState::Ended { at, .. }
                 if restore.stands_still()
-                    && (at <= restore.as_of || (at <= self.now && self.has_failed_before(step, trace))) =>
+                    && trace.retries() > record.times_retried()
+                    && at <= self.now.max(restore.as_of) =>
             {
                 self.retry_for(step, trace)
             }
@@ -52,10 +53,21 @@ impl Change<'_> {
 
     fn make_run_for(&mut self, trace: &Trace) -> Option<RunHandle> {
         let (labels, id) = (&trace.labels, trace.labels.run);
-        let RunOrigin { cause, nominal, params, alone, follows, .. } = trace.origin.clone()?;
+        let RunOrigin { cause, nominal, params, alone, follows, version, .. } = trace.origin.clone()?;
         let job = self.state.job_named(self.state.tenant_named(&labels.tenant)?, &labels.job)?;
         let follows = follows.and_then(|id| self.state.run_with_id(id));
-        self.make_run_with_id(id, job, NewRun { cause, nominal, params, follows, alone }, RunState::Active);
+        let new = NewRun { cause, nominal, params, follows, alone };
+        match self.state.tables.earlier_specs.get(&(job, version)).cloned() {
+            Some(earlier) => {
+                let spec = self.state.use_spec(&earlier);
+                self.make_run_with_id(id, job, (spec, version), new, RunState::Active);
+                self.state.release_spec(spec);
+            }
+            None => {
+                let Job { spec, version, .. } = *self.state.job(job);
+                self.make_run_with_id(id, job, (spec, version), new, RunState::Active);
+            }
+        }
         let run = self.state.run_with_id(id)?;
         if !matches!(cause, RunCause::Manual(_)) {
             self.keep_outcome(job, nominal, Outcome::new(OutcomeKind::Run(id)));
@@ -66,21 +78,31 @@ impl Change<'_> {
         Some(run)
     }
 
-    /// True if the step has failed, and the task of the trace has had earlier attempts in it.
-    fn has_failed_before(&self, step: StepHandle, trace: &Trace) -> bool {
-        let step = self.state.step(step);
-        step.state == StepState::Failed && trace.labels.index < step.opened && trace.labels.number > 1
-    }
-
-    /// Begins a run again that was over before the attempt began. A person must have asked for that.
-    fn retry_for(&mut self, step: StepHandle, trace: &Trace) {
-        let has_failed = self.state.step(step).state == StepState::Failed;
-        let from = if has_failed { Vec::new() } else { vec![trace.labels.task.clone()] };
+    /// Begins a run again, as a person must have done. This trace is the first one after that.
+    fn retry_for(&mut self, handle: StepHandle, trace: &Trace) {
+        let (step, run) = (self.state.step(handle).clone(), trace.labels.run);
         // No timer would continue before the next trace.
         let budget = std::mem::replace(&mut self.budget, usize::MAX);
         // After a refusal the run stays over, and the trace is dropped.
-        let _ = self.retry_run(&RetryRun { run: trace.labels.run, from, current: false, downstream: false });
+        if step.first_failure == Some(EndReason::UpstreamFailed) {
+            let spec = Arc::clone(self.state.spec(self.state.run(step.run).spec));
+            for before in &spec.tasks[usize::from(step.position)].after {
+                let (task, note) = (
+                    spec.tasks[usize::from(*before)].name.clone(),
+                    format!("`{}` began after it", trace.labels.task),
+                );
+                let _ = self.mark_task(&MarkTask { run, task, succeeded: true, note });
+            }
+        } else {
+            let from = Vec::from_iter((step.state != StepState::Failed).then(|| trace.labels.task.clone()));
+            let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false });
+        }
         self.budget = budget;
+        self.state.tables.runs.update(step.run, |run| {
+            if let Some(retries) = run.retries.as_mut().map(Arc::make_mut) {
+                retries.count = retries.count.max(trace.retries());
+            }
+        });
     }
 
     /// Opens a step that still waits, because the traces of the steps before it are missing.
@@ -97,7 +119,7 @@ impl Change<'_> {
         }
         let mut begun = vec![handle];
         while let Some(step) = begun.pop() {
-            for before in self.must_have_succeeded_before(step) {
+            for before in self.must_have_succeeded_before(step, trace) {
                 self.count_as_succeeded(before, &trace.labels.task);
                 begun.push(before);
             }
@@ -105,12 +127,12 @@ impl Change<'_> {
     }
 
     /// The steps that are not over and have no traces left, although this one could begin only after their success.
-    fn must_have_succeeded_before(&self, handle: StepHandle) -> Vec<StepHandle> {
+    fn must_have_succeeded_before(&self, handle: StepHandle, trace: &Trace) -> Vec<StepHandle> {
         let step = self.state.step(handle);
         let (run, spec) = (self.state.run(step.run), self.state.task_spec(step));
         let is_unknown = |before: &StepHandle| {
             let before = self.state.step(*before);
-            let key = task_key(run.id, &self.state.task_spec(before).name, None);
+            let key = task_key(trace, &self.state.task_spec(before).name, None);
             spec.trigger == Trigger::AllSuccess && !before.is_ended() && self.waiting_trace(key).is_none()
         };
         spec.after.iter().map(|place| run.step(*place)).filter(is_unknown).collect()

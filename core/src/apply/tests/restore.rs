@@ -9,10 +9,10 @@ use proptest::prelude::*;
 use self::former::Former;
 use super::cluster::{PlainCalendar, a_job, a_task, every, submit};
 use super::random;
-use crate::command::{Command, RetryRun};
+use crate::command::{Command, MarkTask, RetryRun};
 use crate::forecast::{self, Stray};
 use crate::id::{NodeHandle, TenantHandle};
-use crate::job_spec::{After, Count, JobSpec, Join, Notify, Overlap, Retry, TaskSpec, Upon};
+use crate::job_spec::{After, Count, JobSpec, Join, Notify, Overlap, Retry, TaskSpec, Trigger, Upon};
 use crate::model::{OutcomeKind, StepState};
 use crate::orders;
 use crate::reason::EndReason;
@@ -186,6 +186,55 @@ fn a_run_that_was_retried_after_the_backup_has_its_later_end() {
         former.finish(run, (0, 0), 1, OK);
         assert_eq!(former.restore(&[0, 1]).resumed().end_of(run), Some(OK));
     }
+}
+
+#[test]
+fn a_cancel_a_retry_and_a_mark_from_after_the_backup_count() {
+    for case in ["cancel", "retry", "mark"] {
+        let mut former = Former::new();
+        let last = TaskSpec { trigger: Trigger::AllDone, ..a_task("last", &[1]) };
+        let handle = former.cluster.run(a_job("j", vec![a_task("a", &[]), a_task("b", &[0]), last]));
+        let run = former.cluster.state.run(handle).id;
+        former.save();
+        if case == "cancel" {
+            let attempt = former.start(handle, (0, 0), 0);
+            former.cluster.ask(Command::CancelRun { run });
+            former.cluster.end(attempt, BAD);
+            former.write_journals();
+        } else {
+            former.finish(handle, (0, 0), 0, BAD);
+            former.finish(handle, (2, 0), 0, OK);
+            former.cluster.ask(match case {
+                "mark" => Command::MarkTask(MarkTask {
+                    run,
+                    task: "a".into(),
+                    succeeded: true,
+                    note: String::new(),
+                }),
+                _ => Command::RetryRun(RetryRun { run, from: Vec::new(), current: false, downstream: false }),
+            });
+            former.start(handle, (u16::from(case == "mark"), 0), 1);
+        }
+        let restored = former.restore(&[0, 1]).resumed();
+        let [was, is] = [&former.cluster, &restored].map(|cluster| {
+            [0, 1, 2]
+                .map(|place| cluster.state.step(cluster.step(handle, place)))
+                .map(|step| (step.state, step.live))
+        });
+        assert_eq!(was, is, "{case}");
+    }
+}
+
+#[test]
+fn a_run_keeps_its_version_when_a_newer_spec_is_applied_before_the_resume() {
+    let mut former = Former::new();
+    former.cluster.ask(submit(single("fan"), None));
+    former.save();
+    let run = former.cluster.run(single("fan"));
+    former.finish(run, (0, 0), 0, OK);
+    let mut restored = former.restore(&[0, 1]);
+    restored.ask(submit(fan_out(), None));
+    assert_eq!(restored.resumed().end_of(run), Some(OK));
 }
 
 #[test]
