@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::Change;
 use crate::event::Event;
 use crate::id::{AttemptHandle, NodeHandle};
-use crate::model::{Files, NodeTraces, Restore, RestoreStage, Volume};
+use crate::model::{Files, NodeTraces, Restore, RestoreStage, Timer, Volume};
 use crate::reply::{Refusal, Reply};
 use crate::state::Tables;
 
@@ -45,6 +45,11 @@ impl Change<'_> {
     /// After the last one, their nodes take orders again.
     pub(super) fn adopt_all(&mut self) -> Reply {
         let Some(restore) = self.state.restore().filter(Restore::adopts) else { return Reply::Done };
+        // A node that has lost its name goes with its last attempt, and a trace may end that one.
+        let nameless = self.state.tables.nodes.iter().filter(|(_, node)| !node.has_its_name());
+        for node in nameless.map(|(handle, _)| handle).collect::<Vec<_>>() {
+            self.arm(restore.as_of, Timer::Evacuate(node));
+        }
         while let Some(first) = self.first_trace() {
             if !self.spend() {
                 return Reply::Done;
