@@ -9,14 +9,14 @@ use super::Change;
 use super::traces::{cancel_key, run_key, task_key};
 use crate::command::{AttemptReport, AttemptUpdate, Trace};
 use crate::id::{AttemptHandle, NodeHandle, StepHandle};
-use crate::model::{NodeState, Restore, TaskState};
+use crate::model::{Restore, TaskState};
 
 impl Change<'_> {
     /// Takes one step towards the adoption of a trace. Tasks get their records in the order of their indexes, so the step
     /// may be about a lower index.
     pub(super) fn adopt(&mut self, restore: &Restore, attempt: AttemptHandle) {
         let Some((node, trace)) = self.state.tables.traces.remove(&attempt) else { return };
-        if self.state.tables.nodes.get(node).is_none_or(|node| node.state == NodeState::Dead) {
+        if self.state.tables.nodes.get(node).is_none() {
             return;
         }
         // It counts at the time when it happened. By the present time, its run may have reached its `timeout`.

@@ -62,6 +62,8 @@ impl Change<'_> {
         let Some(node) = self.state.tables.nodes.get(handle) else { return };
         let silent_for = match node.state {
             NodeState::Ready => return,
+            // Its traces may still wait, and what it has finished must count.
+            _ if self.state.stands_still() => return self.arm(self.now, Timer::Evacuate(handle)),
             NodeState::Dead => None,
             NodeState::Lost { .. } if planted(Bug::ImpatientGiveUp) => None,
             // While an outage is announced, nothing is given up here. The leader does that after the outage.

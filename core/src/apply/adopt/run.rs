@@ -94,7 +94,16 @@ impl Change<'_> {
                 let _ = self.mark_task(&MarkTask { run, task, succeeded: true, note });
             }
         } else {
-            let from = Vec::from_iter((step.state != StepState::Failed).then(|| trace.labels.task.clone()));
+            // Each task that had succeeded and has a trace was asked for, or comes after one that was.
+            let record = self.state.run(step.run);
+            let steps = record.step_handles().map(|step| self.state.step(step));
+            let names = steps
+                .filter(|step| step.state == StepState::Succeeded)
+                .map(|step| self.state.task_spec(step).name.clone());
+            let has_trace = |name: &String| {
+                *name == trace.labels.task || self.waiting_trace(task_key(trace, name, None)).is_some()
+            };
+            let from = names.filter(has_trace).collect();
             let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false });
         }
         self.budget = budget;
