@@ -1,0 +1,161 @@
+//! The section `[agent]`.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use berth_core::name::Named;
+use berth_core::resources::{CPU, MEMORY, NamedResources};
+use serde::{Deserialize, Serialize};
+
+use crate::local;
+use crate::span::Span;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Agent {
+    /// The node's name; `None` for the host's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    /// The servers, as HOST:PORT of their addresses for clients, or `unix:` and the path of a socket on this machine.
+    pub(crate) servers: Vec<String>,
+    /// The file with the agent's token, of the role `node`. Only the agent may read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// The address of `/metrics`.
+    pub(crate) metrics_listen: SocketAddr,
+    /// Holds the journal, the attempts and their logs.
+    pub(crate) data_dir: PathBuf,
+    /// How this new agent joins a cluster: what `berth operator join-token` has printed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) join: Option<String>,
+    /// A directory that other nodes see too. It holds the directories of runs; `None` puts them below
+    /// `data_dir`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_dir: Option<PathBuf>,
+    /// The name of the shared directory. Nodes with equal names share one directory.
+    pub(crate) shared_name: String,
+    /// The executors that the node offers: `exec`, `docker`, and `fake` for trying things out.
+    pub(crate) executors: Vec<String>,
+    /// The cores that the node offers, such as `4` or `500m`; `None` for those of the machine, less a
+    /// reserve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cpu: Option<String>,
+    /// The memory that the node offers, such as `1.5Gi`; `None` for that of the machine, less a reserve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) memory: Option<String>,
+    /// What else the node offers, such as `gpu`: a number, or the paths of devices, separated by commas. Each device is then
+    /// for one task at a time.
+    pub(crate) resources: BTreeMap<String, String>,
+    /// Facts about the node, such as `class`. They replace the machine's own facts of the same name.
+    pub(crate) attributes: BTreeMap<String, String>,
+    /// The control group of this agent below the mount; `None` for `berth-NAME`. Two agents on one machine
+    /// need different groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cgroup: Option<String>,
+    /// The socket of the Docker engine; `None` for that of `DOCKER_HOST`, or else the default one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) docker_socket: Option<String>,
+    /// The file with the logins for registries of images, in the form that `docker login` writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) registry_logins: Option<PathBuf>,
+    /// How long images that the agent has pulled are kept after their last use.
+    pub(crate) keep_images: Span,
+    /// The space that these images may take, such as `50Gi`. Those that were not used for the longest time go first.
+    pub(crate) image_space: String,
+    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tenant_disk: Option<String>,
+    /// The space that is held back for the others in case a tenant fills the disk, or `none`. `None` for a tenth of the disk,
+    /// and at most 1 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_reserve: Option<String>,
+    /// How long the logs of attempts that succeeded are kept.
+    pub(crate) keep_logs: Span,
+    /// How long the logs of attempts that failed are kept.
+    pub(crate) keep_failed_logs: Span,
+    /// Allows metrics on addresses that other machines can reach.
+    pub(crate) insecure: bool,
+}
+
+impl Default for Agent {
+    fn default() -> Agent {
+        Agent {
+            name: None,
+            servers: vec![local::address(&local::own_socket())],
+            token_file: None,
+            join: None,
+            metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
+            data_dir: "/var/lib/berth/agent".into(),
+            shared_dir: None,
+            shared_name: "shared".to_owned(),
+            executors: vec!["exec".to_owned(), "docker".to_owned()],
+            cpu: None,
+            memory: None,
+            resources: BTreeMap::new(),
+            attributes: BTreeMap::new(),
+            cgroup: None,
+            docker_socket: None,
+            registry_logins: None,
+            keep_images: Span::from_secs(14 * 24 * 3600),
+            image_space: "50Gi".to_owned(),
+            tenant_disk: None,
+            disk_reserve: None,
+            keep_logs: Span::from_secs(7 * 24 * 3600),
+            keep_failed_logs: Span::from_secs(30 * 24 * 3600),
+            insecure: false,
+        }
+    }
+}
+
+impl Agent {
+    /// The offered CPU in thousandths of a core; `None` if it is not set.
+    pub(crate) fn cpu_milli(&self) -> Result<Option<u64>, String> {
+        offered(CPU, self.cpu.as_deref())
+    }
+
+    pub(crate) fn tenant_disk_bytes(&self) -> Result<Option<u64>, String> {
+        offered(MEMORY, self.tenant_disk.as_deref())
+    }
+
+    pub(crate) fn disk_reserve_bytes(&self) -> Result<Option<u64>, String> {
+        let text = self.disk_reserve.as_deref();
+        if text == Some("none") { Ok(Some(0)) } else { offered(MEMORY, text) }
+    }
+
+    /// The bytes that images may take.
+    pub(crate) fn image_bytes(&self) -> Result<u64, String> {
+        berth_spec::parse_amount(MEMORY, &self.image_space).map_err(|error| error.to_string())
+    }
+
+    /// The other resources that the node offers, in thousandths, and the devices that some of them are.
+    pub(crate) fn other_resources(&self) -> Result<(NamedResources, BTreeMap<String, Vec<String>>), String> {
+        let (mut amounts, mut devices) = (NamedResources::new(), BTreeMap::new());
+        for (name, value) in &self.resources {
+            if [CPU, MEMORY].contains(&name.as_str()) || !Named::Resource.fits(name) {
+                return Err(format!("`{name}` cannot be set here"));
+            }
+            let amount = if value.starts_with('/') {
+                let paths: Vec<String> = value.split(',').map(|path| path.trim().to_owned()).collect();
+                let count = paths.len() as u64 * 1000;
+                devices.insert(name.clone(), paths);
+                count
+            } else {
+                berth_spec::parse_amount(name, value).map_err(|error| error.to_string())?
+            };
+            amounts.insert(name.clone(), amount);
+        }
+        Ok((amounts, devices))
+    }
+
+    /// The offered memory in bytes; `None` if it is not set.
+    pub(crate) fn memory_bytes(&self) -> Result<Option<u64>, String> {
+        offered(MEMORY, self.memory.as_deref())
+    }
+}
+
+fn offered(resource: &str, text: Option<&str>) -> Result<Option<u64>, String> {
+    text.map(|text| berth_spec::parse_amount(resource, text.trim()))
+        .transpose()
+        .map_err(|error| error.to_string())
+}

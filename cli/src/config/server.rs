@@ -1,0 +1,118 @@
+//! The section `[server]`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use berth_scheduler::config::KEYS;
+use serde::{Deserialize, Serialize};
+
+use crate::joining::JoinWord;
+use crate::local;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Server {
+    /// The address for clients and agents.
+    pub(crate) listen: SocketAddr,
+    /// The socket for the users of this machine. There, root and the server's own user need no token.
+    pub(crate) socket: PathBuf,
+    /// The address for peers.
+    pub(crate) peer_listen: SocketAddr,
+    /// The address of `/metrics`.
+    pub(crate) metrics_listen: SocketAddr,
+    /// The address that clients should use instead of `listen`, as host:port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<String>,
+    /// Holds the log and the snapshots.
+    pub(crate) data_dir: PathBuf,
+    /// The name of the cluster. The cluster's id is computed from the name when the cluster starts for the
+    /// first time.
+    pub(crate) cluster: String,
+    /// The id of this member.
+    pub(crate) id: u64,
+    /// The first members, as `ID=HOST:PORT` of their addresses for peers. Empty for a cluster with only this
+    /// member.
+    pub(crate) members: Vec<String>,
+    /// How this new server joins a cluster: what `berth operator join-token` has printed. For a cluster without keys, its id, as
+    /// printed by `berth operator add`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) join: Option<String>,
+    /// Lets everyone who reaches the server do everything, and allows addresses that other machines can reach.
+    pub(crate) insecure: bool,
+    /// Makes keys for a cluster that was begun without any. One of its servers does that.
+    pub(crate) make_keys: bool,
+    /// The file that says where messages to people go. It has secrets, and only the server may read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) channels: Option<PathBuf>,
+    /// The address of the page and of REST; `None` for 127.0.0.1:7080, if that is free.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_listen: Option<SocketAddr>,
+    /// The address of the page in browsers and in the links of messages, such as `https://berth.example.org`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_url: Option<String>,
+    /// The PEM files with a certificate that browsers trust, and with its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) page_key: Option<PathBuf>,
+}
+
+impl Server {
+    /// Whether the server has keys, or gets some at its start.
+    pub(crate) fn encrypts(&self) -> bool {
+        let joins = self.join.as_deref().is_none_or(|join| JoinWord::parse(join).is_some());
+        self.make_keys || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
+    }
+}
+
+impl Default for Server {
+    fn default() -> Server {
+        Server {
+            listen: (Ipv4Addr::LOCALHOST, 7070).into(),
+            socket: local::own_socket(),
+            peer_listen: (Ipv4Addr::LOCALHOST, 7071).into(),
+            metrics_listen: (Ipv4Addr::LOCALHOST, 7072).into(),
+            advertise: None,
+            data_dir: "/var/lib/berth/server".into(),
+            cluster: "berth".to_owned(),
+            id: 1,
+            members: Vec::new(),
+            join: None,
+            insecure: false,
+            make_keys: false,
+            channels: None,
+            page_listen: None,
+            page_url: None,
+            page_certificate: None,
+            page_key: None,
+        }
+    }
+}
+
+/// The first members with their addresses for peers.
+pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
+    if server.members.is_empty() {
+        return Ok(vec![(server.id, server.peer_listen.to_string())]);
+    }
+    let mut members = Vec::new();
+    for text in &server.members {
+        let wrong = || format!("`{text}` is not ID=HOST:PORT, such as 1=10.0.0.1:7071");
+        let (id, address) = text.split_once('=').ok_or_else(wrong)?;
+        let id: u64 = id.trim().parse().ok().filter(|&id| id > 0).ok_or_else(wrong)?;
+        let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
+        if host.is_empty() || port.parse::<u16>().is_err() {
+            return Err(wrong());
+        }
+        if members.iter().any(|(other, known): &(u64, String)| *other == id || known == address) {
+            return Err(format!("`{text}` repeats an id or an address"));
+        }
+        members.push((id, address.to_owned()));
+    }
+    if ![1, 3, 5].contains(&members.len()) && server.join.is_none() {
+        return Err(format!("a cluster begins with 1, 3 or 5 members, not {}", members.len()));
+    }
+    if server.join.is_none() && !members.iter().any(|(id, _)| *id == server.id) {
+        return Err(format!("this member, {}, is not among them", server.id));
+    }
+    Ok(members)
+}

@@ -1,0 +1,79 @@
+
+use super::*;
+
+fn loaded(flags: Vec<Flag>) -> Result<Loaded<Tree>, config::Error> {
+    loaded_with(&[], flags)
+}
+
+fn loaded_with(env: &[(&str, &str)], flags: Vec<Flag>) -> Result<Loaded<Tree>, config::Error> {
+    let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let loaded = config::load::<Tree>(None, env, flags)?;
+    config::Error::from_problems(problems(&loaded))?;
+    Ok(loaded)
+}
+
+#[test]
+fn the_defaults_are_valid_and_every_flag_has_a_key() {
+    loaded(Vec::new()).unwrap();
+    let members =
+        Flag::new("server.members", "--member", "1=127.0.0.1:7071,2=127.0.0.1:7171,3=127.0.0.1:7271");
+    let loaded = loaded(vec![members, Flag::new("server.id", "--id", 2)]).unwrap();
+    assert_eq!(super::members(&loaded.value.server).unwrap().len(), 3);
+}
+
+#[test]
+fn a_listener_that_others_reach_is_refused_without_insecure() {
+    let listen = || Flag::new("server.listen", "--listen", "0.0.0.0:7070");
+    // A new cluster has keys, and one that is begun with a list of members has none.
+    let members =
+        || Flag::new("server.members", "--member", "1=10.0.0.1:7071,2=10.0.0.2:7071,3=10.0.0.3:7071");
+    let text = loaded(vec![listen(), members()]).unwrap_err().to_string();
+    assert!(text.contains("--insecure") && text.contains("--listen"), "{text}");
+    loaded(vec![listen(), members(), Flag::new("server.insecure", "--insecure", true)]).unwrap();
+    loaded(vec![listen()]).unwrap();
+}
+
+#[test]
+fn the_sample_file_is_valid_with_and_without_its_examples() {
+    let sample = include_str!("../../../dist/berth.toml");
+    let uncommented = |line: &str| {
+        let setting = line.strip_prefix("# ").filter(|line| {
+            line.split_once(" = ")
+                .is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase() || c == '_'))
+        });
+        setting.unwrap_or(line).to_owned()
+    };
+    let all: Vec<String> = sample.lines().map(uncommented).collect();
+    assert!(all.iter().any(|line| line == "cpu = \"6\""));
+    for text in [sample.to_owned(), all.join("\n")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        let loaded = config::load::<Tree>(Some(file.path()), std::iter::empty(), Vec::new()).unwrap();
+        config::Error::from_problems(problems(&loaded)).unwrap();
+    }
+}
+
+#[test]
+fn the_servers_of_an_agent_come_from_the_flag_or_the_variable_of_clients() {
+    let env = [("BERTH_SERVER", "a:7070,b:7070")];
+    let found = loaded_with(&env, Vec::new()).unwrap();
+    assert_eq!(found.value.agent.servers, ["a:7070", "b:7070"]);
+    assert_eq!(found.origin("agent.servers").to_string(), "from env BERTH_SERVER");
+    let flag = Flag::new("agent.servers", "--server", "c:7070");
+    assert_eq!(loaded_with(&env, vec![flag]).unwrap().value.agent.servers, ["c:7070"]);
+}
+
+#[test]
+fn an_agent_takes_amounts_as_they_are_shown() {
+    let agent =
+        |memory: &str| loaded(vec![Flag::new("agent.memory", "memory", memory)]).map(|l| l.value.agent);
+    assert_eq!(agent("1.5Gi").unwrap().memory_bytes(), Ok(Some(3 << 29)));
+    assert!(agent("1.5").unwrap_err().to_string().contains("512Mi"));
+}
+
+#[test]
+fn a_list_of_members_that_cannot_be_is_refused() {
+    for wrong in ["1=a", "x=a:1", "1=a:1,2=b:1", "2=a:1", "1=a:1,1=b:1,3=c:1"] {
+        assert!(loaded(vec![Flag::new("server.members", "--member", wrong)]).is_err(), "{wrong}");
+    }
+}
