@@ -41,7 +41,7 @@ use crate::inventory::{Capacity, Inventory, SharedDir};
 use crate::journal;
 use crate::performer::{Paths, Performer};
 use crate::retention::Retention;
-use crate::supervisor::{self, Figures, Input, Located, Opened};
+use crate::supervisor::{self, Figures, Input, Located, Opened, Writers};
 use budgets::Budgets;
 use contact::ContactFile;
 use driver::Driver;
@@ -62,6 +62,7 @@ mod restored;
 mod run_dirs;
 mod seat;
 mod secrets;
+mod shipping;
 mod visits;
 
 /// The most events of executors, and the most other requests, that wait in a queue. When it is full, senders
@@ -154,6 +155,7 @@ enum Request {
     /// The performer has finished a batch of effects, with these answers.
     Performed(Vec<Answer>),
     Locate(AttemptHandle, oneshot::Sender<Option<Located>>),
+    Writers(u64, oneshot::Sender<Writers>),
     Figures(oneshot::Sender<Figures>),
     /// The disk needs a look within this time.
     Upkeep(Duration),
@@ -177,6 +179,12 @@ impl AgentHandle {
     pub async fn figures(&self) -> Option<Figures> {
         let (answer, answered) = oneshot::channel();
         self.requests.send(Request::Figures(answer)).await.ok()?;
+        answered.await.ok()
+    }
+
+    async fn writers(&self, turn: u64) -> Option<Writers> {
+        let (answer, answered) = oneshot::channel();
+        self.requests.send(Request::Writers(turn, answer)).await.ok()?;
         answered.await.ok()
     }
 
@@ -307,6 +315,7 @@ pub fn start(mut config: Config, mut parts: Parts, tasks: &Tasks) -> Result<Agen
         contact,
         run_dirs,
         budgets: Arc::new(Mutex::new(budgets)),
+        shipping: shipping::start(config.node.clone(), handle.clone(), tasks),
         config,
         reception: Reception::new(handle.clone(), hosts, inventory.run_dirs),
         meters: meters::Meters::new(&parts.registry),

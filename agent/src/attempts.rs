@@ -45,7 +45,10 @@ pub struct Forgotten {
 #[derive(Debug, Default)]
 pub struct Attempts {
     known: BTreeMap<AttemptHandle, Attempt>,
-    forgotten: BTreeMap<AttemptHandle, Forgotten>,
+    /// Each with its turn: the number of attempts that this process has forgotten before it.
+    forgotten: BTreeMap<AttemptHandle, (Forgotten, u64)>,
+    turns: BTreeMap<u64, AttemptHandle>,
+    next_turn: u64,
     /// The forgotten attempts by age, those that succeeded first.
     ages: BTreeSet<(bool, Timestamp, AttemptHandle)>,
     names: BTreeSet<String>,
@@ -103,7 +106,7 @@ impl Attempts {
 
     /// Returns an attempt of which only the logs are left.
     pub fn forgotten(&self, attempt: AttemptHandle) -> Option<&Forgotten> {
-        self.forgotten.get(&attempt)
+        self.forgotten.get(&attempt).map(|(forgotten, _)| forgotten)
     }
 
     /// All attempts that are not forgotten.
@@ -155,12 +158,15 @@ impl Attempts {
     pub fn insert_forgotten(&mut self, handle: AttemptHandle, forgotten: Forgotten) {
         self.ages.insert((forgotten.failed, forgotten.at, handle));
         self.names.insert(forgotten.name.clone());
-        self.forgotten.insert(handle, forgotten);
+        self.forgotten.insert(handle, (forgotten, self.next_turn));
+        self.turns.insert(self.next_turn, handle);
+        self.next_turn += 1;
     }
 
     /// Removes an attempt of which only the logs were left, and returns it.
     pub fn take_forgotten(&mut self, handle: AttemptHandle) -> Option<Forgotten> {
-        let forgotten = self.forgotten.remove(&handle)?;
+        let (forgotten, turn) = self.forgotten.remove(&handle)?;
+        self.turns.remove(&turn);
         self.ages.remove(&(forgotten.failed, forgotten.at, handle));
         self.names.remove(&forgotten.name);
         Some(forgotten)
@@ -170,6 +176,11 @@ impl Attempts {
     /// before those that failed.
     pub fn forgotten_in_order(&self) -> impl ExactSizeIterator<Item = AttemptHandle> {
         self.ages.iter().map(|&(_, _, attempt)| attempt)
+    }
+
+    /// The attempts that were forgotten from a turn on, and the turn of the next one.
+    pub fn forgotten_since(&self, turn: u64) -> (impl Iterator<Item = AttemptHandle>, u64) {
+        (self.turns.range(turn..).map(|(_, attempt)| *attempt), self.next_turn)
     }
 
     /// The forgotten attempts that succeeded, or those that failed, oldest first.

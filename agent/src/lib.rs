@@ -44,6 +44,7 @@ pub mod supervisor;
 
 pub mod inventory;
 pub mod logs;
+mod shipper;
 pub mod task_files;
 
 pub mod agent;

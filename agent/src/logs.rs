@@ -20,7 +20,7 @@ use reading::{Reading, Turn};
 
 mod reading;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// The most logs that are read at the same time.
 pub const OPEN_MAX: usize = 256;

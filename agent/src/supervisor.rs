@@ -18,7 +18,7 @@ use berth_core::job_spec::ExecutorKind;
 use berth_core::model::NodeFacts;
 use berth_core::time::Millis;
 
-pub use border::{Config, Figures, Input, Located, Output};
+pub use border::{Config, Figures, Input, Located, Output, Writers};
 pub(crate) use budgeting::DiskUsers;
 pub use opening::Opened;
 
@@ -192,6 +192,15 @@ impl Supervisor {
             (None, None) => return None,
         };
         Some(Located { name: name.clone(), dir: self.dir(name), kind, over })
+    }
+
+    /// All attempts but those that were forgotten before the look that returned `turn`; 0 for the first look.
+    pub fn writers(&self, turn: u64) -> Writers {
+        let (forgotten, turn) = self.attempts.forgotten_since(turn);
+        // The directory of an attempt that is not kept may belong to another one with the same name.
+        let kept = self.attempts.iter().filter(|(_, attempt)| attempt.kept).map(|(handle, _)| handle);
+        let located = forgotten.chain(kept).filter_map(|handle| Some((handle, self.locate(handle)?)));
+        Writers { attempts: located.collect(), turn }
     }
 
     /// The directories of live attempts with a limit on the disk, for [`Input::OnDisk`].

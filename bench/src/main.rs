@@ -9,6 +9,7 @@
 //!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
 //!   fires      1,000 jobs that start each second, through a cluster of processes
 //!   copies     1 GiB in one file, and small files, beside `cp`
+//!   search     5 GB of logs into the index, and searches in them, beside reading all of them
 //!   footprint  the size of the binary, and the memory of an idle server and agent
 //!   all        all of them in a short form: one table, beside the ratios in docs/benchmarks.md
 //! ```
@@ -41,6 +42,8 @@ mod fires;
 
 mod copies;
 
+mod search;
+
 mod footprint;
 
 mod page;
@@ -57,7 +60,7 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 8] = [
+const BENCHMARKS: [(&str, Benchmark); 9] = [
     ("state", state::run),
     ("time", time::run),
     ("log", log::run),
@@ -65,6 +68,7 @@ const BENCHMARKS: [(&str, Benchmark); 8] = [
     ("array", array::run),
     ("fires", fires::run),
     ("copies", copies::run),
+    ("search", search::run),
     ("footprint", footprint::run),
 ];
 

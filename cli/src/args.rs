@@ -5,7 +5,8 @@ use clap::{Parser, Subcommand};
 use crate::global::Global;
 use crate::verb::{
     agent, audit, config, connection, context, cp, dev, exec, explain, import, job, login, logs, node,
-    notify, operator, progress, run, schedule, secret, server, tenant, token, top, transfer, ui, volume,
+    notify, operator, progress, run, schedule, search, secret, server, tenant, token, top, transfer, ui,
+    volume,
 };
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
@@ -37,6 +38,8 @@ pub(crate) enum Command {
     Run(run::Run),
     /// Show what tasks wrote
     Logs(logs::Logs),
+    /// Find lines in the output of all tasks, in events, errors and the audit
+    Search(search::Search),
     /// Run a program beside a task: as its user, with its files and network, within its limits
     Exec(exec::Exec),
     /// Watch what running tasks use

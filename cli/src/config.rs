@@ -80,6 +80,9 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     ] {
         blame(key, listen::check(what, address, insecure).err().map(|error| error.to_string()));
     }
+    if let Err((key, why)) = server.logs() {
+        blame(key, Some(why));
+    }
     blame("server.members", members(server).err());
     blame("server.id", (server.id == 0).then(|| "ids of members count from 1".to_owned()));
     let alone = server.members.is_empty() && server.join.is_none() && !server.data_dir.join(KEYS).exists();

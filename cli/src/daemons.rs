@@ -105,6 +105,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         pace: Pace::default(),
         channels: config.channels.clone(),
         page_url: config.page_url.clone(),
+        logs: config.logs().map_err(|(key, why)| Failure::usage(format!("{key}: {why}")))?,
     };
     let server =
         Server::start(settings, tasks, &registry, &health).await.map_err(|error| cannot("server", &error))?;

@@ -41,6 +41,7 @@ async fn perform(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Transfer(transfer) => Box::pin(transfer.run(session)).await,
         Command::Run(run) => Box::pin(run.run(session)).await,
         Command::Logs(logs) => Box::pin(logs.run(session)).await,
+        Command::Search(search) => Box::pin(search.run(session)).await,
         Command::Exec(exec) => Box::pin(exec.run(session)).await,
         Command::Top(top) => Box::pin(top.run(session)).await,
         Command::Ui(ui) => Box::pin(ui.run(session)).await,

@@ -20,6 +20,7 @@ pub(crate) mod operator;
 pub(crate) mod progress;
 pub(crate) mod run;
 pub(crate) mod schedule;
+pub(crate) mod search;
 pub(crate) mod secret;
 pub(crate) mod server;
 pub(crate) mod tenant;

@@ -6,6 +6,7 @@ pub(crate) mod notice;
 pub(crate) mod operator;
 pub(crate) mod progress;
 pub(crate) mod run;
+pub(crate) mod search;
 pub(crate) mod task;
 pub(crate) mod tenant;
 pub(crate) mod usage;

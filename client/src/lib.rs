@@ -66,6 +66,7 @@ mod operator;
 mod recovery;
 mod runs;
 mod audit;
+mod search;
 mod secrets;
 mod tenants;
 mod tokens;

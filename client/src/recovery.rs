@@ -1,8 +1,12 @@
 //! For operators: backups, and the way back to work after a restore.
 
+use std::collections::BTreeMap;
+
+use berth_proto::v1::packs_client::PacksClient;
 use berth_proto::v1::recovery_client::RecoveryClient;
 use berth_proto::v1::{
-    ForecastReply, ForecastRequest, ResumeRequest, SaveSnapshotRequest, SnapshotPiece, TransferLeaderRequest,
+    ForecastReply, ForecastRequest, ListPacksRequest, ReadPackRequest, ResumeRequest, SaveSnapshotRequest,
+    SnapshotPiece, TransferLeaderRequest,
 };
 use tonic::Streaming;
 
@@ -31,6 +35,25 @@ impl Client {
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         let request = SaveSnapshotRequest { stale_ok: self.stale_ok() };
         self.read(call!(RecoveryClient::save_snapshot, request)).await.map(Snapshot)
+    }
+
+    /// The files in which a server keeps the logs of tasks, with their lengths. They only grow.
+    pub async fn packs(&self) -> Result<BTreeMap<String, u32>, Error> {
+        let (mut lengths, mut request) = (BTreeMap::new(), ListPacksRequest::default());
+        loop {
+            let reply = self.read(call!(PacksClient::list, request)).await?;
+            lengths.extend(reply.lengths);
+            if !reply.more {
+                return Ok(lengths);
+            }
+            request.cursor = reply.cursor;
+        }
+    }
+
+    /// The next chunks of such a file, for a copy of this length; none at its end.
+    pub async fn read_pack(&self, name: &str, offset: u32) -> Result<Vec<Vec<u8>>, Error> {
+        let request = ReadPackRequest { name: name.to_owned(), offset };
+        Ok(self.read(call!(PacksClient::read, request)).await?.chunks.into_iter().map(Into::into).collect())
     }
 
     /// What [`Client::resume`] would do now.

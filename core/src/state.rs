@@ -268,6 +268,21 @@ impl State {
         std::iter::once(step.task(index)).chain(earlier).find_map(|task| self.tables.done_tasks.get(task))
     }
 
+    /// The attempt of a task with this number, or the latest one, with its number and its node.
+    pub fn attempt_numbered(
+        &self,
+        step: &Step,
+        index: u32,
+        number: Option<u32>,
+    ) -> Option<(AttemptHandle, u32, NodeHandle)> {
+        let record = |handle| Some((handle, self.tables.attempts.get(handle)?));
+        let latest = self.latest_attempt(step, index).and_then(record);
+        let all = std::iter::successors(latest, |(_, attempt)| record(attempt.previous.get()?));
+        let done = self.done_task(step, index).map(|done| (done.attempt, 1, done.node));
+        let mut all = all.map(|(handle, attempt)| (handle, attempt.number, attempt.node)).chain(done);
+        all.find(|(_, found, _)| number.is_none_or(|number| number == *found))
+    }
+
     /// Returns the task with this index from before the step was retried, if it has a record.
     pub(crate) fn earlier_task(&self, step: &Step, index: u32) -> Option<&Task> {
         let mut newest_first = step.earlier_tasks().iter().rev();

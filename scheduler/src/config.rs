@@ -9,6 +9,7 @@ use berth_replica::config::Settings;
 use berth_replica::membership::MemberId;
 
 use crate::leader;
+use crate::log_store;
 use crate::rates::Pace;
 
 #[derive(Debug, Clone)]
@@ -40,6 +41,8 @@ pub struct Config {
     pub channels: Option<PathBuf>,
     /// The address of the page, such as `https://berth.example.org`. With it, messages to people have links.
     pub page_url: Option<String>,
+    /// How much of the output of tasks the server keeps.
+    pub logs: log_store::Config,
 }
 
 /// How a new data directory becomes a member's directory.

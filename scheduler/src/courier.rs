@@ -177,8 +177,8 @@ impl Courier {
                 _ => Witness::first_of,
             };
             let witness = notice.news.run().and_then(|run| find(state, run));
-            let attempt = witness.as_ref().map(Witness::attempt);
-            let mask = attempt.map(|attempt| Mask::of(state, attempt, self.vault.as_deref()));
+            let run = notice.news.run().and_then(|run| state.run_with_id(run));
+            let mask = run.map(|run| Mask::of(state, run, self.vault.as_deref()));
             (witness, mask.unwrap_or_default(), state.tables().header.cluster_epoch)
         };
         if let Some(witness) = &mut witness {

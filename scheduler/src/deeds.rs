@@ -158,6 +158,26 @@ pub(crate) fn of_run(
     Deed { kind: DeedKind::Run, ..deed(tenant, action, &run.to_string(), lines) }
 }
 
+/// What the object of a deed names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Object<'a> {
+    Job,
+    Run { job: &'a str },
+    Node,
+}
+
+/// Reads that from the words that this module writes; `None` for tenants, tokens and the like.
+pub(crate) fn object_of(deed: &Deed) -> Option<Object<'_>> {
+    match (deed.action.as_str(), deed.action.rsplit(' ').next()?) {
+        ("start run", _) | (_, "job" | "backfill") => Some(Object::Job),
+        (_, "run" | "task" | "exec") => {
+            Some(Object::Run { job: deed.difference.first()?.strip_prefix("job ")? })
+        }
+        (_, "node") => Some(Object::Node),
+        _ => None,
+    }
+}
+
 fn submitted(state: &State, submit: &Submit) -> Option<Deed> {
     let Submit { tenant, job, spec, start, .. } = submit;
     let known = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));

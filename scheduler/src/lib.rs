@@ -17,6 +17,7 @@ mod disk_space;
 mod admission;
 pub mod rates;
 
+pub mod pack_offer;
 pub mod log;
 
 mod addresses;
@@ -28,6 +29,7 @@ pub mod log_hub;
 pub mod known_agents;
 pub mod vault;
 pub mod visits;
+pub mod log_store;
 
 pub mod courier;
 

@@ -1,9 +1,10 @@
 //! Encrypts the secrets of tenants before they enter the log, and decrypts them for nodes that run their tasks.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::ops::Range;
+use std::{fmt, iter};
 
-use berth_core::id::AttemptHandle;
+use berth_core::id::RunHandle;
 use berth_core::state::State;
 use berth_core::upload::Bytes;
 use berth_tls::Keys;
@@ -109,12 +110,10 @@ pub(crate) struct Mask {
 const HIDDEN_MIN: usize = 4;
 
 impl Mask {
-    /// Hides the secrets of the attempt's tenant that its job names.
-    pub(crate) fn of(state: &State, attempt: AttemptHandle, vault: Option<&Vault>) -> Mask {
-        let attempt = state.tables().attempts.get(attempt);
-        let task = attempt.and_then(|attempt| state.tables().tasks.get(attempt.task));
-        let Some((task, vault)) = task.zip(vault) else { return Mask::default() };
-        let run = state.run(state.step(task.step).run);
+    /// Hides the secrets that the spec of a run names.
+    pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
+        let Some(vault) = vault else { return Mask::default() };
+        let run = state.run(run);
         let owner = state.job(run.job).tenant;
         let tenant = &state.tenant(owner).name;
         let names = state.spec(run.spec).tasks.iter().flat_map(|task| task.secrets());
@@ -124,7 +123,7 @@ impl Mask {
             Some((name, secret))
         });
         let sealed = known.flat_map(|(name, secret)| {
-            std::iter::once(&secret.sealed).chain(&secret.earlier).map(move |sealed| (name.clone(), sealed))
+            iter::once(&secret.sealed).chain(&secret.earlier).map(move |sealed| (name.clone(), sealed))
         });
         Mask::new(sealed.filter_map(|(name, sealed)| vault.open(tenant, &name, sealed)))
     }
@@ -145,18 +144,38 @@ impl Mask {
 
     /// Hides all values within these bytes.
     pub(crate) fn hide(&self, bytes: &mut [u8]) {
-        let found: Vec<(usize, usize)> = self
-            .values
-            .iter()
-            .flat_map(|value| {
-                let windows = bytes.windows(value.len()).enumerate();
-                windows.filter(move |(_, window)| window == value).map(move |(at, _)| (at, at + value.len()))
-            })
-            .collect();
         // They may overlap, so all are found before one is hidden.
-        for (from, to) in found {
-            bytes[from..to].fill(b'*');
+        for found in self.find(bytes) {
+            bytes[found].fill(b'*');
         }
+    }
+
+    /// How many of these bytes can be hidden now, if the rest of their stream is hidden later and without them. The cut
+    /// goes through no value, and through nothing that may become one.
+    pub(crate) fn safe_length(&self, bytes: &[u8]) -> usize {
+        let mut found = self.find(bytes);
+        found.sort_by_key(|found| found.start);
+        let before = |cut: usize, found: &Range<usize>| if found.contains(&cut) { found.start } else { cut };
+        found.iter().rfold(bytes.len() - self.open_end(bytes), before)
+    }
+
+    fn find(&self, bytes: &[u8]) -> Vec<Range<usize>> {
+        let mut found = Vec::new();
+        for value in &self.values {
+            let finder = memchr::memmem::Finder::new(value);
+            let starts =
+                iter::successors(finder.find(bytes), |at| Some(at + 1 + finder.find(&bytes[at + 1..])?));
+            found.extend(starts.map(|at| at..at + value.len()));
+        }
+        found
+    }
+
+    /// How many bytes at the end may begin a value.
+    fn open_end(&self, bytes: &[u8]) -> usize {
+        let begins = |length: &usize| {
+            self.values.iter().any(|value| value.starts_with(&bytes[bytes.len() - length..]))
+        };
+        (1..=self.reach().min(bytes.len())).rev().find(begins).unwrap_or(0)
     }
 
     /// So many bytes before a place decide whether what is there belongs to a value.
@@ -169,11 +188,7 @@ impl Mask {
     pub(crate) fn next(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
         let before = self.held.len();
         self.held.extend_from_slice(bytes);
-        let begins = |length: &usize| {
-            self.values.iter().any(|value| value.starts_with(&self.held[self.held.len() - length..]))
-        };
-        let longest = self.reach().min(self.held.len());
-        let kept = (1..=longest).rev().find(begins).unwrap_or(0);
+        let kept = self.open_end(&self.held);
         (before, self.show(self.held.len() - kept))
     }
 
@@ -228,6 +243,22 @@ mod tests {
                 "{size}"
             );
         }
+    }
+
+    #[test]
+    fn two_parts_that_are_hidden_apart_show_no_more_than_the_whole() {
+        let mask = Mask::new(["abcda", "dabx", "admin2024!", "admin"].map(str::to_owned).into_iter());
+        let text = b"abcdabcdabx admin2024! admin abcda\n";
+        let mut whole = *text;
+        mask.hide(&mut whole);
+        for written in 0..=text.len() {
+            let mut parts = *text;
+            let (first, second) = parts.split_at_mut(mask.safe_length(&text[..written]));
+            mask.hide(first);
+            mask.hide(second);
+            assert_eq!(parts, whole, "{written}");
+        }
+        assert_eq!(mask.safe_length(text), text.len());
     }
 
     #[test]

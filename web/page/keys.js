@@ -5,7 +5,7 @@ import { Dialog } from "./parts/action.js";
 import { html, useRef, useState } from "./ui.js";
 
 function moveFocus(by) {
-  const links = [...document.querySelectorAll("main td:first-child a, main a.node, main a.step")];
+  const links = [...document.querySelectorAll("main td:first-child a, main a.node, main a.step, main a[aria-expanded]")];
   links[Math.max(0, links.indexOf(document.activeElement) + by)]?.focus();
 }
 

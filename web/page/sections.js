@@ -9,6 +9,7 @@ import { Notifications } from "./pages/notifications.js";
 import { Overview } from "./pages/overview.js";
 import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
+import { Search } from "./pages/search.js";
 import { Servers } from "./pages/servers.js";
 import { Tenants } from "./pages/tenants.js";
 
@@ -18,6 +19,7 @@ export const SECTIONS = [
   { name: "", title: "Overview", key: "o", page: Overview, icon: "M3 14V8M8 14V2M13 14V5" },
   { name: "jobs", title: "Jobs", key: "j", page: Jobs, icon: "M2 4h12v10H2zM2 7h12M5 2v2M11 2v2" },
   { name: "runs", title: "Runs", key: "r", page: Runs, icon: "M4 2l10 6-10 6z" },
+  { name: "search", title: "Search", key: "f", page: Search, icon: "M7 2a5 5 0 1 0 .1 0M11 11l3 3" },
   {
     name: "nodes",
     title: "Nodes",

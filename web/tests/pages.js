@@ -52,6 +52,30 @@ describe("a cluster with three nodes", () => {
     assert.deepEqual(await fires("firing_next=true&page_size=3"), (await fires("")).filter(Boolean).sort().slice(0, 3));
   });
 
+  it("finds an error, its group, its context and its run", async () => {
+    const query = `level:error "connection reset" job:ord* since:2h`;
+    const found = () => cluster.rest("GET", `search?query=${encodeURIComponent(query)}`);
+    await until("both attempts", async () => (await found()).lines === 2);
+    const page = await suite.visit("search");
+    const search = (text) => page.getByLabel("Query").fill(text).then(() => press(page, "Search"));
+    await search("levl:error");
+    await sees(page.getByRole("alert"), "no field");
+    await search(query);
+    await page.getByRole("heading", { name: "2 lines", exact: true }).waitFor();
+    await page.getByRole("link", { name: "ERROR: COPY orders, part * connection reset by peer" }).click();
+    await page.getByRole("link", { name: "Context" }).first().click();
+    await page.reload();
+    assert.match(await page.getByLabel("Query").inputValue(), /group:\w{8}$/);
+    await inspect(page, "search", BOTH);
+    await page.locator(".histogram a").first().click();
+    await page.getByRole("heading", { name: "1 line", exact: true }).waitFor();
+    await page.getByRole("link", { name: /load$/ }).click();
+    assert.match(page.url(), new RegExp(`runs/${runs.failed}\\?task=load&attempt=1`));
+    await page.goto(`${cluster.url}/search?q="part 3 of 8"`);
+    await page.getByRole("link", { name: "Context" }).first().click();
+    await Promise.all([sees(page, "warehouse.internal"), sees(page, "part 6 of 8")]);
+  });
+
   it("leads from a message to the cause, and repeats what failed with one click", async () => {
     const { data } = await until("a message", () => messages[0]);
     const page = await suite.open(data.link, cluster.token);

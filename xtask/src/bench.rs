@@ -8,8 +8,8 @@ use crate::machine::Machine;
 use crate::stores::{self, Programs};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 9] =
-    ["all", "array", "copies", "fires", "footprint", "launch", "log", "state", "time"];
+const BENCHMARKS: [&str; 10] =
+    ["all", "array", "copies", "fires", "footprint", "launch", "log", "search", "state", "time"];
 /// With `all`: measures README's first build too, which takes minutes.
 const BUILD: &str = "--build";
 
@@ -30,7 +30,18 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         if ["all", "copies"].contains(&name) { stores::here(Machine::here())?.0 } else { Vec::new() };
     // The benchmarks start real servers and agents, which are the product's own binary.
     run_built(
-        &["--profile", "dist", "--bin", "berth", "--bin", "berth-transfer", "--bin", "berth-bench"],
+        &[
+            "--profile",
+            "dist",
+            "--bin",
+            "berth",
+            "--bin",
+            "berth-transfer",
+            "--bin",
+            "berth-search",
+            "--bin",
+            "berth-bench",
+        ],
         "dist/berth-bench",
         &arguments,
         stores,

@@ -6,7 +6,9 @@ use crate::command::{cargo, quiet};
 
 /// A package, and what must not be in its dependency tree. A shim exists for each task and outlives its
 /// agent, so it has no async runtime. The replicated log knows no jobs. The page reaches a server only as its client.
-const APART: [(&str, &[&str]); 3] = [
+/// No fault of an index may stop a server.
+const APART: [(&str, &[&str]); 4] = [
+    ("berth-cli", &["tantivy"]),
     ("berth-web", &["berth-scheduler", "berth-replica"]),
     ("berth-shim", &["tokio"]),
     ("berth-replica", &["berth-core", "berth-daemon"]),

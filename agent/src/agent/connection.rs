@@ -118,6 +118,7 @@ async fn converse(
             if known.cluster_epoch > FIRST_EPOCH {
                 restored::send_traces(line.clone(), &seat).await;
             }
+            seat.shipping.send_replace(Some(line.clone()));
             tokio::join!(log_stream::serve(line.clone(), known, &seat), seat.run_dirs.look_after(line, over));
         }
     };

@@ -17,6 +17,7 @@ use super::contact::ContactFile;
 use super::meters::Meters;
 use super::run_dirs::RunDirs;
 use super::seat::SessionParts;
+use super::shipping::ShippingLine;
 use super::visits::Reception;
 use super::{AgentHandle, Cancel, Config, Request, until};
 use crate::clock::Now;
@@ -40,6 +41,7 @@ pub(super) struct Deps {
     pub(super) run_dirs: RunDirs,
     /// The running upkeep holds the lock: a slow upkeep delays only the next one.
     pub(super) budgets: Arc<Mutex<Option<Budgets>>>,
+    pub(super) shipping: ShippingLine,
     pub(super) config: Config,
     pub(super) reception: Reception,
     pub(super) meters: Meters,
@@ -140,6 +142,7 @@ impl Driver {
             Request::Upkeep(within) => self.upkeep_at = self.upkeep_at.min(Instant::now() + within),
             // If the sender of the request is gone, it needs no answer.
             Request::Locate(attempt, answer) => drop(answer.send(self.deps.supervisor.locate(attempt))),
+            Request::Writers(turn, answer) => drop(answer.send(self.deps.supervisor.writers(turn))),
             Request::Figures(answer) => drop(answer.send(self.deps.supervisor.figures())),
         }
     }
@@ -185,6 +188,7 @@ impl Driver {
                     bearer: self.deps.config.bearer.clone(),
                     dialer: self.deps.config.dialer.clone(),
                     secrets: self.deps.config.secrets.clone(),
+                    shipping: self.deps.shipping.clone(),
                     handle: self.deps.handle.clone(),
                     reception: self.deps.reception.clone(),
                     run_dirs: self.deps.run_dirs.clone(),

@@ -7,6 +7,7 @@ use berth_proto::bearer::Bearer;
 use berth_tls::Dialer;
 
 use super::run_dirs::RunDirs;
+use super::shipping::ShippingLine;
 use super::visits::Reception;
 use super::{AgentHandle, SecretLine};
 use crate::session::SessionId;
@@ -20,6 +21,7 @@ pub(super) struct SessionParts {
     pub(super) bearer: Bearer,
     pub(super) dialer: Dialer,
     pub(super) secrets: Option<SecretLine>,
+    pub(super) shipping: ShippingLine,
     pub(super) handle: AgentHandle,
     pub(super) run_dirs: RunDirs,
     pub(super) reception: Reception,

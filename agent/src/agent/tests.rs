@@ -82,6 +82,10 @@ impl Agents for Leader {
         Ok(Response::new(proto::RunDirs::default()))
     }
 
+    async fn ship_logs(&self, _: Call<proto::Shipment>) -> Result<Response<proto::ShipmentReceipt>, Status> {
+        Err(Status::unimplemented("a leader of an earlier release keeps no logs"))
+    }
+
     async fn keep_traces(&self, _: Call<proto::TracesPart>) -> Result<Response<proto::WantedTraces>, Status> {
         unimplemented!("this cluster was never restored")
     }

@@ -12,7 +12,7 @@ use super::*;
 const ID: u64 = 9;
 
 /// Writes a segment as the shim does: its bytes, and an index that starts with the offset of the segment.
-fn segment(dir: &Path, stream: &str, number: u64, base: u64, bytes: &[u8]) {
+pub(crate) fn segment(dir: &Path, stream: &str, number: u64, base: u64, bytes: &[u8]) {
     let log = dir.join("log");
     fs::create_dir_all(&log).unwrap();
     fs::write(log.join(format!("{stream}.{number}")), bytes).unwrap();
@@ -21,7 +21,7 @@ fn segment(dir: &Path, stream: &str, number: u64, base: u64, bytes: &[u8]) {
     fs::write(log.join(format!("{stream}.{number}.idx")), index).unwrap();
 }
 
-fn append(dir: &Path, bytes: &[u8]) {
+pub(crate) fn append(dir: &Path, bytes: &[u8]) {
     let path = dir.join("log/stdout.0");
     OpenOptions::new().append(true).open(path).unwrap().write_all(bytes).unwrap();
 }
@@ -30,7 +30,7 @@ fn server() -> LogServer {
     LogServer::new(2)
 }
 
-fn located(dir: &Path, over: bool) -> Located {
+pub(crate) fn located(dir: &Path, over: bool) -> Located {
     Located { name: "a".to_owned(), dir: dir.to_owned(), kind: ExecutorKind::Exec, over }
 }
 

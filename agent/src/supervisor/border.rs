@@ -98,6 +98,14 @@ pub struct Located {
     pub over: bool,
 }
 
+/// The attempts that may have written something since an earlier look.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Writers {
+    pub attempts: Vec<(AttemptHandle, Located)>,
+    /// For the next look.
+    pub turn: u64,
+}
+
 /// Figures for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Figures {

@@ -3,11 +3,17 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use berth_core::resources::MEMORY;
+use berth_logs::index;
+use berth_logs::limits::Limits;
 use berth_scheduler::config::KEYS;
+use berth_scheduler::log_store;
 use serde::{Deserialize, Serialize};
 
 use crate::joining::JoinWord;
 use crate::local;
+use crate::span::Span;
+use crate::units;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -55,6 +61,14 @@ pub(crate) struct Server {
     pub(crate) page_certificate: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) page_key: Option<PathBuf>,
+    /// How long the server keeps the output of tasks, events and deeds for readers and searches.
+    pub(crate) keep_logs: Span,
+    /// How much of that it keeps in all, before compression; never more than a quarter of the disk.
+    pub(crate) log_space: String,
+    /// How much output it keeps for one tenant. The oldest goes first.
+    pub(crate) tenant_log_space: String,
+    /// How much output one tenant may add in a second. The rest waits on the nodes.
+    pub(crate) tenant_log_pace: String,
 }
 
 impl Server {
@@ -63,10 +77,27 @@ impl Server {
         let joins = self.join.as_deref().is_none_or(|join| JoinWord::parse(join).is_some());
         self.make_keys || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
     }
+
+    /// The settings of the log store, or the key that is wrong and why.
+    pub(crate) fn logs(&self) -> Result<log_store::Config, (&'static str, String)> {
+        let bytes = |key, text: &str| {
+            berth_spec::parse_amount(MEMORY, text).map_err(|error| (key, error.to_string()))
+        };
+        Ok(log_store::Config {
+            limits: Limits {
+                keep_ms: self.keep_logs.millis().0,
+                shelf: bytes("server.tenant_log_space", &self.tenant_log_space)?,
+                total: bytes("server.log_space", &self.log_space)?,
+            },
+            pace: bytes("server.tenant_log_pace", &self.tenant_log_pace)?,
+            search_program: std::env::current_exe().ok().map(|own| own.with_file_name(index::PROGRAM)),
+        })
+    }
 }
 
 impl Default for Server {
     fn default() -> Server {
+        let logs = log_store::Config::default();
         Server {
             listen: (Ipv4Addr::LOCALHOST, 7070).into(),
             socket: local::own_socket(),
@@ -85,6 +116,10 @@ impl Default for Server {
             page_url: None,
             page_certificate: None,
             page_key: None,
+            keep_logs: Span::from_secs(logs.limits.keep_ms / 1000),
+            log_space: units::exact(MEMORY, logs.limits.total),
+            tenant_log_space: units::exact(MEMORY, logs.limits.shelf),
+            tenant_log_pace: units::exact(MEMORY, logs.pace),
         }
     }
 }

@@ -1,4 +1,3 @@
-
 use super::*;
 
 fn loaded(flags: Vec<Flag>) -> Result<Loaded<Tree>, config::Error> {

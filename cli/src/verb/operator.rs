@@ -4,6 +4,7 @@ mod upgrade;
 
 mod restore;
 mod resume;
+mod saved_logs;
 mod snapshot;
 mod transfer_leader;
 

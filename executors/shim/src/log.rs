@@ -6,8 +6,9 @@
 //! An offset counts from the first byte that the task ever wrote, so it stays valid across rotation. Bytes
 //! that were rotated away, or that did not fit on a full disk, show as a gap.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 pub use reader::{Chunk, Reader, since, tail_bytes, tail_lines};
@@ -78,8 +79,8 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
             .and_then(|name| name.strip_prefix(stream.word())?.strip_prefix('.'))
             .and_then(|number| number.parse().ok());
         let Some(number) = number else { continue };
-        let Ok(index) = fs::read(Segment::index_path(dir, stream, number)) else { continue };
-        let Some((base, _)) = index.chunks_exact(ENTRY).next().map(read_entry) else { continue };
+        let index = File::open(Segment::index_path(dir, stream, number));
+        let Some((base, _)) = index.ok().and_then(|index| entry_at(&index, 0)) else { continue };
         let Ok(data) = fs::symlink_metadata(Segment::path(dir, stream, number)) else { continue };
         if data.is_file() {
             found.push(Segment { number, base, length: data.len() });
@@ -87,6 +88,13 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
     }
     found.sort_by_key(|segment| segment.number);
     Ok(found)
+}
+
+/// One entry of an index; `None` behind its end.
+fn entry_at(index: &File, place: u64) -> Option<(u64, u64)> {
+    let mut entry = [0; ENTRY];
+    index.read_exact_at(&mut entry, place * ENTRY as u64).ok()?;
+    Some(read_entry(&entry))
 }
 
 fn write_entry(offset: u64, wall_ms: u64) -> [u8; ENTRY] {

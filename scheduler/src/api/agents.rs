@@ -18,12 +18,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::gate::Gate;
+use super::parts::Parts;
 use crate::access::{Resource, Way, Who};
 use crate::known_agents::KnownAgents;
 use crate::lead::Connections;
 use crate::leader::elsewhere;
 use crate::log::Log;
 use crate::log_hub::LogHub;
+use crate::log_store::LogStore;
 use crate::vault::Vault;
 use crate::visits::Visits;
 
@@ -42,6 +44,7 @@ struct Reception {
     log: Log,
     connections: Connections,
     logs: LogHub,
+    log_store: LogStore,
     visits: Visits,
     known: KnownAgents,
     vault: Option<Arc<Vault>>,
@@ -51,14 +54,18 @@ struct Reception {
 type Told<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl AgentsService {
-    pub fn new(
-        log: Log,
-        connections: Connections,
-        (logs, visits): (LogHub, Visits),
-        (known, vault): (KnownAgents, Option<Arc<Vault>>),
-        tasks: Tasks,
-    ) -> AgentsService {
-        AgentsService { gate: Gate::new(Reception { log, connections, logs, visits, known, vault, tasks }) }
+    pub fn new(parts: &Parts, connections: Connections) -> AgentsService {
+        let reception = Reception {
+            log: parts.log.clone(),
+            connections,
+            logs: parts.hub.clone(),
+            log_store: parts.log_store.clone(),
+            visits: parts.visits.clone(),
+            known: parts.known_agents.clone(),
+            vault: parts.vault.clone(),
+            tasks: parts.tasks.clone(),
+        };
+        AgentsService { gate: Gate::new(reception) }
     }
 }
 
@@ -163,6 +170,23 @@ impl Agents for AgentsService {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(requests).map(Ok))))
+    }
+
+    async fn ship_logs(
+        &self,
+        request: Request<agent::Shipment>,
+    ) -> Result<Response<agent::ShipmentReceipt>, Status> {
+        let (admitted, shipment) = self.gate.admit(request, |_| Resource::Cluster)?;
+        if !may_speak_for(admitted.certificate(), &shipment.node) {
+            return Err(Status::permission_denied("the certificate is that of another node"));
+        }
+        let state = admitted.read(false).await?.state.clone();
+        let node = state.node_named(&shipment.node).map(|node| state.node(node));
+        if state.stands_still() || node.is_some_and(|node| node.traces != NodeTraces::Adopted) {
+            return Err(Status::unavailable("the restored cluster does not know all its runs yet"));
+        }
+        let Reception { log, log_store, .. } = admitted.behind;
+        log_store.intake.take(state, shipment, log.time().time).await.map(Response::new)
     }
 
     async fn secrets(

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
 
 use super::{failed, unknown};
-use crate::access::{Grant, Resource, Role, Scope, Way, Who};
+use crate::access::{Action, Grant, Resource, Role, Scope, Way, Who, check_role};
 use crate::door::Access;
 use crate::log::{Bounds, Log};
 use crate::publish::View;
@@ -60,6 +60,11 @@ impl<S> Admitted<'_, S> {
     /// What the caller may do at most.
     pub(super) fn role(&self) -> Role {
         self.grant.caller().role
+    }
+
+    /// Whether the caller's role allows another action too.
+    pub(super) fn may(&self, action: Action) -> bool {
+        check_role(self.grant.caller(), action).is_ok()
     }
 
     /// Whether the caller is let in only because everybody is.

@@ -1,22 +1,31 @@
 mod hidden;
+mod stored;
 
-use berth_core::id::{AttemptHandle, NodeHandle, RunHandle};
-use berth_core::model::Step;
+use std::time::Duration;
+
+use berth_core::id::{AttemptHandle, RunHandle};
 use berth_core::state::State;
-use berth_proto::agent::{self, log_frame, log_open};
+use berth_proto::agent::{self, log_error, log_frame, log_open};
 use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use futures_util::StreamExt;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use self::hidden::{Begin, hidden};
+use self::stored::{Absence, Stored};
 use super::run_list::FoundRun;
 use super::run_named::run_with_prefix;
 use super::runs::steps_named;
 use super::{Api, Parts, Replies, invalid, must_lead, unknown};
 use crate::access::{Resource, Scope};
-use crate::log_hub::Reading;
+use crate::log_hub::{LogHub, Reading};
 use crate::vault::Mask;
+
+/// A node that is silent for so long counts as away. A client gives up after five seconds.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a follower waits to hear that the node has deleted the log.
+const REFUSAL_WITHIN: Duration = Duration::from_millis(500);
 
 #[tonic::async_trait]
 impl Logs for Api {
@@ -27,7 +36,7 @@ impl Logs for Api {
         request: Request<v1::ReadLogsRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
-        let Parts { log, hub, vault, .. } = admitted.behind;
+        let Parts { log, hub, log_store, vault, .. } = admitted.behind;
         // The nodes are connected only to the leader.
         must_lead(log).await?;
         if request.stream() == LogStream::Unspecified {
@@ -35,58 +44,81 @@ impl Logs for Api {
         }
         let view = admitted.read(false).await?;
         let task = v1::TaskRef {
-            run: request.run,
-            tenant: request.tenant,
-            task: request.task,
+            run: request.run.clone(),
+            tenant: request.tenant.clone(),
+            task: request.task.clone(),
             index: request.index,
             attempt: request.attempt,
         };
         let place = find(&view.state, &task, admitted.scope())?;
-        let mask = Mask::of(&view.state, place.attempt, vault.as_deref());
-        // Whoever begins to read within a value would see the rest of it.
-        let reach = mask.reach() as u64;
-        let begin = match request.from {
-            Some(read_logs_request::From::Offset(offset)) => Begin::At(offset),
-            Some(read_logs_request::From::TailBytes(_)) => Begin::After(reach),
-            // These begin with a line, and no value goes over several.
-            Some(read_logs_request::From::TailLines(_) | read_logs_request::From::SinceMs(_)) | None => {
-                Begin::At(0)
-            }
+        let mask = Mask::of(&view.state, place.run, vault.as_deref());
+        let stored = Stored::new(&view.state, place.run, place.attempt, place.locator.clone());
+        drop(view);
+        let node = place.node.clone().unwrap_or_default();
+        let shown = match from_node(hub, place, &request, mask).await {
+            Ok(shown) => shown,
+            Err(absence) => stored.read(log_store.offer.catalog(), request, &node, absence).await?,
         };
-        let open = agent::LogOpen {
-            attempt: place.attempt.0,
-            incarnation: 0,
-            stream: request.stream,
-            follow: request.follow,
-            credit_bytes: 0,
-            times: request.times,
-            from: request.from.map(|from| match from {
-                read_logs_request::From::Offset(offset) => {
-                    log_open::From::Offset(offset.saturating_sub(reach))
-                }
-                read_logs_request::From::TailBytes(bytes) => {
-                    log_open::From::TailBytes(bytes.saturating_add(reach))
-                }
-                read_logs_request::From::TailLines(lines) => log_open::From::TailLines(lines),
-                read_logs_request::From::SinceMs(ms) => log_open::From::SinceMs(ms),
-            }),
-        };
-        let gone = || {
-            let message = format!("node `{}`, which has the logs, is not connected", place.node);
-            unknown(ErrorCode::LogsUnavailable, message)
-        };
-        let reading = hub.open(&place.node, open).await.ok_or_else(gone)?;
-        let shown = relay(reading, place.locator);
-        let shown = if mask.is_empty() { shown } else { hidden(shown, mask, begin).boxed() };
         Ok(Response::new(Box::pin(shown.take_until(admitted.revoked()))))
     }
+}
+
+/// Reads from the node, which has the newest lines.
+async fn from_node(
+    hub: &LogHub,
+    place: Source,
+    request: &v1::ReadLogsRequest,
+    mask: Mask,
+) -> Result<Replies<v1::LogChunk>, Absence> {
+    // Whoever begins to read within a value would see the rest of it.
+    let reach = mask.reach() as u64;
+    let begin = match request.from {
+        Some(read_logs_request::From::Offset(offset)) => Begin::At(offset),
+        Some(read_logs_request::From::TailBytes(_)) => Begin::After(reach),
+        // These begin with a line, and no value goes over several.
+        Some(read_logs_request::From::TailLines(_) | read_logs_request::From::SinceMs(_)) | None => {
+            Begin::At(0)
+        }
+    };
+    let open = agent::LogOpen {
+        attempt: place.attempt.0,
+        incarnation: 0,
+        stream: request.stream,
+        follow: request.follow,
+        credit_bytes: 0,
+        times: request.times,
+        from: request.from.map(|from| match from {
+            read_logs_request::From::Offset(offset) => log_open::From::Offset(offset.saturating_sub(reach)),
+            read_logs_request::From::TailBytes(bytes) => {
+                log_open::From::TailBytes(bytes.saturating_add(reach))
+            }
+            read_logs_request::From::TailLines(lines) => log_open::From::TailLines(lines),
+            read_logs_request::From::SinceMs(ms) => log_open::From::SinceMs(ms),
+        }),
+    };
+    let mut reading = hub.open(&place.node.ok_or(Absence::Removed)?, open).await.ok_or(Absence::Away)?;
+    // A node answers at once, unless the reader follows a log that has nothing new.
+    let first =
+        match timeout(if request.follow { REFUSAL_WITHIN } else { ANSWER_WITHIN }, reading.next()).await {
+            Ok(Some(frame)) => Some(frame),
+            Err(_) if request.follow => None,
+            Ok(None) | Err(_) => return Err(Absence::Away),
+        };
+    if let Some(agent::LogFrame { message: Some(log_frame::Message::Error(error)), .. }) = &first
+        && error.code() == log_error::Code::UnknownAttempt
+    {
+        return Err(Absence::Deleted);
+    }
+    let shown = relay(reading, first, place.locator);
+    Ok(if mask.is_empty() { shown } else { hidden(shown, mask, begin).boxed() })
 }
 
 /// The node that has an attempt, and the description of the attempt for clients.
 pub(super) struct Source {
     pub(super) run: RunHandle,
     pub(super) attempt: AttemptHandle,
-    pub(super) node: String,
+    /// `None` if the node was removed.
+    pub(super) node: Option<String>,
     pub(super) locator: v1::LogLocator,
 }
 
@@ -107,9 +139,13 @@ pub(super) fn find(state: &State, request: &v1::TaskRef, scope: &Scope) -> Resul
         let message = format!("task `{}` has {} indexes, from 0", state.task_spec(step).name, step.size);
         return Err(unknown(ErrorCode::UnknownTask, message));
     }
-    let (attempt, number, node) = attempt_of(state, step, request.index, request.attempt)?;
+    let wanted = (request.attempt > 0).then_some(request.attempt);
+    let (attempt, number, node) =
+        state.attempt_numbered(step, request.index, wanted).ok_or_else(|| match wanted {
+            Some(number) => unknown(ErrorCode::UnknownTask, format!("the task has no attempt {number}")),
+            None => unknown(ErrorCode::LogsUnavailable, "the task has not been started yet"),
+        })?;
     let node = state.tables().nodes.get(node).map(|node| node.name.clone());
-    let removed = || unknown(ErrorCode::LogsUnavailable, "the node that has the logs was removed");
     let locator = v1::LogLocator {
         run: state.run(run).id.to_string(),
         task: state.task_spec(step).name.clone(),
@@ -118,36 +154,15 @@ pub(super) fn find(state: &State, request: &v1::TaskRef, scope: &Scope) -> Resul
         incarnation: 0,
         stream: LogStream::Unspecified.into(),
     };
-    Ok(Source { run, attempt, node: node.ok_or_else(removed)?, locator })
-}
-
-/// Finds the attempt of a task with this number, or the latest one for 0. Returns it with its number and node.
-fn attempt_of(
-    state: &State,
-    step: &Step,
-    index: u32,
-    number: u32,
-) -> Result<(AttemptHandle, u32, NodeHandle), Status> {
-    let mut next = state.latest_attempt(step, index);
-    while let Some(handle) = next {
-        let Some(attempt) = state.tables().attempts.get(handle) else { break };
-        if number == 0 || attempt.number == number {
-            return Ok((handle, attempt.number, attempt.node));
-        }
-        next = attempt.previous.get();
-    }
-    match (number, state.done_task(step, index)) {
-        (0 | 1, Some(done)) => Ok((done.attempt, 1, done.node)),
-        (0, None) => Err(unknown(ErrorCode::LogsUnavailable, "the task has not been started yet")),
-        _ => Err(unknown(ErrorCode::UnknownTask, format!("the task has no attempt {number}"))),
-    }
+    Ok(Source { run, attempt, node, locator })
 }
 
 /// Passes frames on as chunks, and gives the node credit for the bytes that the client has taken.
-fn relay(reading: Reading, locator: v1::LogLocator) -> Replies<v1::LogChunk> {
-    Box::pin(futures_util::stream::unfold(Some((reading, locator)), |at| async move {
-        let (mut reading, locator) = at?;
-        let Some(frame) = reading.next().await else {
+fn relay(reading: Reading, first: Option<agent::LogFrame>, locator: v1::LogLocator) -> Replies<v1::LogChunk> {
+    Box::pin(futures_util::stream::unfold(Some((reading, first, locator)), |at| async move {
+        let (mut reading, first, locator) = at?;
+        let next = if first.is_some() { first } else { reading.next().await };
+        let Some(frame) = next else {
             return Some((Err(unknown(ErrorCode::LogsUnavailable, "the node's connection has ended")), None));
         };
         match chunk_of(frame, &locator) {
@@ -156,7 +171,7 @@ fn relay(reading: Reading, locator: v1::LogLocator) -> Replies<v1::LogChunk> {
                 if let Some(log_chunk::Piece::Data(data)) = &chunk.piece {
                     reading.grant(data.len() as u64).await;
                 }
-                Some((Ok(chunk), (!last).then_some((reading, locator))))
+                Some((Ok(chunk), (!last).then_some((reading, None, locator))))
             }
             Err(status) => Some((Err(status), None)),
         }

@@ -11,6 +11,7 @@ use berth_tls::Keys;
 use crate::known_agents::KnownAgents;
 use crate::log::Log;
 use crate::log_hub::LogHub;
+use crate::log_store::LogStore;
 use crate::vault::Vault;
 use crate::visits::Visits;
 
@@ -33,6 +34,7 @@ pub struct Parts {
     /// Agents that have shown who they are.
     pub known_agents: KnownAgents,
     pub hub: LogHub,
+    pub log_store: LogStore,
     pub visits: Visits,
     pub tasks: Tasks,
 }

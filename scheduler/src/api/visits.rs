@@ -49,7 +49,7 @@ impl VisitsApi for Api {
         let latest = admitted.behind.log.latest();
         admitted.note(deeds::of_work(deeds::of_run(&latest.state, "exec", run.id, beside))).await?;
         let exec = Exec { attempt, open: Some(open) };
-        let visit = admitted.visit(&source.node, Purpose::Exec(exec)).await?;
+        let visit = admitted.visit(&source, Purpose::Exec(exec)).await?;
         let (to_node, stop) = (visit.typed.clone(), admitted.behind.tasks.token());
         // This ends when the visitor has left, also while the program takes no input.
         let (there, gone) = oneshot::channel::<()>();
@@ -94,7 +94,7 @@ impl VisitsApi for Api {
         })?;
         let (source, run) = admitted.source(request.task.take().unwrap_or_default()).await?;
         let files = Files { attempt: source.attempt.0, run_dir: run.dir_name(), wanted: Some(request) };
-        let visit = admitted.visit(&source.node, Purpose::Files(files)).await?;
+        let visit = admitted.visit(&source, Purpose::Files(files)).await?;
         let parts = unfold(Some((visit, admitted.revoked())), |open| async {
             let (mut visit, mut revoked) = open?;
             let answer = tokio::select! {
@@ -136,7 +136,9 @@ impl Admitted<'_, Parts> {
         Ok((source, run))
     }
 
-    async fn visit(&self, node: &str, purpose: Purpose) -> Result<Visit, Status> {
+    async fn visit(&self, source: &Source, purpose: Purpose) -> Result<Visit, Status> {
+        let removed = || unknown(ErrorCode::LogsUnavailable, "the node of the task was removed");
+        let node = source.node.as_deref().ok_or_else(removed)?;
         let gone = || {
             unknown(ErrorCode::LogsUnavailable, format!("node `{node}`, which has the task, does not answer"))
         };

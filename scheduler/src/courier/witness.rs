@@ -106,11 +106,6 @@ impl Witness {
         format!("{}{colon}{}", self.reason, self.note)
     }
 
-    /// The attempt whose output is read.
-    pub(super) fn attempt(&self) -> AttemptHandle {
-        self.handle
-    }
-
     /// Reads the last lines of the task's output from its node, without secrets.
     pub(super) async fn read_output(&mut self, hub: &LogHub, mask: &Mask) {
         let deadline = Instant::now() + OUTPUT_WITHIN;

@@ -24,6 +24,7 @@ use super::bounds::Bounds;
 use super::errors::{UNANSWERED, of_transport};
 use super::{Log, Request};
 use crate::clocks;
+use crate::pack_offer::PackOffer;
 
 /// The longest wait for a member's address.
 const ADDRESS_MAX: Duration = Duration::from_millis(500);
@@ -54,14 +55,9 @@ impl Log {
         let errand = Errand::Command(envelope.encode().into());
         let unreadable = || detail(ErrorCode::OutcomeUnknown, "the leader's answer cannot be read");
         let late = |_| detail(ErrorCode::OutcomeUnknown, UNANSWERED);
-        match timeout_at(bounds.answer, self.run_errand(errand)).await.map_err(late)?? {
-            Answer::Applied(applied) => {
-                Ok((applied.index, stored::read(&applied.reply).map_err(|_| unreadable())?))
-            }
-            Answer::Address(_) | Answer::TimeMs(_) | Answer::Hash(_) | Answer::HasKeys(_) => {
-                Err(unreadable())
-            }
-        }
+        let answer = timeout_at(bounds.answer, self.run_errand(errand)).await.map_err(late)??;
+        let Answer::Applied(applied) = answer else { return Err(unreadable()) };
+        Ok((applied.index, stored::read(&applied.reply).map_err(|_| unreadable())?))
     }
 
     /// The leader's address for clients and agents; empty if it is not known.
@@ -75,18 +71,17 @@ impl Log {
 
     /// Another member's address for clients and agents; `None` if the member does not answer in time.
     pub async fn address_of(&self, member: MemberId) -> Option<String> {
-        match timeout(ADDRESS_MAX, self.ask(member, Errand::AskAddress(peer::AskAddress {}))).await.ok()?? {
-            Answer::Address(address) => Some(address),
-            Answer::Applied(_) | Answer::TimeMs(_) | Answer::Hash(_) | Answer::HasKeys(_) => None,
-        }
+        let answer =
+            timeout(ADDRESS_MAX, self.ask(member, Errand::AskAddress(peer::AskAddress {}))).await.ok()??;
+        let Answer::Address(address) = answer else { return None };
+        Some(address)
     }
 
     /// The time of another member's wall clock; `None` if the member does not answer.
     pub async fn time_of(&self, member: MemberId) -> Option<Timestamp> {
-        match self.ask(member, Errand::AskTime(peer::AskTime {})).await? {
-            Answer::TimeMs(time) => Some(Timestamp(time)),
-            Answer::Applied(_) | Answer::Address(_) | Answer::Hash(_) | Answer::HasKeys(_) => None,
-        }
+        let answer = self.ask(member, Errand::AskTime(peer::AskTime {})).await?;
+        let Answer::TimeMs(time) = answer else { return None };
+        Some(Timestamp(time))
     }
 
     /// The error that says that only the leader can do this, with the leader's address.
@@ -98,18 +93,17 @@ impl Log {
     /// The hash of another member's state at an index; `None` if the member has not kept it or does not
     /// answer.
     pub async fn hash_of(&self, member: MemberId, index: u64) -> Option<u128> {
-        match self.ask(member, Errand::AskHash(peer::AskHash { index })).await? {
-            Answer::Hash(hash) => Some(u128::from_be_bytes(hash.as_ref().try_into().ok()?)),
-            Answer::Applied(_) | Answer::Address(_) | Answer::TimeMs(_) | Answer::HasKeys(_) => None,
-        }
+        let answer = self.ask(member, Errand::AskHash(peer::AskHash { index })).await?;
+        let Answer::Hash(hash) = answer else { return None };
+        Some(u128::from_be_bytes(hash.as_ref().try_into().ok()?))
     }
 
     /// Whether another member has keys; `None` if it does not answer, or is of a release before there were any.
     pub async fn has_keys(&self, member: MemberId) -> Option<bool> {
-        match timeout(ADDRESS_MAX, self.ask(member, Errand::AskKeys(peer::AskKeys {}))).await.ok()?? {
-            Answer::HasKeys(has_keys) => Some(has_keys),
-            Answer::Applied(_) | Answer::Address(_) | Answer::TimeMs(_) | Answer::Hash(_) => None,
-        }
+        let answer =
+            timeout(ADDRESS_MAX, self.ask(member, Errand::AskKeys(peer::AskKeys {}))).await.ok()??;
+        let Answer::HasKeys(has_keys) = answer else { return None };
+        Some(has_keys)
     }
 
     /// What a member says about its release; `None` if it does not answer in time.
@@ -123,7 +117,8 @@ impl Log {
         Some(Release { feature_level: reply.feature_level.max(level::BASE), version: reply.version })
     }
 
-    async fn ask(&self, member: MemberId, errand: Errand) -> Option<Answer> {
+    /// Asks another member; `None` if it does not answer, or does not know the question.
+    pub(crate) async fn ask(&self, member: MemberId, errand: Errand) -> Option<Answer> {
         self.reply_of(member, errand).await?.answer
     }
 
@@ -147,13 +142,14 @@ pub struct Forwarded {
     /// This member's address for clients and agents.
     address: String,
     has_keys: bool,
+    packs: PackOffer,
     log: Arc<OnceCell<Log>>,
 }
 
 impl Forwarded {
     /// `address` is this member's address for clients and agents.
-    pub fn new(address: String, has_keys: bool) -> Forwarded {
-        Forwarded { address, has_keys, log: Arc::default() }
+    pub fn new(address: String, has_keys: bool, packs: PackOffer) -> Forwarded {
+        Forwarded { address, has_keys, packs, log: Arc::default() }
     }
 
     /// Answers requests from now on.
@@ -202,6 +198,8 @@ impl ForwardHandler for Forwarded {
             Some(Errand::AskTime(_)) => Answer::TimeMs(clocks::now().wall.0),
             Some(Errand::AskKeys(_)) => Answer::HasKeys(self.has_keys),
             Some(Errand::AskHash(peer::AskHash { index })) => Answer::Hash(self.hash_at(index)),
+            Some(Errand::ListPacks(request)) => Answer::Packs(self.packs.list(&request)),
+            Some(Errand::ReadPack(request)) => Answer::Chunks(self.packs.read(request).await?),
             None => return Err(tonic::Status::invalid_argument("an errand of another kind")),
         };
         let Release { feature_level, version } = this_release();

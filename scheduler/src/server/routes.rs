@@ -14,8 +14,10 @@ use berth_proto::v1::logs_server::LogsServer;
 use berth_proto::v1::nodes_server::NodesServer;
 use berth_proto::v1::notices_server::NoticesServer;
 use berth_proto::v1::operator_server::OperatorServer;
+use berth_proto::v1::packs_server::PacksServer;
 use berth_proto::v1::recovery_server::RecoveryServer;
 use berth_proto::v1::runs_server::RunsServer;
+use berth_proto::v1::search_server::SearchServer;
 use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
@@ -42,14 +44,8 @@ pub(super) fn routes(
     identify: Arc<dyn Identify>,
     hand_on: HandOnLayer,
 ) -> Guarded {
-    let Parts { log, hub, visits, known_agents, vault, tasks, .. } = &parts;
-    let agents = AgentsService::new(
-        log.clone(),
-        connections,
-        (hub.clone(), visits.clone()),
-        (known_agents.clone(), vault.clone()),
-        tasks.clone(),
-    );
+    let Parts { log, tasks, .. } = &parts;
+    let agents = AgentsService::new(&parts, connections);
     let (reporter, health_service) = tonic_health::server::health_reporter();
     watch_health(tasks, log.node(), health.clone(), reporter);
     let reflection = tonic_reflection::server::Builder::configure()
@@ -75,6 +71,8 @@ pub(super) fn routes(
         .add_service(NoticesServer::from_arc(Arc::clone(&api)))
         .add_service(NodesServer::from_arc(Arc::clone(&api)))
         .add_service(LogsServer::from_arc(Arc::clone(&api)))
+        .add_service(PacksServer::from_arc(Arc::clone(&api)))
+        .add_service(SearchServer::from_arc(Arc::clone(&api)))
         .add_service(UpgradesServer::from_arc(Arc::clone(&api)))
         .add_service(VisitsServer::from_arc(Arc::clone(&api)))
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))

@@ -177,6 +177,9 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Nodes/Remove", Some(UnknownNode)),
         ("berth.v1.Nodes/Admit", Some(UnknownNode)),
         ("berth.v1.Logs/Read", Some(Invalid)),
+        ("berth.v1.Search/Find", None),
+        ("berth.v1.Packs/List", None),
+        ("berth.v1.Packs/Read", None),
         ("berth.v1.Visits/Exec", Some(Invalid)),
         ("berth.v1.Visits/ReadFiles", Some(Invalid)),
         ("berth.v1.Visits/Usage", None),
@@ -197,6 +200,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Recovery/Resume", None),
         ("berth.v1.Recovery/TransferLeader", Some(UnknownMember)),
         ("berth.agent.v1.Agents/KeepTraces", None),
+        ("berth.agent.v1.Agents/ShipLogs", None),
         ("berth.agent.v1.Agents/RunDirOwners", None),
         ("berth.agent.v1.Agents/UnusedRunDirs", None),
         // The handler refuses this without details.

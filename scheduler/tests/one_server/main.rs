@@ -62,6 +62,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         pace: Pace::default(),
         channels: None,
         page_url: None,
+        logs: Default::default(),
     }
 }
 

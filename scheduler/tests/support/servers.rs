@@ -66,6 +66,7 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, birth: Birth) -> Config {
         pace: Pace::default(),
         channels: None,
         page_url: None,
+        logs: Default::default(),
     }
 }
 

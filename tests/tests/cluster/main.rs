@@ -49,6 +49,7 @@ mod retries;
 mod run_dirs;
 mod schedules;
 mod sdk_examples;
+mod search;
 mod signs;
 mod silence;
 mod spec_fields;

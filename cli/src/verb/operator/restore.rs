@@ -11,6 +11,7 @@ use berth_scheduler::restore::{Begun, Error, Plan, read_backup};
 use clap::Args;
 use serde_json::json;
 
+use super::saved_logs;
 use crate::config;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -24,6 +25,9 @@ pub(crate) struct Restore {
     /// A copy of the directory `keys` of any server of the cluster
     #[arg(long, value_name = "DIR")]
     keys: Option<PathBuf>,
+    /// What `berth operator snapshot save --logs` has written
+    #[arg(long, value_name = "DIR")]
+    logs: Option<PathBuf>,
     /// The address with which the server will be started
     #[arg(long, value_name = "IP", conflicts_with = "peer_listen")]
     address: Option<IpAddr>,
@@ -63,6 +67,7 @@ struct Target {
 impl Restore {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let (server, backup) = (self.target.server()?, read_backup(&self.file)?);
+        self.logs.as_deref().map(saved_logs::find).transpose()?;
         let usual = config::Server::default().peer_listen;
         let named = self.peer_listen.or(self.address.map(|ip| SocketAddr::new(ip, usual.port())));
         let address = named.unwrap_or(server.peer_listen);
@@ -82,7 +87,9 @@ impl Restore {
         let at =
             self.address.map_or_else(|| format!("--peer-listen {address}"), |ip| format!("--address {ip}"));
         let start = format!("start the server: berth server --data-dir {} {at}", server.data_dir.display());
-        self.target.carry_out(session, plan, &start)
+        let exit = self.target.carry_out(session, plan, &start)?;
+        self.logs.map_or(Ok(()), |dir| saved_logs::restore(&dir, &server.data_dir))?;
+        Ok(exit)
     }
 }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::restore::Restore;
+use super::saved_logs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -26,6 +27,9 @@ pub(crate) enum Snapshot {
         /// Also without a leader; the server may then lack the latest changes
         #[arg(long)]
         stale: bool,
+        /// Also copy the logs of tasks into this directory, as far as it lacks them
+        #[arg(long, value_name = "DIR")]
+        logs: Option<PathBuf>,
     },
     /// Check that a backup is whole, and say what it holds; needs no server
     Inspect { file: PathBuf },
@@ -36,7 +40,13 @@ pub(crate) enum Snapshot {
 impl Snapshot {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
-            Snapshot::Save { file, stale } => show(session, &save(session, &file, stale).await?),
+            Snapshot::Save { file, stale, logs } => {
+                let backup = save(session, &file, stale).await?;
+                if let Some(dir) = logs {
+                    saved_logs::save(session, &dir).await?;
+                }
+                show(session, &backup)
+            }
             Snapshot::Inspect { file } => show(session, &read_backup(&file)?),
             Snapshot::Restore(restore) => restore.run(session).await,
         }

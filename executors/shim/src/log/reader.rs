@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::writer::INDEX_MS;
-use super::{ENTRY, Segment, Stream, read_entry, segments};
+use super::{ENTRY, Segment, Stream, entry_at, read_entry, segments};
 use crate::record::{EXIT_FILE, ExitRecord, Record};
 
 /// How many bytes are searched at a time for the beginning of the last lines.
@@ -116,16 +116,21 @@ impl Reader {
     /// When the next bytes were written, and how many of them before the index has another time.
     fn written(&self, segment: u64) -> io::Result<Option<(u64, Option<u64>)>> {
         // The writer notes the time before it writes the bytes.
-        let index = match fs::read(Segment::index_path(&self.dir, self.stream, segment)) {
+        let index = match open(&Segment::index_path(&self.dir, self.stream, segment)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             index => index?,
         };
-        let mut entries = index.chunks_exact(ENTRY).map(read_entry).peekable();
-        let mut at = None;
-        while let Some((_, ms)) = entries.next_if(|(offset, _)| *offset <= self.offset) {
-            at = Some(ms);
+        // An index can have an entry for each second of many days, so this is a binary search.
+        let (mut at, mut length) = (None, None);
+        let mut places = 0..index.metadata()?.len() / ENTRY as u64;
+        while !places.is_empty() {
+            let middle = places.start.midpoint(places.end);
+            match entry_at(&index, middle) {
+                Some((offset, ms)) if offset <= self.offset => (at, places.start) = (Some(ms), middle + 1),
+                later => (length, places.end) = (later.map(|(offset, _)| offset - self.offset), middle),
+            }
         }
-        Ok(at.map(|ms| (ms, entries.next().map(|(offset, _)| offset - self.offset))))
+        Ok(at.map(|ms| (ms, length)))
     }
 }
 

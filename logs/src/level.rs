@@ -1,0 +1,103 @@
+//! Guesses how serious a line is, and which errors are alike.
+
+use crate::text::Words;
+
+/// A level stands among the first words of a line, behind the time and the names of program and thread.
+const WORDS_MAX: usize = 24;
+/// Errors are alike if so many bytes of their patterns are.
+const PATTERN_BYTES_MAX: usize = 200;
+/// What stands before the level in lines of JSON and of logfmt.
+const KEYS: [&str; 4] = ["\"level\":", "\"levelname\":", "\"severity\":", "level="];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    Debug,
+    Info,
+    Warn,
+    Error,
+}
+
+impl Level {
+    /// The level that a line names first; `Info` if it names none.
+    pub(crate) fn guess(text: &str) -> Level {
+        let behind = |key: &str| Level::named(Words(text.split_once(key)?.1).next()?);
+        // `contains` is much faster than a search for the place.
+        let keyed = KEYS.into_iter().filter(|key| text.contains(key)).find_map(behind);
+        keyed.or_else(|| Words(text).take(WORDS_MAX).find_map(Level::named)).unwrap_or(Level::Info)
+    }
+
+    fn named(word: &str) -> Option<Level> {
+        let is = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(word));
+        if is(&["error", "err", "fatal", "critical", "severe", "panic", "panicked"])
+            || word.ends_with("Error")
+            || word.ends_with("Exception")
+        {
+            Some(Level::Error)
+        } else if is(&["warn", "warning"]) || word.ends_with("Warning") {
+            Some(Level::Warn)
+        } else if is(&["info", "notice"]) {
+            Some(Level::Info)
+        } else {
+            is(&["debug", "trace"]).then_some(Level::Debug)
+        }
+    }
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Level::Debug => "debug",
+            Level::Info => "info",
+            Level::Warn => "warn",
+            Level::Error => "error",
+        }
+    }
+}
+
+/// What errors that are alike have in common: the text with `*` for numbers, times, ids and paths.
+pub fn pattern(text: &str) -> String {
+    let is_border = |letter: char| letter.is_whitespace() || "\"'`,;=()[]{}<>".contains(letter);
+    let mut pattern = String::new();
+    for part in text.trim().split_inclusive(is_border) {
+        let value = part.trim_end_matches(is_border);
+        let varies = value.contains(|letter: char| letter.is_ascii_digit() || matches!(letter, '/' | '@'));
+        if varies {
+            pattern.push('*');
+            pattern.push_str(&part[value.len()..]);
+        } else if part != " " || !pattern.ends_with(' ') {
+            pattern.push_str(part);
+        }
+        if pattern.len() >= PATTERN_BYTES_MAX {
+            pattern.truncate(pattern.floor_char_boundary(PATTERN_BYTES_MAX));
+            break;
+        }
+    }
+    pattern
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_level_is_the_first_one_that_a_line_names() {
+        for (line, level) in [
+            ("2026-03-01 10:00:00,123 [main] ERROR db: no answer", Level::Error),
+            ("INFO going on after an error", Level::Info),
+            (r#"{"msg":"an error is ignored","level": "warn"}"#, Level::Warn),
+            ("err=nil level=debug", Level::Debug),
+            ("KeyError: 'id'", Level::Error),
+            ("Caused by: java.io.IOException: Broken pipe", Level::Error),
+            ("thread 'main' panicked at src/main.rs:2:5", Level::Error),
+            ("done with 0 errors, and no terror", Level::Info),
+        ] {
+            assert_eq!(Level::guess(line), level, "{line}");
+        }
+    }
+
+    #[test]
+    fn errors_are_alike_if_only_numbers_ids_and_paths_differ() {
+        let one = pattern("10:00:01 ERROR  cannot read '/in/a.csv' (id=3f2a-abcd, try 1)");
+        assert_eq!(one, "* ERROR cannot read '*' (id=*, try *)");
+        assert_eq!(one, pattern("23:59:00 ERROR cannot read '/in/old/b.csv' (id=beef-77aa, try 12)"));
+        assert_ne!(pattern("KeyError: 'id'"), pattern("KeyError: 'name'"));
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads the text of a query.
+
+use jiff::tz::TimeZone;
+use jiff::{Span, SpanRelativeTo, Timestamp, civil};
+
+use super::{Clause, Query, Term};
+use crate::line::{FIELDS, Field};
+use crate::text;
+
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// Why a text is no query.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("a query has at most {TEXT_BYTES_MAX} bytes; search for a part of the text")]
+    TooLong,
+    #[error("a `\"` has no partner; put one before a phrase and one behind it")]
+    OpenQuote,
+    #[error(
+        "there is no field `{0}`; use {names}, since or until, or put the text between `\"`",
+        names = FIELDS.map(|(_, name)| name).join(", ")
+    )]
+    UnknownField(String),
+    #[error("`{0}:` needs a value directly behind it; to search for the word, leave out the `:`")]
+    NoValue(String),
+    #[error("there is no {name} `{value}`; there are {}", known.join(", "))]
+    UnknownValue { name: String, value: String, known: &'static [&'static str] },
+    #[error(
+        "`{0}` is no time; write a span such as `2h` or `7d`, a day such as `2026-12-01`, or `2026-12-01T02:00:00Z`"
+    )]
+    Time(String),
+    #[error("`since:` must be earlier than `until:`")]
+    EmptyTime,
+    #[error("`since:` and `until:` hold for the whole query; leave out the `-` or `OR` beside them")]
+    TimeInClause,
+    #[error("only letters and digits can be found, and `{0}` has none")]
+    NoWords(String),
+    #[error("`*` can stand only at the end of a word, not as in `{0}`")]
+    Star(String),
+    #[error("`OR` stands between two things without `-`, as in `timeout OR refused`")]
+    Or,
+    #[error("write `-word` to leave out lines, instead of `NOT word`")]
+    Not,
+}
+
+impl Query {
+    /// Spans of time count back from `now_ms`.
+    ///
+    /// # Errors
+    /// The first mistake, with a way out.
+    pub fn parse(text: &str, now_ms: u64) -> Result<Query, Error> {
+        let mut query = Query { clauses: Vec::new(), time_ms: 0..u64::MAX };
+        let parts = parts(text)?;
+        for choice in parts.chunk_by(|one, next| *one == "OR" || *next == "OR") {
+            match *choice {
+                ["AND" | "*"] => {}
+                [part] if part.starts_with("since:") => query.time_ms.start = time(part, now_ms)?,
+                [part] if part.starts_with("until:") => query.time_ms.end = time(part, now_ms)?,
+                _ => query.clauses.push(clause(choice)?),
+            }
+        }
+        // People paste whole messages, so a sign between words is no mistake.
+        let had_clauses = !query.clauses.is_empty();
+        query.clauses.retain(|clause| !clause.terms.is_empty());
+        if had_clauses && query.clauses.is_empty() {
+            return Err(Error::NoWords(text.trim().to_owned()));
+        }
+        if query.time_ms.is_empty() { Err(Error::EmptyTime) } else { Ok(query) }
+    }
+}
+
+/// Splits at spaces that are not between quotes.
+fn parts(text: &str) -> Result<Vec<&str>, Error> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(Error::TooLong);
+    }
+    let mut is_quoted = false;
+    let parts = text.split(|letter: char| {
+        is_quoted ^= letter == '"';
+        letter.is_whitespace() && !is_quoted
+    });
+    let parts = parts.filter(|part| !part.is_empty()).collect();
+    if is_quoted { Err(Error::OpenQuote) } else { Ok(parts) }
+}
+
+/// Reads one part, or several with `OR` between them.
+fn clause(choice: &[&str]) -> Result<Clause, Error> {
+    let mut clause = Clause { is_negated: false, terms: Vec::new() };
+    for side in choice.split(|part| *part == "OR") {
+        let [part] = *side else { return Err(Error::Or) };
+        // `--force` is the flag of some program.
+        let negated = part.strip_prefix('-').filter(|rest| !rest.starts_with('-'));
+        clause.is_negated = negated.is_some();
+        if clause.is_negated && choice.len() > 1 {
+            return Err(Error::Or);
+        }
+        clause.terms.extend(terms(negated.unwrap_or(part))?);
+    }
+    Ok(clause)
+}
+
+fn terms(part: &str) -> Result<Vec<Term>, Error> {
+    // Brackets change nothing, because `OR` binds first.
+    if let Some((name, values)) = part.trim_matches(['(', ')']).split_once(':') {
+        if let Some((field, _)) = FIELDS.into_iter().find(|(_, known)| *known == name) {
+            return values.trim_matches('"').split(',').map(|value| field_term(field, name, value)).collect();
+        }
+        if matches!(name, "since" | "until") {
+            return Err(Error::TimeInClause);
+        }
+        // `error:`, `db:5432` and `https://host` are text.
+        let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase());
+        if is_name && values.starts_with(char::is_alphanumeric) && values.contains(char::is_alphabetic) {
+            return Err(Error::UnknownField(name.to_owned()));
+        }
+    }
+    if part == "NOT" {
+        return Err(Error::Not);
+    }
+    let mut phrase = text::folded(part);
+    if phrase == " " {
+        return Ok(Vec::new());
+    }
+    let stem = part.trim_end_matches('*');
+    if stem.contains('*') && !stem.contains('"') {
+        return Err(Error::Star(part.to_owned()));
+    }
+    if stem.len() < part.len() {
+        phrase.pop();
+    }
+    Ok(vec![Term::Phrase(phrase)])
+}
+
+fn field_term(field: Field, name: &str, value: &str) -> Result<Term, Error> {
+    let one_of =
+        |known: &'static [&'static str]| match known.iter().find(|word| word.eq_ignore_ascii_case(value)) {
+            Some(word) => Ok((*word).to_owned()),
+            None => Err(Error::UnknownValue { name: name.to_owned(), value: value.to_owned(), known }),
+        };
+    let value = match field {
+        _ if value.is_empty() => return Err(Error::NoValue(name.to_owned())),
+        Field::Kind => one_of(&["log", "event", "error", "audit"])?,
+        Field::Level => one_of(&["error", "warn", "info", "debug"])?,
+        Field::Stream => one_of(&["stdout", "stderr"])?,
+        // People name a run by its first digits.
+        Field::Run => format!("{value}*"),
+        Field::Tenant
+        | Field::Job
+        | Field::Task
+        | Field::Index
+        | Field::Attempt
+        | Field::Node
+        | Field::Group => value.to_owned(),
+    };
+    Ok(Term::Field(field, value))
+}
+
+/// The time behind the colon. A day or a time without a zone is in UTC.
+fn time(part: &str, now_ms: u64) -> Result<u64, Error> {
+    let text = part.split_once(':').unwrap_or_default().1.trim_matches('"');
+    let ago = || {
+        let span = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+        Some(now_ms.saturating_sub(u64::try_from(span.as_millis()).ok()?))
+    };
+    let in_utc = || Some(text.parse::<civil::DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let instant = || u64::try_from(text.parse::<Timestamp>().ok().or_else(in_utc)?.as_millisecond()).ok();
+    ago().or_else(instant).ok_or_else(|| Error::Time(text.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunk::{Chunk, Piece, Source};
+    use crate::line::Line;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn finds(query: &str) -> bool {
+        let source = Source { job: "etl-orders".into(), run: "3kd9aa".into(), ..Source::default() };
+        let text = b"ERROR: Connection reset - db:5432 /in/part-0017.csv --force".to_vec();
+        let chunk = Chunk { pieces: vec![Piece { source, text, time_ms: 9 * HOUR_MS, ..Piece::default() }] };
+        Query::parse(query, 10 * HOUR_MS).unwrap().matches(&Line::numbered("acme", &chunk, 0).unwrap())
+    }
+
+    #[test]
+    fn each_part_of_the_language_finds_a_line_and_can_miss_it() {
+        for (hit, miss) in [
+            (r#"level:error "connection reset" job:etl-* since:2h"#, "since:30m"),
+            ("reset AND connection", r#""reset connection""#),
+            ("conn*", "conn"),
+            ("/in/part-00*", "part-01*"),
+            ("error: reset - db:5432 --force", "db:5433"),
+            ("-retry", r#"-"connection reset""#),
+            ("(timeout OR reset)", "timeout OR refused reset"),
+            ("level:warn,ERROR", "-level:warn,error"),
+            ("job:e*-*ers tenant:acme", "job:etl-orders*s"),
+            ("run:3kd", "run:kd9"),
+            ("-node:*", "stream:stderr"),
+            ("since:1970-01-01 until:1970-01-01T09:01", "until:1970-01-01T10:00+01:00"),
+        ] {
+            assert!(finds(hit), "{hit}");
+            assert!(!finds(miss), "{miss}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_a_way_out() {
+        for (query, part) in [
+            ("levl:error", "use kind, level, "),
+            ("level:bad", "there are error, warn"),
+            ("job: etl", "needs a value"),
+            ("\"open", "no partner"),
+            ("since:yesterday", "such as `2h`"),
+            ("since:1h until:2h", "earlier"),
+            ("-since:1h", "whole query"),
+            ("a OR", "between two"),
+            ("a OR -b", "between two"),
+            ("*error", "end of a word"),
+            ("!!!", "letters and digits"),
+        ] {
+            let message = Query::parse(query, 10 * HOUR_MS).unwrap_err().to_string();
+            assert!(message.contains(part), "{query}: {message}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_text_makes_the_parser_panic(text in r#"(OR|since:|job:|[-"*,:() 9dwé连]){0,20}"#) {
+            let _ = Query::parse(&text, 0);
+        }
+    }
+}

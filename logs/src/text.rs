@@ -1,0 +1,70 @@
+//! Turns bytes into text and text into words, in the same way for lines and for queries.
+
+use std::borrow::Cow;
+
+/// A word is known by its first bytes.
+const WORD_BYTES_MAX: usize = 64;
+
+/// The text of a line, without the codes for colours.
+pub fn plain(bytes: &[u8]) -> Cow<'_, str> {
+    let text = String::from_utf8_lossy(bytes);
+    if memchr::memchr(0x1b, bytes).is_none() {
+        return text;
+    }
+    let mut parts = text.split("\x1b[");
+    let first = parts.next();
+    // A code ends with its first character from `@` to `~`.
+    let rest = parts.map(|part| part.split_once(|letter| matches!(letter, '@'..='~')).unwrap_or_default().1);
+    first.into_iter().chain(rest).collect::<String>().into()
+}
+
+/// The runs of letters and digits in a text. Chinese and Japanese have no spaces, so each of their characters is a word.
+#[derive(Debug, Clone)]
+pub struct Words<'a>(pub &'a str);
+
+impl<'a> Iterator for Words<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        let stands_alone = |letter: char| matches!(letter, '\u{3040}'..='\u{9fff}');
+        let text = self.0.trim_start_matches(|letter: char| !letter.is_alphanumeric());
+        let first = text.chars().next()?;
+        let end = text.find(|letter: char| !letter.is_alphanumeric() || stands_alone(letter));
+        let (word, rest) = text.split_at(end.unwrap_or(text.len()).max(first.len_utf8()));
+        self.0 = rest;
+        Some(word)
+    }
+}
+
+/// Adds the form in which a word is compared.
+pub fn push_folded(to: &mut String, word: &str) {
+    let (word, start) = (&word[..word.floor_char_boundary(WORD_BYTES_MAX)], to.len());
+    if word.is_ascii() {
+        to.push_str(word);
+        to[start..].make_ascii_lowercase();
+    } else {
+        to.extend(word.chars().flat_map(char::to_lowercase));
+    }
+}
+
+/// All words in that form, each between two spaces. A line has a phrase if its form contains the form of the phrase.
+pub(crate) fn folded(text: &str) -> String {
+    let mut folded = String::with_capacity(text.len() + 2);
+    folded.push(' ');
+    for word in Words(text) {
+        push_folded(&mut folded, word);
+        folded.push(' ');
+    }
+    folded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_case_and_punctuation_do_not_count() {
+        let line = [b"\x1b[1;31mERROR\x1b[0m\xff", "/data/Übung_7.csv 连接ok\x1b[".as_bytes()].concat();
+        assert_eq!(folded(&plain(&line)), " error data übung 7 csv 连 接 ok ");
+    }
+}

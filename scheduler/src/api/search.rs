@@ -1,0 +1,164 @@
+//! Searches the log store. The server adds to each query what the caller may see.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_core::time::Timestamp;
+use berth_logs::catalog::Catalog;
+use berth_logs::chunk::{Kind, Source};
+use berth_logs::index::Question;
+use berth_logs::level;
+use berth_logs::line::{Field, Line};
+use berth_logs::query::Query;
+use berth_logs::search::{Context, Hits};
+use berth_logs::tally::{LineId, Tally};
+use berth_proto::v1::search_server::Search;
+use berth_proto::v1::{self, ErrorCode};
+use tonic::{Request, Response, Status};
+
+use super::{Api, Parts, invalid, page, unknown};
+use crate::access::{Action, Resource, Scope};
+
+/// The time for the index, and again for the chunks that it lacks. A client gives up after five seconds.
+const PATIENCE: Duration = Duration::from_secs(1);
+const CONTEXT_MAX: usize = 20;
+/// The most lines in an answer, and the most bytes of each.
+const LINES_MAX: usize = 1_000;
+const TEXT_BYTES_MAX: usize = 2_000;
+const GROUPS_MAX: usize = 50;
+
+#[tonic::async_trait]
+impl Search for Api {
+    async fn find(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::FindReply>, Status> {
+        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let Parts { log, log_store, .. } = admitted.behind;
+        let query = Query::parse(&request.query, log.time().time.0);
+        let mut query = query.map_err(|error| unknown(ErrorCode::Invalid, error.to_string()))?;
+        let mut lane = "";
+        if let Scope::Tenant(tenant) = admitted.scope() {
+            query.require(Field::Tenant, tenant);
+            lane = tenant;
+        }
+        if !admitted.may(Action::Manage) {
+            query.exclude(Field::Kind, Kind::Audit.word());
+        }
+        let first = match request.page_token.as_str() {
+            "" => None,
+            token => Some(
+                LineId::parse(token).ok_or_else(|| invalid("page_token", "comes from the page before"))?,
+            ),
+        };
+        if let Some(first) = first {
+            query.time_ms.end = query.time_ms.end.min(first.time_ms.saturating_add(1));
+        }
+        let context = CONTEXT_MAX.min(request.context as usize);
+        let size = page::size(request.page_size).min(LINES_MAX / (2 * context + 1));
+        let shape = Shape { size, context, has_index: log_store.searcher.has_program() };
+        let question = Question { query, tally: Tally::new(size + 1, first), patience: PATIENCE };
+        let found = log_store.searcher.find(lane, question, move |catalog, question, tally| {
+            shape.reply(catalog, &question.query, tally)
+        });
+        let busy = || unknown(ErrorCode::Overloaded, "other searches keep this server busy; try again");
+        found.await.map(Response::new).ok_or_else(busy)
+    }
+}
+
+/// How a reply shows a tally.
+struct Shape {
+    size: usize,
+    context: usize,
+    has_index: bool,
+}
+
+impl Shape {
+    fn reply(&self, catalog: &Catalog, query: &Query, tally: &Tally) -> v1::FindReply {
+        let mut lines = Hits::new(catalog, query);
+        let groups = tally.largest_groups().take(GROUPS_MAX).filter_map(|(_, group)| {
+            let line = lines.read(group.newest)?;
+            Some(v1::ErrorGroup {
+                id: line.value(Field::Group)?.into(),
+                pattern: level::pattern(&line.text),
+                lines: group.lines,
+                jobs: u32::try_from(group.jobs.len()).unwrap_or(u32::MAX),
+                oldest_ms: group.oldest_ms,
+                newest: Some(hit(group.newest, &line, query)),
+            })
+        });
+        let bars = tally.bars.iter().map(|(&from_ms, bar)| v1::HistogramBar {
+            from_ms,
+            lines: bar.lines,
+            errors: bar.errors,
+        });
+        v1::FindReply {
+            hits: self.hits(catalog, query, tally),
+            next_page_token: tally.hits.iter().nth_back(self.size).map(LineId::to_string).unwrap_or_default(),
+            lines: tally.lines,
+            histogram: bars.collect(),
+            bar_ms: tally.bar_ms,
+            groups: groups.collect(),
+            partial: tally.unseen_until_ms.map(|until| self.partial(Timestamp(until))).unwrap_or_default(),
+            words: query.words().map(str::to_owned).collect(),
+        }
+    }
+
+    fn hits(&self, catalog: &Catalog, query: &Query, tally: &Tally) -> Vec<v1::Hit> {
+        let (mut lines, mut context) =
+            (Hits::new(catalog, query), Context::new(catalog, tally, self.context));
+        let mut seen = BTreeSet::new();
+        let hits = tally.hits.iter().rev().take(self.size).filter_map(|&id| {
+            let line = lines.read(id)?;
+            // A line is stored twice if the answer to its node was lost.
+            seen.insert((line.piece.source.clone(), line.offset, line.text.to_string())).then_some(())?;
+            let [before, after] =
+                context.of(&line).map(|lines| lines.iter().map(|text| excerpt(text, query)).collect());
+            Some(v1::Hit { before, after, ..hit(id, &line, query) })
+        });
+        hits.collect()
+    }
+
+    fn partial(&self, until: Timestamp) -> String {
+        let help = match self.has_index {
+            true => "narrow it with more words, `job:`, `since:` or `until:`",
+            false => {
+                "the server has no index: put the program `berth-search` beside it (`cargo build --release -p berth-search`)"
+            }
+        };
+        format!("the search has not seen all lines up to {}; {help}", until.rfc3339())
+    }
+}
+
+fn hit(id: LineId, line: &Line<'_>, query: &Query) -> v1::Hit {
+    let kind = line.piece.source.kind();
+    let Source { job, run, task, index, attempt, node, .. } = line.piece.source.clone();
+    v1::Hit {
+        id: id.to_string(),
+        time_ms: id.time_ms,
+        kind: kind.word().to_owned(),
+        level: line.level.word().to_owned(),
+        tenant: line.tenant.to_owned(),
+        job,
+        run,
+        task,
+        index,
+        attempt,
+        node,
+        stream: kind.stream().unwrap_or_default().to_owned(),
+        offset: kind.stream().map_or(0, |_| line.offset),
+        text: excerpt(&line.text, query),
+        before: Vec::new(),
+        after: Vec::new(),
+    }
+}
+
+/// Of a long line, the part around a word of the query.
+fn excerpt(text: &str, query: &Query) -> String {
+    if text.len() <= TEXT_BYTES_MAX {
+        return text.to_owned();
+    }
+    let folded = text.to_ascii_lowercase();
+    let found = query.words().find_map(|word| folded.find(word)).unwrap_or(0);
+    let start = text.floor_char_boundary(found.saturating_sub(TEXT_BYTES_MAX / 4));
+    let end = text.floor_char_boundary(start + TEXT_BYTES_MAX);
+    let dots = |is_cut: bool| if is_cut { "..." } else { "" };
+    format!("{}{}{}", dots(start > 0), &text[start..end], dots(end < text.len()))
+}

@@ -1,0 +1,204 @@
+//! Takes the shipments of nodes. The state says whose each part is, and secrets are hidden before anything is written.
+
+mod owner;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use berth_core::state::State;
+use berth_core::time::Timestamp;
+use berth_daemon::metrics::{Component, Counter};
+use berth_logs::chunk::{PIECE_BYTES_MAX, Piece, Source, Weight};
+use berth_logs::pack::Shelf;
+use berth_proto::agent::{LogPart, LogParts, PartReceipt, Shipment, ShipmentReceipt};
+use berth_proto::convert::report::MESSAGE_BYTES_MAX;
+use futures_util::future::join_all;
+use prost::Message;
+use tokio::sync::{Mutex, Semaphore};
+use tonic::Status;
+
+use super::writer::WriterHandle;
+use crate::vault::{Mask, Vault};
+use owner::Owner;
+
+/// The most shipments that are unpacked or wait for the disk. Each node has one under way; more wait in their order.
+const SHIPMENTS_MAX: usize = 32;
+/// After a pause, a tenant may add at once what its pace allows in this time.
+const BURST: Duration = Duration::from_secs(10);
+
+/// For each tenant, the instant at which its pace has paid for all that it has added.
+type Paid = BTreeMap<String, Instant>;
+
+#[derive(Debug)]
+pub(crate) struct Intake {
+    writer: WriterHandle,
+    vault: Option<Arc<Vault>>,
+    pace: Weight,
+    room: Semaphore,
+    /// Held while a shipment is unpacked, so that logs take at most one core from the leader.
+    paid: Arc<Mutex<Paid>>,
+    taken: Counter,
+    dropped: Counter,
+    put_off: Counter,
+}
+
+/// The parts of one tenant in a shipment.
+#[derive(Debug, Default)]
+struct Share {
+    pieces: Vec<Piece>,
+    /// The places of the parts, with the bytes of each that are in the pieces.
+    parts: Vec<(usize, u64)>,
+}
+
+impl Intake {
+    pub(super) fn new(
+        writer: WriterHandle,
+        vault: Option<Arc<Vault>>,
+        pace: Weight,
+        metrics: &Component,
+    ) -> Intake {
+        Intake {
+            writer,
+            vault,
+            pace,
+            room: Semaphore::new(SHIPMENTS_MAX),
+            paid: Arc::default(),
+            taken: metrics.counter("taken_bytes", "Output of tasks that this server has stored for nodes"),
+            dropped: metrics.counter(
+                "dropped_bytes",
+                "Output that is not stored, because its run or one of its secrets is gone",
+            ),
+            put_off: metrics
+                .counter("put_off", "Shipments of a tenant that had to wait, because it writes too fast"),
+        }
+    }
+
+    /// Stores a shipment. The state must be at least as new as the shipment.
+    pub(crate) async fn take(
+        self: &Arc<Intake>,
+        state: State,
+        shipment: Shipment,
+        now: Timestamp,
+    ) -> Result<ShipmentReceipt, Status> {
+        let _room = self.room.acquire().await;
+        let (intake, mut paid) = (Arc::clone(self), Arc::clone(&self.paid).lock_owned().await);
+        let unpack = move || intake.unpack(&state, &shipment, &mut paid, now);
+        let unpacked = tokio::task::spawn_blocking(unpack).await.map_err(std::io::Error::from)?;
+        let (shares, mut parts) =
+            unpacked.ok_or_else(|| Status::invalid_argument("the parts cannot be unpacked"))?;
+        let stored = shares.into_iter().map(|(tenant, share)| async move {
+            self.writer.add(Shelf::Output(tenant), share.pieces).await.then_some(share.parts)
+        });
+        for (place, taken) in join_all(stored).await.into_iter().flatten().flatten() {
+            self.taken.inc_by(taken);
+            parts[place].taken = Some(taken);
+        }
+        Ok(ShipmentReceipt { parts })
+    }
+
+    /// Returns what is to be stored for each tenant, and the receipts if none of that succeeds.
+    fn unpack(
+        &self,
+        state: &State,
+        shipment: &Shipment,
+        paid: &mut Paid,
+        now: Timestamp,
+    ) -> Option<(BTreeMap<String, Share>, Vec<PartReceipt>)> {
+        let LogParts { parts } =
+            LogParts::decode(&zstd::bulk::decompress(&shipment.parts, MESSAGE_BYTES_MAX).ok()?[..]).ok()?;
+        let mut receipts = vec![PartReceipt::default(); parts.len()];
+        let (mut shares, mut masks, mut too_fast) =
+            (BTreeMap::<String, Share>::new(), BTreeMap::new(), BTreeSet::new());
+        let instant = Instant::now();
+        for (place, part) in parts.iter().enumerate() {
+            let Some(Owner { tenant, run, source }) = Owner::of(state, &shipment.node, part) else {
+                self.dropped.inc_by(part.data.len() as u64);
+                receipts[place].taken = Some(part.data.len() as u64);
+                continue;
+            };
+            let paid = paid.entry(tenant.to_owned()).or_insert(instant);
+            if *paid > instant + BURST {
+                too_fast.insert(tenant);
+                continue;
+            }
+            let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
+            let mut text = part.data.to_vec();
+            let length = if part.last { text.len() } else { mask.safe_length(&text) };
+            mask.hide(&mut text);
+            // The clock of a node may be far off.
+            let pieces =
+                pieces(part, &text[..length], &source, |ms| ms.min(now.0).max(state.run(run).created.0));
+            let weight: Weight = pieces.iter().map(Piece::weight).sum();
+            *paid = instant.max(*paid) + Duration::from_micros(weight * 1_000_000 / self.pace.max(1));
+            let share = shares.entry(tenant.to_owned()).or_default();
+            share.pieces.extend(pieces);
+            share.parts.push((place, length as u64));
+        }
+        self.put_off.inc_by(too_fast.len() as u64);
+        Some((shares, receipts))
+    }
+}
+
+/// Cuts the text of a part at the ends of lines. Each line gets the time of its first byte.
+fn pieces(part: &LogPart, text: &[u8], source: &Source, checked: impl Fn(u64) -> u64) -> Vec<Piece> {
+    let (mut pieces, mut start) = (Vec::new(), 0);
+    while start < text.len() || (pieces.is_empty() && part.last) {
+        let (place, rest) = (start as u64, &text[start..]);
+        let written_ms = part.written_ms.range(..=place).next_back().map_or(u64::MAX, |(_, ms)| *ms);
+        let later = part.written_ms.range(place + 1..).find(|(_, ms)| **ms != written_ms);
+        let length = piece_length(rest, later.and_then(|(at, _)| usize::try_from(at - place).ok()));
+        start += length;
+        pieces.push(Piece {
+            source: source.clone(),
+            offset: part.offset.saturating_add(place),
+            time_ms: checked(written_ms),
+            text: rest[..length].to_vec(),
+            is_last: part.last && start == text.len(),
+        });
+    }
+    pieces
+}
+
+/// How many bytes of a text make the next piece, if those from `later` on have another time.
+fn piece_length(text: &[u8], later: Option<usize>) -> usize {
+    let room = &text[..text.len().min(PIECE_BYTES_MAX)];
+    let by_time =
+        later.and_then(|later| Some(later + memchr::memchr2(b'\n', b'\r', room.get(later - 1..)?)?));
+    let by_room =
+        || memchr::memrchr2(b'\n', b'\r', room).filter(|_| room.len() < text.len()).map(|end| end + 1);
+    by_time.or_else(by_room).unwrap_or(room.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cut(text: &str, written_ms: &[(u64, u64)]) -> Vec<(u64, usize, u64, bool)> {
+        let part = LogPart {
+            offset: 100,
+            written_ms: written_ms.iter().copied().collect(),
+            last: true,
+            ..LogPart::default()
+        };
+        let pieces = pieces(&part, text.as_bytes(), &Source::default(), |ms| ms.min(9));
+        pieces.iter().map(|piece| (piece.offset, piece.text.len(), piece.time_ms, piece.is_last)).collect()
+    }
+
+    #[test]
+    fn a_line_stays_whole_and_has_the_time_of_its_first_byte() {
+        let times = [(0, 1), (2, 1), (5, 2), (14, 3), (99, 4)];
+        assert_eq!(
+            cut("one\ntwo\nthree\nfour", &times),
+            [(100, 8, 1, false), (108, 6, 2, false), (114, 4, 3, true)]
+        );
+        assert_eq!(cut("", &[]), [(100, 0, 9, true)]);
+    }
+
+    #[test]
+    fn only_a_line_that_is_longer_than_a_piece_is_cut() {
+        let text = format!("short\n{}\n", "x".repeat(PIECE_BYTES_MAX + 1));
+        let lengths: Vec<usize> = cut(&text, &[]).into_iter().map(|piece| piece.1).collect();
+        assert_eq!(lengths, [6, PIECE_BYTES_MAX, 2]);
+    }
+}

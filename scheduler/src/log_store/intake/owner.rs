@@ -1,0 +1,52 @@
+//! Finds whose output a part is. A node can add only to the logs of attempts that were placed on it.
+
+use berth_core::id::{IdPrefix, RunHandle};
+use berth_core::job_spec::Count;
+use berth_core::state::State;
+use berth_logs::chunk::{Kind, Source};
+use berth_proto::agent::LogPart;
+use berth_proto::v1::LogStream;
+
+/// The most runs that are tried for the first digits of an id.
+const RUNS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Owner<'a> {
+    pub(super) tenant: &'a str,
+    pub(super) run: RunHandle,
+    pub(super) source: Source,
+}
+
+impl<'a> Owner<'a> {
+    /// `None` if the part must not be stored: the state has no such attempt on this node, or a secret of the task was
+    /// deleted, so that nobody can hide its value any more.
+    pub(super) fn of(state: &'a State, node: &str, part: &LogPart) -> Option<Owner<'a>> {
+        // The handle alone does not find the finished tasks of arrays.
+        let [run, task, index, number] = part.name.split('.').collect::<Vec<_>>()[..] else { return None };
+        let (ids, index, number): (IdPrefix, u32, u32) =
+            (run.parse().ok()?, index.parse().ok()?, number.parse().ok()?);
+        state.index().runs.range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
+            let (run, tables) = (state.run(handle), state.tables());
+            let (job, (place, spec)) = (state.job(run.job), state.spec(run.spec).task(task)?);
+            let step = tables.steps.get(run.step(place)).filter(|step| index < step.size)?;
+            let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
+            let is_own = attempt.0 == part.attempt && tables.nodes.get(placed_on)?.name == node;
+            let can_hide = spec.secrets().all(|name| tables.secrets.get(&(job.tenant, name)).is_some());
+            let source = Source {
+                kind: if part.stream() == LogStream::Stderr { Kind::Stderr } else { Kind::Stdout }.into(),
+                job: job.name.clone(),
+                run: id.to_string(),
+                task: spec.name.clone(),
+                index: (spec.count != Count::Single).then_some(index),
+                attempt: number,
+                attempt_handle: attempt.0,
+                node: node.to_owned(),
+            };
+            (is_own && can_hide).then(|| Owner {
+                tenant: &state.tenant(job.tenant).name,
+                run: handle,
+                source,
+            })
+        })
+    }
+}
