@@ -19,7 +19,7 @@ pub(crate) struct Cli {
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 other, 2 usage, 3 invalid spec, 4 not found, 5 not allowed, 6 quota or conflict, \
-7 unavailable, 8 timed out, 10 plan has changes, 20 the awaited run failed, 130 interrupted while waiting (the run goes on).\n\n\
+7 unavailable, 8 timed out, 10 plan has changes, 11 the doctor has found a problem, 20 the awaited run failed, 130 interrupted while waiting (the run goes on).\n\n\
 Examples:\n  berth job run job.yaml --wait        submit a spec and follow it\n  berth run list --state failed        what failed\n  \
 berth logs nightly -f                output of the latest run of a job\n  berth explain tasks.retry            what a field means\n\n\
 Complete commands, names and ids in bash: source <(COMPLETE=bash berth)";

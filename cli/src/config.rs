@@ -72,13 +72,23 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     let mut blame =
         |key: &str, wrong: Option<String>| problems.extend(wrong.map(|why| loaded.blame(key, why)));
     let open = server.insecure || server.encrypts();
-    for (key, what, address, insecure) in [
-        ("server.listen", "clients and agents", server.listen, open),
-        ("server.peer_listen", "its peers", server.peer_listen, open),
-        ("server.metrics_listen", "metrics", server.metrics_listen, server.insecure),
-        ("agent.metrics_listen", "metrics", agent.metrics_listen, agent.insecure),
+    for (key, what, address) in [
+        ("server.listen", "clients and agents", server.listen),
+        ("server.peer_listen", "its peers", server.peer_listen),
     ] {
-        blame(key, listen::check(what, address, insecure).err().map(|error| error.to_string()));
+        blame(key, listen::check(what, address, open).err().map(|error| error.to_string()));
+    }
+    for (section, address, public) in [
+        ("server", server.metrics_listen, server.metrics_public || server.insecure),
+        ("agent", agent.metrics_listen, agent.metrics_public || agent.insecure),
+    ] {
+        let why = format!(
+            "other machines could read the metrics at {address}; `{section}.metrics_public = true` allows that"
+        );
+        blame(
+            &format!("{section}.metrics_listen"),
+            listen::check("metrics", address, public).is_err().then_some(why),
+        );
     }
     blame("server.members", members(server).err());
     blame("server.id", (server.id == 0).then(|| "ids of members count from 1".to_owned()));

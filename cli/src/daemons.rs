@@ -83,7 +83,15 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     open_files::raise()?;
     let (registry, health) = (Registry::new(), Health::new());
     let listen = config.metrics_listen;
-    let metrics = match serve_metrics(listen, config.insecure, &registry, &health, tasks).await {
+    let metrics = match serve_metrics(
+        listen,
+        config.metrics_public || config.insecure,
+        &registry,
+        &health,
+        tasks,
+    )
+    .await
+    {
         Ok(metrics) => metrics,
         Err(failure) => return Err(in_use(&config.data_dir).unwrap_or(failure)),
     };
@@ -159,7 +167,8 @@ pub(crate) async fn start_agent(
     // Open the directory first. A second start then reports that the directory is in use, not a port.
     let data_dir = DataDir::open(&config.data_dir).map_err(|error| cannot(AGENT, &error))?;
     let listen = config.metrics_listen;
-    let metrics = serve_metrics(listen, config.insecure, &registry, &health, tasks).await?;
+    let metrics =
+        serve_metrics(listen, config.metrics_public || config.insecure, &registry, &health, tasks).await?;
     let name = match &config.name {
         Some(name) => name.clone(),
         None => host_name()?,

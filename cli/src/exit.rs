@@ -24,6 +24,8 @@ pub(crate) enum Exit {
     TimedOut,
     /// The spec differs from the registered one.
     PlanHasChanges,
+    /// `berth operator doctor` has found a problem.
+    Unwell,
     /// The awaited run did not succeed.
     RunFailed,
     /// Ctrl-C while waiting. The run or drain continues.
@@ -45,6 +47,7 @@ impl Exit {
             Exit::Unavailable => 7,
             Exit::TimedOut => 8,
             Exit::PlanHasChanges => 10,
+            Exit::Unwell => 11,
             Exit::RunFailed => 20,
             Exit::Interrupted => 130,
             Exit::Program(code) => code,

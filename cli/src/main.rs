@@ -43,6 +43,7 @@ mod progress;
 mod spec_file;
 mod largest_node;
 
+mod checkup;
 mod verb;
 mod args;
 mod examples;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{
-    AddMemberRequest, CloseRequest, HoldRequest, MemberView, MembersRequest, RemoveMemberRequest,
-    SetKeepRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest, UserIds,
+    AddMemberRequest, CloseRequest, HoldRequest, MemberView, MembersRequest, MetricsRequest,
+    RemoveMemberRequest, SetKeepRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest,
+    UserIds,
 };
 
 use crate::client::{Client, call};
@@ -113,6 +114,12 @@ impl Client {
         let key = RequestKey::random();
         let request = SetUserIdsRequest { ids: Some(UserIds { first, count }), key: key.wire() };
         self.write(key, call!(OperatorClient::set_user_ids, request)).await.map(drop)
+    }
+
+    /// The metrics of the server that answers, in the format of OpenMetrics.
+    pub async fn metrics(&self) -> Result<String, Error> {
+        let request = MetricsRequest {};
+        Ok(self.read(call!(OperatorClient::metrics, request)).await?.text)
     }
 
     /// Asks each configured server once for its status. Returns the answers or errors in the order of the

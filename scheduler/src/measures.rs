@@ -4,7 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_core::model::NodeState;
+use berth_core::id::NoticeHandle;
+use berth_core::model::{NodeState, NoticeState};
+use berth_core::resources::{CPU, MEMORY};
+use berth_core::state::State;
+use berth_core::time::Timestamp;
 use berth_core::{due, level};
 use berth_daemon::metrics::Registry;
 use berth_replica::metrics::{Durations, Metrics};
@@ -13,7 +17,11 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use crate::disk_space::DiskSpace;
 use crate::log::Log;
+
+/// A notice that was given up counts as failed for so long.
+pub const GIVEN_UP_COUNTS_MS: u64 = 24 * 3_600_000;
 
 /// The metrics of the consensus, named `berth_raft_...`.
 #[derive(Debug)]
@@ -91,9 +99,47 @@ impl Collector for Scheduling {
         let late = due::next_instant(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
         let help = "For how long the first timer is over without having been dealt with, in whole seconds";
         gauge(e, "timer_lag_seconds", help, late)?;
+        let help = "1 while a restored cluster waits for `berth operator resume`, else 0";
+        gauge(e, "awaited_resumes", help, view.state.stands_still().into())?;
+        let help = "0 with enough disk space, 1 with little, 2 while new work is refused, 3 while nothing is written";
+        gauge(e, "disk_shortage_level", help, shortage_level(self.log.room()))?;
+        let help = "Notices whose last try has failed, without tests and those given up more than a day ago";
+        gauge(e, "failed_notices", help, failed_notices(&view.state, now))?;
+        capacity(e, &view.state)?;
         let help = "Time from the making of a run to the first placement of a task that waits for no other";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }
+}
+
+fn shortage_level(space: DiskSpace) -> u64 {
+    match space {
+        DiskSpace::Enough => 0,
+        DiskSpace::Low => 1,
+        DiskSpace::Scarce => 2,
+        DiskSpace::Exhausted => 3,
+    }
+}
+
+fn failed_notices(state: &State, now: Timestamp) -> u64 {
+    let at = Timestamp(now.0.saturating_sub(GIVEN_UP_COUNTS_MS));
+    let undelivered = state.index().notices.range((NoticeState::GivenUp { at }, NoticeHandle(0))..);
+    let notices = undelivered.filter_map(|(_, handle)| state.tables().notices.get(handle));
+    count(notices.filter(|notice| !notice.error.is_empty() && notice.news.occasion().is_some()).count())
+}
+
+/// What the nodes offer that are not lost, and what attempts hold of it.
+fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
+    let ready = || state.tables().nodes.iter().filter(|(_, node)| node.state == NodeState::Ready);
+    for (resource, name) in [(CPU, "cpu_millicores"), (MEMORY, "memory_bytes")] {
+        let offered = ready().filter_map(|(_, node)| node.facts.capacity.get(resource).copied());
+        let offered = offered.fold(0, u64::saturating_add);
+        gauge(encoder, &format!("offered_{name}"), "What the nodes offer that are not lost", offered)?;
+        let held = ready().flat_map(|(node, _)| state.index().used_on(node).iter());
+        let held = held.filter(|(kind, _)| state.resource_name(*kind) == resource);
+        let held = held.map(|(_, amount)| amount).fold(0, u64::saturating_add);
+        gauge(encoder, &format!("held_{name}"), "What attempts hold on the nodes that are not lost", held)?;
+    }
+    Ok(())
 }
 
 fn count(number: usize) -> u64 {

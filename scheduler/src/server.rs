@@ -233,6 +233,7 @@ impl Server {
             log: log.clone(),
             address: reached_at,
             started: Instant::now(),
+            metrics: registry.clone(),
             channels: config.channels,
             insecure: config.insecure,
             keys: keys.clone(),

@@ -47,10 +47,15 @@ impl Machine {
     pub(crate) fn install(self, packages: &[&str]) -> Result<()> {
         anyhow::ensure!(self.apt, "this system has no apt-get: {}", self.install_command(packages));
         println!("installing {}", packages.join(" "));
-        quiet(&mut self.apt_get(&["update", "-qq"]))?;
+        self.update()?;
         let install = ["install", "-y", "-qq", "--no-install-recommends"];
         quiet(&mut self.apt_get(&[&install, packages].concat()))?;
         Ok(())
+    }
+
+    /// Reads the lists of packages.
+    pub(crate) fn update(self) -> Result<()> {
+        quiet(&mut self.apt_get(&["update", "-qq"])).map(drop)
     }
 
     fn apt_get(self, arguments: &[&str]) -> std::process::Command {

@@ -1,12 +1,13 @@
 //! `cargo xtask`: sets up the machine, tests, simulates and measures.
 //!
 //! ```text
-//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, clippy, tests, page, guest --> summary
+//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, alerts, clippy, tests, page, guest --> summary
 //! ```
 //!
 //! This program only calls others. What is tested and measured is in the crates themselves.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a tool for people at a terminal")]
 
+mod alerts;
 mod bench;
 mod command;
 mod durations;
@@ -32,7 +33,7 @@ use anyhow::{Result, bail};
 const USAGE: &str = "\
 usage: cargo xtask <verb>
 
-  test [STEP..]              everything, or only the named steps: fmt layers clippy tests page guest
+  test [STEP..]              everything, or only the named steps: fmt layers alerts clippy tests page guest
   test long                  the tests with larger numbers, for an hour or more; before an issue is closed
   setup [--stop]             prepare the machine as `test` does, and leave the Docker engine running;
                              --stop ends that engine

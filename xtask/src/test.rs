@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
+use crate::alerts;
 use crate::command::{cargo, run as run_command};
 use crate::docker::{Engine, Life};
 use crate::durations;
@@ -17,7 +18,7 @@ use crate::setup;
 use crate::stores;
 use crate::summary::Summary;
 
-const STEPS: [&str; 7] = ["fmt", "layers", "clippy", "tests", "page", "guest", LONG];
+const STEPS: [&str; 8] = ["fmt", "layers", "alerts", "clippy", "tests", "page", "guest", LONG];
 /// This step runs only when it is named. It sets the variable `BERTH_TEST_LONG` for the tests.
 const LONG: &str = "long";
 
@@ -34,6 +35,13 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
     }
     if wanted("layers") {
         summary.step("layers", layers::check);
+    }
+    if wanted("alerts") {
+        match alerts::promtool(machine) {
+            Ok(Ok(promtool)) => summary.step("alerts", || alerts::test(&promtool)),
+            Ok(Err(missing)) => summary.skip("alerts", missing),
+            Err(error) => summary.step("alerts", || Err(error)),
+        }
     }
     if wanted("clippy") {
         let arguments = ["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"];

@@ -24,6 +24,8 @@ pub(crate) struct Agent {
     pub(crate) token_file: Option<PathBuf>,
     /// The address of `/metrics`.
     pub(crate) metrics_listen: SocketAddr,
+    /// Allows `metrics_listen` to be an address that other machines can reach.
+    pub(crate) metrics_public: bool,
     /// Holds the journal, the attempts and their logs.
     pub(crate) data_dir: PathBuf,
     /// How this new agent joins a cluster: what `berth operator join-token` has printed.
@@ -74,7 +76,7 @@ pub(crate) struct Agent {
     pub(crate) keep_logs: Span,
     /// How long the logs of attempts that failed are kept.
     pub(crate) keep_failed_logs: Span,
-    /// Allows metrics on addresses that other machines can reach.
+    /// Does the same as `metrics_public`.
     pub(crate) insecure: bool,
 }
 
@@ -86,6 +88,7 @@ impl Default for Agent {
             token_file: None,
             join: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
+            metrics_public: false,
             data_dir: "/var/lib/berth/agent".into(),
             shared_dir: None,
             shared_name: "shared".to_owned(),

@@ -20,6 +20,8 @@ pub(crate) struct Server {
     pub(crate) peer_listen: SocketAddr,
     /// The address of `/metrics`.
     pub(crate) metrics_listen: SocketAddr,
+    /// Allows `metrics_listen` to be an address that other machines can reach.
+    pub(crate) metrics_public: bool,
     /// The address that clients should use instead of `listen`, as host:port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) advertise: Option<String>,
@@ -72,6 +74,7 @@ impl Default for Server {
             socket: local::own_socket(),
             peer_listen: (Ipv4Addr::LOCALHOST, 7071).into(),
             metrics_listen: (Ipv4Addr::LOCALHOST, 7072).into(),
+            metrics_public: false,
             advertise: None,
             data_dir: "/var/lib/berth/server".into(),
             cluster: "berth".to_owned(),

@@ -1,4 +1,3 @@
-
 use super::*;
 
 fn loaded(flags: Vec<Flag>) -> Result<Loaded<Tree>, config::Error> {
@@ -31,6 +30,13 @@ fn a_listener_that_others_reach_is_refused_without_insecure() {
     assert!(text.contains("--insecure") && text.contains("--listen"), "{text}");
     loaded(vec![listen(), members(), Flag::new("server.insecure", "--insecure", true)]).unwrap();
     loaded(vec![listen()]).unwrap();
+}
+
+#[test]
+fn metrics_are_opened_to_others_without_opening_the_cluster() {
+    let listen = ("BERTH_SERVER_METRICS_LISTEN", "0.0.0.0:7072");
+    assert!(loaded_with(&[listen], Vec::new()).unwrap_err().to_string().contains("server.metrics_public"));
+    loaded_with(&[listen, ("BERTH_SERVER_METRICS_PUBLIC", "true")], Vec::new()).unwrap();
 }
 
 #[test]

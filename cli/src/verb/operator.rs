@@ -1,7 +1,9 @@
-//! `berth operator members | join-token | add | remove | hold | stop-after | keep | user-ids | upgrade | status`
+//! `berth operator members | join-token | add | remove | hold | stop-after | keep | user-ids | upgrade | status | doctor | debug`
 
 mod upgrade;
 
+mod debug;
+mod doctor;
 mod restore;
 mod resume;
 mod snapshot;
@@ -95,6 +97,10 @@ pub(crate) enum Operator {
     },
     /// Ask each server given with --server how it is
     Status,
+    /// Look for what is wrong with the cluster, and say what to do; ends with 11 if there is a problem
+    Doctor,
+    /// Write a file about the cluster for a bug report, without secrets, specs, parameters and logs
+    Debug(debug::DebugBundle),
 }
 
 /// Who may come in.
@@ -209,6 +215,8 @@ impl Operator {
                 let text = format!("new runs get user ids from {first} to {last}\n");
                 session.output.data(|| text, || json!({ "first": first, "count": count }))?;
             }
+            Operator::Doctor => return doctor::run(session).await,
+            Operator::Debug(verb) => return verb.run(session).await,
             Operator::Status => {
                 let answers = client.status_of_each().await;
                 // The leader knows of servers that nobody has named here.

@@ -61,6 +61,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),
     ("berth.v1.Operator/Status", Action::Read),
+    ("berth.v1.Operator/Metrics", Action::Read),
     ("berth.v1.Operator/Hold", Action::Operate),
     ("berth.v1.Operator/SetStopAfter", Action::Operate),
     ("berth.v1.Operator/SetKeep", Action::Operate),

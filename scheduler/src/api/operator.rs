@@ -207,6 +207,14 @@ impl Operator for Api {
         Ok(Response::new(v1::CloseReply { index }))
     }
 
+    async fn metrics(
+        &self,
+        request: Request<v1::MetricsRequest>,
+    ) -> Result<Response<v1::MetricsReply>, Status> {
+        let (admitted, _) = self.gate.admit(request, |_| Resource::Cluster)?;
+        Ok(Response::new(v1::MetricsReply { text: admitted.behind.metrics.encode() }))
+    }
+
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
         let (admitted, _) = self.gate.admit(request, |_| Resource::Cluster)?;
         let parts @ Parts { log, .. } = admitted.behind;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_tls::Keys;
 
@@ -22,6 +23,7 @@ pub struct Parts {
     pub address: String,
     /// The start of the member's process.
     pub started: Instant,
+    pub metrics: Registry,
     /// The file that says where messages to people go.
     pub channels: Option<PathBuf>,
     /// Everybody may do everything.

@@ -186,6 +186,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/AddMember", Some(Invalid)),
         ("berth.v1.Operator/RemoveMember", Some(UnknownMember)),
         ("berth.v1.Operator/Status", None),
+        ("berth.v1.Operator/Metrics", None),
         ("berth.v1.Operator/Hold", None),
         ("berth.v1.Operator/SetStopAfter", Some(Invalid)),
         ("berth.v1.Operator/SetKeep", None),

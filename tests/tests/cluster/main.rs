@@ -42,6 +42,7 @@ mod machines;
 mod restore;
 mod kept_releases;
 mod membership;
+mod monitoring;
 mod nodes;
 mod notices;
 mod refusals;

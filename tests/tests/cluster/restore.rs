@@ -206,6 +206,7 @@ fn a_restored_cluster_has_its_backup_repeats_nothing_and_stops_its_former_server
         site.does(&format!("{restore} --data-dir s1 --keys s2/keys --yes"), &["operator resume"])?;
         site.servers.push(site.machines.server(1, None)?);
         site.machines.has_voters(1, &[1]).await?;
+        site.does("operator debug -", &["waits_for_resume", "berth_scheduler_awaited_resumes 1"])?;
         says(&site.berth("operator resume --yes")?, 6, &["--force"])?;
         site.agents.push(site.machines.agent("b", None)?);
         let forecast = site.forecast().await?;
@@ -220,6 +221,7 @@ fn a_restored_cluster_has_its_backup_repeats_nothing_and_stops_its_former_server
         }
         ensure!(site.starts("stopped")? == 0, "nothing is stopped before the resume");
         site.does("operator resume --yes", &["gone", "default/stray"])?;
+        site.does("operator debug -", &["berth_scheduler_awaited_resumes 0"])?;
         site.has_started("stopped", 1).await?;
         site.let_go("early")?;
         site.let_go("late")?;

@@ -1,0 +1,101 @@
+//! Asks a cluster how it is. This also works without a leader, and while some servers are silent.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_client::api::{MemberView, NodeView, NoticeView, StatusReply, TokenView, UpgradeStatusReply};
+use berth_client::{Client, Config, Error, NoticeFilter, Pages};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt};
+
+/// How long one question may take.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Of a list that can be very long, only so many items are read.
+const ITEMS_MAX: usize = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The servers that have answered, each once.
+    pub(crate) servers: Vec<Server>,
+    pub(crate) members: Vec<MemberView>,
+    /// A leader has answered.
+    pub(crate) is_led: bool,
+    pub(crate) nodes: Option<Vec<NodeView>>,
+    pub(crate) upgrade: Option<UpgradeStatusReply>,
+    pub(crate) failed_notices: Vec<NoticeView>,
+    pub(crate) tokens: Vec<TokenView>,
+    /// What could not be read, and why.
+    pub(crate) gaps: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Server {
+    pub(crate) address: String,
+    pub(crate) status: StatusReply,
+    /// `None` if the server's release does not have that method.
+    pub(crate) metrics: Option<String>,
+}
+
+impl Survey {
+    /// Fails only if no server answers, or if the caller may not see the cluster.
+    pub(crate) async fn take(config: &Config) -> Result<Survey, Error> {
+        let client = Client::connect(config.clone().deadline(config.deadline.min(ANSWER_WITHIN)))?;
+        let stale = client.reading_stale();
+        let mut survey = match client.members().await {
+            Ok(members) => Survey { members, is_led: true, ..Survey::default() },
+            Err(_) => Survey { members: stale.members().await?, ..Survey::default() },
+        };
+        survey.ask(client.config(), config.endpoints.clone()).await;
+        let others = survey.members.iter().filter(|member| !survey.has_answer_of(member.id));
+        let others = others
+            .filter(|member| member.reachable != Some(false))
+            .map(|member| member.client_address.clone());
+        let others =
+            others.filter(|address| !address.is_empty() && !config.endpoints.contains(address)).collect();
+        survey.ask(client.config(), others).await;
+        survey.servers.sort_by_key(|server| server.status.member_id);
+
+        if survey.is_led {
+            survey.upgrade = survey.or_gap("the releases", client.upgrade_status().await);
+        }
+        let reader = if survey.is_led { client } else { stale };
+        survey.nodes = survey.or_gap("the nodes", reader.nodes().collect().await);
+        survey.tokens = survey.or_gap("the tokens", reader.tokens("").await).unwrap_or_default();
+        let failed = reader.notices(NoticeFilter { failed_only: true, ..NoticeFilter::default() });
+        survey.failed_notices = survey.first_of("the notices", failed).await;
+        Ok(survey)
+    }
+
+    /// The status of the server whose state is the newest.
+    pub(crate) fn newest(&self) -> Option<&StatusReply> {
+        self.servers.iter().map(|server| &server.status).max_by_key(|status| status.applied_index)
+    }
+
+    pub(crate) fn has_answer_of(&self, member: u64) -> bool {
+        self.servers.iter().any(|server| server.status.member_id == member)
+    }
+
+    /// Reads the beginning of a list, or notes a gap.
+    pub(crate) async fn first_of<T>(&mut self, what: &str, list: Pages<T>) -> Vec<T> {
+        self.or_gap(what, list.take(ITEMS_MAX).try_collect().await).unwrap_or_default()
+    }
+
+    fn or_gap<T>(&mut self, what: &str, answer: Result<T, Error>) -> Option<T> {
+        answer.map_err(|error| self.gaps.insert(what.to_owned(), error.to_string())).ok()
+    }
+
+    async fn ask(&mut self, config: &Config, addresses: Vec<String>) {
+        let answers = join_all(addresses.iter().map(|address| ask_server(config, address))).await;
+        for (address, answer) in addresses.iter().zip(answers) {
+            let server = self.or_gap(&format!("the server at {address}"), answer);
+            let new = server.filter(|server| !self.has_answer_of(server.status.member_id));
+            self.servers.extend(new);
+        }
+    }
+}
+
+async fn ask_server(config: &Config, address: &str) -> Result<Server, Error> {
+    let client = Client::connect(Config { endpoints: vec![address.to_owned()], ..config.clone() })?;
+    let (_, status) = client.status_of_each().await.pop().expect("the client has one server");
+    Ok(Server { address: address.to_owned(), status: status?, metrics: client.metrics().await.ok() })
+}

@@ -1,0 +1,13 @@
+# A Prometheus for one cluster. The alerts need the job `berth-server`. The label `cluster` tells several clusters apart.
+global:
+  scrape_interval: 15s
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: berth-server
+    static_configs:
+      - targets: ["127.0.0.1:7072"]
+        labels: { cluster: berth }
+  - job_name: berth-agent
+    static_configs:
+      - targets: ["127.0.0.1:7073"]
+        labels: { cluster: berth }
