@@ -13,6 +13,8 @@
 //!   all        all of them in a short form: one table, beside the ratios in docs/benchmarks.md
 //! ```
 //!
+//! `berth-bench nodes COUNT SERVER` measures nothing: it gives a cluster that many nodes from one process.
+//!
 //! The benchmarks measure only production code, leave nothing behind, and run for a bounded time.
 
 #![expect(clippy::print_stdout, reason = "printing figures is what it is for")]
@@ -31,6 +33,8 @@ mod state;
 mod time;
 
 mod log;
+
+mod nodes;
 
 mod cluster;
 mod launch;
@@ -74,11 +78,14 @@ fn main() -> Result<ExitCode> {
     match arguments.as_slice() {
         ["all", options @ ..] => all::run(options),
         ["log-member", member] => log::member::run(member),
+        ["nodes", count, servers] => nodes::run(count, servers),
         [name] => run(name, Size::Full, Form::People),
         // For trials. Small states give better figures than large ones.
         [name, "--short"] => run(name, Size::Short, Form::People),
         [name, "--rows"] => run(name, Size::Short, Form::Rows),
-        _ => bail!("usage: berth-bench NAME [--short], or berth-bench all [--keep]"),
+        _ => bail!(
+            "usage: berth-bench NAME [--short], berth-bench nodes COUNT SERVER, or berth-bench all [--keep]"
+        ),
     }
 }
 

@@ -99,7 +99,7 @@ pub use recovery::Snapshot;
 pub use run_ref::RunRef;
 pub use runs::{Retry, RunFilter, TaskFilter};
 pub use text::{parse_spec, with_spec_dir};
-pub use tokens::Access;
+pub use tokens::{Access, draw_token};
 pub use validation::{Validation, too_large};
 pub use visits::{Exec, FileDepth, FilePiece, Files, Program, ProgramInput, ProgramOutput, TaskAt};
 pub use watch::{RunWatch, WatchFilter, Watched};

@@ -27,6 +27,13 @@ pub struct Access {
     pub lifetime: Option<Duration>,
 }
 
+/// Draws the secret of a new token. Returns it with the hash that the servers get.
+pub fn draw_token() -> (String, Vec<u8>) {
+    let secret = format!("{PREFIX}{}{}", RequestKey::random(), RequestKey::random());
+    let hash = TokenHash::of(&secret).0.to_be_bytes().to_vec();
+    (secret, hash)
+}
+
 impl Client {
     /// Gives access. Returns the token: whoever has it has that access. It is made here, and the servers keep only a hash of
     /// it, so nobody can see it again.
@@ -35,13 +42,13 @@ impl Client {
     /// Those of every write; also [`Error::Conflict`] if there is a token of this name, and [`Error::Denied`] for more than the
     /// caller may do.
     pub async fn create_token(&self, access: Access) -> Result<String, Error> {
-        let token = format!("{PREFIX}{}{}", RequestKey::random(), RequestKey::random());
+        let (token, hash) = draw_token();
         let key = RequestKey::random();
         let request = CreateTokenRequest {
             tenant: access.tenant,
             name: access.name,
             role: access.role.to_proto(),
-            hash: TokenHash::of(&token).0.to_be_bytes().to_vec().into(),
+            hash: hash.into(),
             lifetime_ms: access.lifetime.map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX)),
             key: key.wire(),
         };

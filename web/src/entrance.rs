@@ -19,7 +19,7 @@ use crate::response::{self, Response};
 use crate::sessions::{LIFETIME, Rights, Secrets, Session, Sessions};
 
 /// The header with the second secret of a session.
-const PROOF_HEADER: &str = "berth-csrf";
+pub(crate) const PROOF_HEADER: &str = "berth-csrf";
 
 /// The ways in which callers come in.
 #[derive(Debug)]
@@ -51,6 +51,10 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    pub(crate) fn is_browser(&self) -> bool {
+        self.session.is_some()
+    }
+
     /// Makes sure that the caller is no stranger. Only a server knows whether a token is valid, so this makes a cheap read.
     pub(crate) async fn verify(&self) -> Result<(), Problem> {
         if self.session.is_none() {

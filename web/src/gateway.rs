@@ -1,6 +1,5 @@
 //! Answers one request. Every request takes this way: the host first, then the caller, then the route.
 
-use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::connections::Connection;
 use crate::entrance::{Caller, Callers, Sender};
 use crate::origins::Origins;
 use crate::problem::Problem;
@@ -37,16 +37,25 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) async fn answer(&self, request: Request<Incoming>, from: IpAddr) -> Response {
+    pub(crate) async fn answer(&self, request: Request<Incoming>, connection: &Connection) -> Response {
         let (head, body) = request.into_parts();
         let mut response =
-            Box::pin(self.route(&head, body, from)).await.unwrap_or_else(Problem::into_response);
+            Box::pin(self.route(&head, body, connection)).await.unwrap_or_else(Problem::into_response);
         files::protect(response.headers_mut());
         response
     }
 
-    async fn route(&self, head: &Parts, body: Incoming, address: IpAddr) -> Result<Response, Problem> {
-        let sender = Sender { headers: &head.headers, origin: self.origins.check(&head.headers)?, address };
+    async fn route(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        connection: &Connection,
+    ) -> Result<Response, Problem> {
+        let sender = Sender {
+            headers: &head.headers,
+            origin: self.origins.check(&head.headers)?,
+            address: connection.from,
+        };
         match (head.method.as_str(), head.uri.path()) {
             ("GET" | "HEAD", path) if !path.starts_with("/v1/") => files::get(path, &head.headers),
             ("GET", "/v1/openapi.json") => Ok(response::whole(JSON, OPENAPI.as_str())),
@@ -57,7 +66,7 @@ impl Gateway {
                 self.callers.sign_in(read(body, SIGN_IN_BYTES_MAX).await?, &sender).await
             }
             ("DELETE", "/v1/session") => Ok(self.callers.sign_out(&sender)),
-            _ => pass_on(self.callers.identify(&sender)?, head, body).await,
+            _ => pass_on(self.callers.identify(&sender)?, head, body).await.inspect(|_| connection.keep()),
         }
     }
 }
@@ -79,12 +88,21 @@ async fn pass_on(caller: Caller, head: &Parts, body: Incoming) -> Result<Respons
     // A large spec takes long to parse, and this runtime also carries the messages of a server.
     let call = spawn_blocking(move || Call::new(&verb, &target, given)).await;
     let call = call.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
+    let key = head
+        .headers
+        .get("idempotency-key")
+        .map(|key| rest::key(key.to_str().unwrap_or_default()))
+        .transpose()?;
     match call.route.reply {
-        Reply::One(render) => {
-            let key =
-                head.headers.get("idempotency-key").map(|key| rest::key(key.to_str().unwrap_or_default()));
-            Ok(response::json(&call.send(&caller.client, render, key.transpose()?).await?))
+        Reply::One(render) => Ok(response::json(&call.send(&caller.client, render, key).await?)),
+        // A token would outlive the session.
+        Reply::Token if caller.is_browser() => {
+            Err(Problem::new(StatusCode::FORBIDDEN, "a session cannot make tokens; use `berth token create`"))
         }
+        Reply::Token if key.is_some() => Err(Problem::invalid(
+            "a token is shown only once, so this path takes no Idempotency-Key; after a lost answer, revoke the token",
+        )),
+        Reply::Token => Ok(response::json(&call.create_token(&caller.client).await?)),
         Reply::Log => {
             let mut lines = logs::read(&caller.client, &call).fuse();
             let first = timeout(FIRST_LINE_WITHIN, lines.next()).await.ok().flatten().transpose()?;

@@ -21,6 +21,7 @@ mod files;
 mod origins;
 mod sessions;
 mod entrance;
+mod connections;
 mod gateway;
 
 mod config;

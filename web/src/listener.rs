@@ -1,10 +1,8 @@
 //! Takes connections, and hands their requests to the gateway.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::listen;
@@ -16,15 +14,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio::time::{interval, sleep};
+use tokio_io_timeout::TimeoutStream;
 
 use crate::config::{Config, Error};
+use crate::connections::{Connection, Connections};
 use crate::entrance::{Callers, Entrance};
 use crate::gateway::Gateway;
 use crate::origins::Origins;
 
-/// The most open connections, and the most of one address. Further ones are closed at once.
-const CONNECTIONS_MAX: usize = 2_048;
-const OF_ADDRESS_MAX: usize = 512;
+/// A connection ends when its reader takes no byte of an answer for so long.
+const WRITE_WITHIN: Duration = Duration::from_secs(60);
 /// How long a connection may take to send the head of its next request.
 const HEAD_WITHIN: Duration = Duration::from_secs(30);
 const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -76,7 +75,7 @@ struct Port {
 
 impl Port {
     async fn run(mut self, gateway: Arc<Gateway>, tasks: Tasks) {
-        let (mut open, mut renewals) = (Open::default(), interval(READ_CERTIFICATE_EVERY));
+        let (mut open, mut renewals) = (Connections::default(), interval(READ_CERTIFICATE_EVERY));
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
@@ -90,12 +89,13 @@ impl Port {
                 sleep(PAUSE_AFTER_ERROR).await;
                 continue;
             };
-            let Some(from) = open.admit(from.ip().to_canonical()) else { continue };
-            let (gateway, certificate, stop) =
-                (Arc::clone(&gateway), self.certificate.clone(), tasks.token());
+            let Some(connection) = open.admit(from.ip(), tasks.child_token()) else { continue };
+            let (gateway, certificate) = (Arc::clone(&gateway), self.certificate.clone());
             tasks.spawn("page connection", OnFailure::Log, async move {
-                let served = Box::pin(converse(stream, certificate, &gateway, *from));
-                if let Some(Err(error)) = stop.run_until_cancelled(served).await {
+                let served = Box::pin(async {
+                    converse(secure(stream, certificate).await?, &gateway, &connection, WRITE_WITHIN).await
+                });
+                if let Some(Err(error)) = connection.closed.run_until_cancelled(served).await {
                     tracing::debug!(%from, %error, "a connection to the page has ended");
                 }
             });
@@ -112,49 +112,47 @@ impl Port {
     }
 }
 
-async fn converse(
-    stream: TcpStream,
-    certificate: Option<PublicCertificate>,
-    gateway: &Gateway,
-    from: IpAddr,
-) -> io::Result<()> {
+async fn secure(stream: TcpStream, certificate: Option<PublicCertificate>) -> io::Result<Stream> {
     stream.set_nodelay(true)?;
-    let stream: Stream = match certificate {
-        Some(certificate) => certificate.accept(stream).await?,
-        None => Box::new(stream),
-    };
-    let service =
-        service_fn(|request| async move { Ok::<_, Infallible>(gateway.answer(request, from).await) });
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).max_buf_size(BUFFER_BYTES_MAX);
-    http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+    match certificate {
+        Some(certificate) => certificate.accept(stream).await,
+        None => Ok(Box::new(stream)),
+    }
 }
 
-/// Counts open connections: each holds one reference to its address.
-#[derive(Default)]
-struct Open(HashMap<IpAddr, Weak<IpAddr>>);
-
-impl Open {
-    fn admit(&mut self, address: IpAddr) -> Option<Arc<IpAddr>> {
-        self.0.retain(|_, held| held.strong_count() > 0);
-        let all: usize = self.0.values().map(Weak::strong_count).sum();
-        let held = self.0.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(address));
-        self.0.insert(address, Arc::downgrade(&held));
-        (all < CONNECTIONS_MAX && Arc::strong_count(&held) <= OF_ADDRESS_MAX).then_some(held)
-    }
+async fn converse(
+    stream: Stream,
+    gateway: &Gateway,
+    connection: &Connection,
+    write_within: Duration,
+) -> io::Result<()> {
+    let mut stream = TimeoutStream::new(stream);
+    stream.set_write_timeout(Some(write_within));
+    let service =
+        service_fn(|request| async move { Ok::<_, Infallible>(gateway.answer(request, connection).await) });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).max_buf_size(BUFFER_BYTES_MAX);
+    http.serve_connection(TokioIo::new(Box::pin(stream)), service).await.map_err(io::Error::other)
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::timeout;
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
 
-    #[test]
-    fn one_address_cannot_take_all_connections() {
-        let (mut open, greedy) = (Open::default(), IpAddr::from([10, 0, 0, 1]));
-        let mut held: Vec<_> = (0..CONNECTIONS_MAX).filter_map(|_| open.admit(greedy)).collect();
-        assert_eq!(held.len(), OF_ADDRESS_MAX);
-        assert!(open.admit([10, 0, 0, 2].into()).is_some());
-        held.pop();
-        assert!(open.admit(greedy).is_some());
+    #[tokio::test]
+    async fn a_caller_that_reads_no_answer_loses_its_connection() {
+        let address = "127.0.0.1:80".parse().unwrap();
+        let (callers, _) = Callers::new(Entrance { by_link: None, by_token: None });
+        let gateway = Gateway { origins: Origins::new(None, address, false), callers };
+        let connection = Connections::default().admit(address.ip(), CancellationToken::new()).unwrap();
+        let (mut caller, stream) = duplex(64);
+        caller.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        let served = converse(Box::new(stream), &gateway, &connection, Duration::from_millis(10));
+        let error = timeout(HEAD_WITHIN / 2, served).await.unwrap().unwrap_err();
+        assert!(format!("{error:?}").contains("TimedOut"), "{error:?}");
     }
 }

@@ -20,7 +20,7 @@ use crate::problem::Problem;
 use crate::rest::Call;
 use crate::rest::routes::{Render, Reply};
 
-const TOPICS_MAX: usize = 200;
+pub(crate) const TOPICS_MAX: usize = 200;
 /// How many topics of a connection are read at the same time. The others wait, so only so many answers are in memory.
 const READS_AT_ONCE: usize = 6;
 /// The shortest and the longest pause between two reads of a topic.
@@ -82,6 +82,7 @@ fn answers(
                 stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
             }
             Reply::Log => logs::read(client, &call).then(paced).boxed(),
+            Reply::Token => unreachable!("GET makes no token"),
         },
     }
 }

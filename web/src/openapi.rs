@@ -1,5 +1,6 @@
 //! The OpenAPI document. It is made from the routes and the `.proto` files, so it says what is served.
 
+mod own;
 mod reply;
 
 use http::Method;
@@ -11,7 +12,7 @@ use crate::rest::fields;
 use crate::rest::routes::{ROUTES, Reply, Route};
 
 pub(crate) fn document() -> Value {
-    let mut paths = json!({});
+    let mut paths = own::paths();
     for route in ROUTES {
         paths[route.path][route.verb.as_str().to_lowercase()] = operation(route);
     }
@@ -23,10 +24,10 @@ pub(crate) fn document() -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "description": "Times are milliseconds since 1970, CPU is in thousandths of a core, and memory is in bytes.",
         },
-        "security": [{ "token": [] }],
+        "security": [{ "token": [] }, { "session": [] }],
         "paths": paths,
         "components": {
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" }, "session": own::session_scheme() },
             "responses": { "Error": {
                 "description": "`berth explain CODE` says more about an error.",
                 "content": { JSON: { "schema": { "type": "object", "properties": { "error": error } } } },
@@ -48,7 +49,7 @@ fn operation(route: &Route) -> Value {
             in_body.push(field);
         }
     }
-    if method.input().get_field_by_name(fields::KEY).is_some() {
+    if method.input().get_field_by_name(fields::KEY).is_some() && !matches!(route.reply, Reply::Token) {
         parameters.push(json!({
             "name": "Idempotency-Key",
             "in": "header",
@@ -58,6 +59,7 @@ fn operation(route: &Route) -> Value {
     }
     let content = match route.reply {
         Reply::One(render) => json!({ JSON: { "schema": reply::schema(&method.output(), render) } }),
+        Reply::Token => json!({ JSON: { "schema": plain_object(&[("token", "string")]) } }),
         Reply::Log => json!({ JSON_LINES: { "schema": plain_object(LOG_LINE) } }),
     };
     let mut operation = json!({

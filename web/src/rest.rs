@@ -5,10 +5,11 @@ mod replies;
 pub(crate) mod routes;
 
 use berth_client::{Client, Error, Repeat, RequestKey};
+use berth_proto::{bearer, v1};
 use http::{Method, StatusCode};
 use prost::Message;
 use prost_reflect::DynamicMessage;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use self::routes::{PathFields, ROUTES, Render, Route};
 use crate::problem::Problem;
@@ -55,6 +56,16 @@ impl Call {
         let reply = client.call_encoded(&method, request.encode_to_vec().into(), repeat).await?;
         Ok(render(&reply).map_err(|_| Error::Malformed { what: "the form of its method" })?)
     }
+
+    /// Sends a request for a token. Its secret is drawn here, as the SDK does it: the log gets only the hash.
+    pub(crate) async fn create_token(mut self, client: &Client) -> Result<Value, Problem> {
+        let (secret, hash) = berth_client::draw_token();
+        self.request.set_field_by_name("hash", prost_reflect::Value::Bytes(hash.into()));
+        let authority = self
+            .send(client, |reply| Ok(v1::CreateTokenReply::decode(reply)?.authority.into()), None)
+            .await?;
+        Ok(json!({ "token": bearer::trusting(&secret, authority.as_str().unwrap_or_default()) }))
+    }
 }
 
 /// Reads the header `Idempotency-Key`.
@@ -85,9 +96,6 @@ fn find(verb: &Method, path: &str) -> Result<(&'static Route, PathFields), Probl
 
 #[cfg(test)]
 mod tests {
-    use berth_proto::v1;
-    use serde_json::json;
-
     use super::*;
 
     fn call(verb: &str, target: &str, body: &Value) -> Result<Call, Problem> {

@@ -54,7 +54,14 @@ describe("a cluster with three nodes", () => {
 
   it("leads from a message to the cause, and repeats what failed with one click", async () => {
     const { data } = await until("a message", () => messages[0]);
-    const page = await suite.open(data.link, cluster.token);
+    const first = await suite.open(data.link, cluster.token);
+    await hasState(first, "failed");
+    // A link in a chat comes from another site, so the browser sends no cookie with it. The session must count all the same.
+    await first.route("https://chat.example/", (route) =>
+      route.fulfill({ contentType: "text/html", body: `<a target="_blank" href="${data.link}">failed</a>` }),
+    );
+    await first.goto("https://chat.example/");
+    const [page] = await Promise.all([first.context().waitForEvent("page"), first.getByRole("link").click()]);
     const cause = page.getByRole("region", { name: "Cause" }).getByText("connection reset by peer");
     assert.ok((await cause.boundingBox()).y < 400);
     await sees(page.getByRole("log"), "part 6 of 8");
@@ -89,6 +96,16 @@ describe("a cluster with three nodes", () => {
     await Promise.all([sees(log, "8765"), sees(page, /^1 line/)]);
     const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
     assert.match(fs.readFileSync(await download.path(), "utf8"), /^1\n2\n[^]*\n9000\nlast\n$/);
+  });
+
+  it("shows the colours of a log, all of them readable", async () => {
+    const script = String.raw`for n in 0 1 2 3 4 5 6 7; do printf '\033[3%smcolour %s\033[0m ends\n' $n $n; done`;
+    const page = await suite.visit(`runs/${await cluster.submit("billing/paint", { tasks: [shell("all", script)] })}`);
+    const colour = (n) => page.getByText(`colour ${n}`).evaluate((part) => getComputedStyle(part).color);
+    assert.equal(new Set(await Promise.all([0, 1, 2, 3, 4, 5, 6, 7].map(colour))).size, 8);
+    await inspect(page, "colours");
+    await page.getByLabel("Filter lines").fill("3 ends");
+    await sees(page, /^1 line/);
   });
 
   it("says why a run waits, and cancels it", async () => {

@@ -8,7 +8,7 @@ import net from "node:net";
 import { describe, it } from "node:test";
 
 import { setUp } from "./support/browser.js";
-import { ask, fake, shell } from "./support/cluster.js";
+import { ask, fake, shell, until } from "./support/cluster.js";
 
 /** Checks the types of a value, and that the schema has all of its fields. */
 function conforms(value, schema, path) {
@@ -18,7 +18,7 @@ function conforms(value, schema, path) {
     value === null ? "null" : Array.isArray(value) ? "array" : Number.isInteger(value) ? "integer" : typeof value;
   assert.ok([schema.type].flat().includes(type), `${path} is ${type}, not ${schema.type}`);
   for (const [name, inner] of typeof value === "object" ? Object.entries(value ?? {}) : []) {
-    conforms(inner, schema.items ?? schema.additionalProperties ?? schema.properties[name], `${path}.${name}`);
+    conforms(inner, schema.items || schema.additionalProperties || schema.properties[name], `${path}.${name}`);
   }
 }
 
@@ -62,7 +62,7 @@ describe("REST", () => {
 
   it("answers no stranger, and lets no viewer change anything", async () => {
     const viewer = await cluster.newToken("vera", "viewer");
-    for (const { verb, path } of [...operations, { verb: "post", path: "live" }]) {
+    for (const { verb, path } of operations.filter(({ path }) => path !== "session")) {
       assert.equal((await ask(`${cluster.url}/v1/${path}`, { method: verb })).status, 401, path);
       for (const token of ["", ".", "berth_wrong"])
         assert.equal((await cluster.ask(verb, path, { token })).status, 401, path);
@@ -95,6 +95,60 @@ describe("REST", () => {
       deeds.map((deed) => [deed.action, deed.from]),
       [["start run", "127.0.0.9"]],
     );
+  });
+
+  it("makes a token that the command line takes, and none above the caller's role", async () => {
+    const body = { tenant: "acme", name: "ada", role: "admin" };
+    const { token } = await cluster.rest("POST", "tokens", body);
+    const env = { ...cluster.env, BERTH_TOKEN: token, BERTH_SERVER: cluster.servers[0].address };
+    assert.match(String(execFileSync(cluster.path("berth"), ["job", "list"], { env })), /hello/);
+    const status = async (options) => (await cluster.ask("POST", "tokens", { token, body, ...options })).status;
+    assert.equal(await status({}), 409);
+    assert.equal(await status({ body: { name: "boss", role: "operator" } }), 403);
+    assert.equal(await status({ headers: { "idempotency-key": randomUUID() } }), 400);
+  });
+
+  it("gives a session no token that would outlive it", async () => {
+    const begun = await ask(`${cluster.url}/v1/session`, { method: "POST", body: { token: cluster.token } });
+    const { content } = operations.find(({ verb, path }) => verb === "post" && path === "session");
+    conforms(begun.body, content["application/json"].schema, "session");
+    const headers = { cookie: begun.headers["set-cookie"][0].split(";")[0], "berth-csrf": begun.body.proof };
+    const { body } = await ask(`${cluster.url}/v1/tokens?name=x&role=viewer`, { method: "POST", headers });
+    assert.match(body.error.message, /a session cannot make tokens/);
+  });
+
+  it("sets a secret that a task gets, and deletes it", async () => {
+    await cluster.rest("PUT", "secrets/acme/db%2Fpassword", { value: "hunter2" });
+    const task = shell("check", 'test "$WORD" = hunter2', { env: { WORD: { secret: "db/password" } } });
+    const checked = await cluster.ended(await cluster.submit("acme/check", { tasks: [task] }));
+    assert.equal((await cluster.rest("GET", `runs/${checked}`)).reason.word, "succeeded");
+    await cluster.rest("DELETE", "secrets/acme/db%2Fpassword?force=true");
+    assert.deepEqual((await cluster.rest("GET", "secrets")).items, []);
+  });
+
+  it("changes the settings of the cluster", async () => {
+    const ids = { first: 2_000_000_000, count: 10_000_000 };
+    await cluster.rest("PUT", "cluster/stop-after", { seconds: 777 });
+    await cluster.rest("PATCH", "cluster/keep", { failed_ms: 7_200_000 });
+    await cluster.rest("PUT", "cluster/user-ids", { ids });
+    const { stop_after_s, keep, user_ids } = await cluster.rest("GET", "status");
+    assert.deepEqual([stop_after_s, keep.failed_ms, user_ids], [777, 7_200_000, ids]);
+  });
+
+  it("answers while strangers hold all the connections that they get", async (test) => {
+    const headers = { authorization: `Bearer ${cluster.token}` };
+    const body = JSON.stringify({ topics: { all: "/v1/tenants" } });
+    const live = await fetch(`${cluster.url}/v1/live`, { method: "POST", headers, body });
+    const strangers = [];
+    test.after(() => strangers.forEach((socket) => socket.destroy()));
+    while (strangers.length < 600) {
+      strangers.push(net.connect(new URL(cluster.url).port, "127.0.0.1").resume());
+      await once(strangers.at(-1), "connect");
+    }
+    await until("the end of the first stranger", () => strangers[0].closed, 20_000);
+    await cluster.addTenant("latecomer");
+    for await (const piece of live.body) if (Buffer.from(piece).includes("latecomer")) return;
+    assert.fail("the connection of a known caller was closed");
   });
 
   it("lists the queue in order, page by page", async () => {

@@ -23,9 +23,7 @@ describe("a large cluster", () => {
   const suite = setUp(async (made) => {
     cluster = made;
     await cluster.addServer();
-    for (let at = 0; at < NODES; at += 5) {
-      await Promise.all([0, 1, 2, 3, 4].map((one) => cluster.addAgent(`node-${100 + at + one}`, "fake")));
-    }
+    await cluster.addFakeNodes(NODES);
     await Promise.all([cluster.addTenant("wide", { cpu: NODES * 12_000 }), cluster.addTenant("many")]);
     const shards = fake("shard", { runs_for: "5h" }, { count: 5_000, resources: { cpu: "3", memory: "8Gi" } });
     wide = await cluster.submit("wide/render", { tasks: [shards] });

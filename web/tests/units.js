@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 
 import { difference } from "../page/parts/difference.js";
-import { LogLines, plain } from "../page/parts/log-lines.js";
+import { LogLines } from "../page/parts/log-lines.js";
+import { plain, styled } from "../page/parts/terminal.js";
 
 describe("parts that need no browser", () => {
   it("joins a line over pieces, and orders the streams by time", () => {
@@ -21,6 +22,16 @@ describe("parts that need no browser", () => {
 
   it("shows of a line what a terminal would", () => {
     assert.equal(plain("10%\r\x1b[31m100%\x1b[0m\u202e\r"), "100%");
+  });
+
+  it("takes colours from a line, and nothing that hides text", () => {
+    for (const [line, shown] of [
+      ["a\x1b[1;31mb\x1b[22mc\x1b(B\x1b[m\x1b[Kd", "a:,b:bold red,c:red,d:"],
+      ["\x1b[92ma\x1b[38;5;21mb\x1b[38:2::250:200:0mc\x1b[39md", "a:green,b:blue,c:yellow,d:"],
+      ["\x1b[8;48;2;1;31;4ma\x1b[999;38mb", "a:,b:gray"],
+    ]) {
+      assert.equal(String(styled(line).map(({ text, styles }) => `${text}:${styles}`)), shown);
+    }
   });
 
   it("finds the lines that differ", () => {

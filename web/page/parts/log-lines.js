@@ -5,12 +5,6 @@ import { bytes } from "../words.js";
 export const LINES_MAX = 20_000;
 /** A longer line goes on in the next row. */
 const LINE_CHARS_MAX = 2_000;
-/** Sequences for terminals, and characters that would hide or reorder text. */
-const CONTROLS =
-  /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|[\0-\b\v-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g;
-
-/** What a terminal would leave of a line: the text after its last carriage return. */
-export const plain = (text) => (text.split("\r").findLast(Boolean) ?? "").replace(CONTROLS, "");
 
 export class LogLines {
   /** Each is `{ stream, ms, text }`. */

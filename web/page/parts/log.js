@@ -8,14 +8,18 @@ import { clock, counted } from "../words.js";
 import { Action } from "./action.js";
 import { Choice, Problem } from "./basics.js";
 import { TextFilter } from "./filters.js";
-import { LINES_MAX, LogLines, plain } from "./log-lines.js";
+import { LINES_MAX, LogLines } from "./log-lines.js";
 import { useWindow } from "./table.js";
+import { plain, styled } from "./terminal.js";
 
 const ROW_PX = 20;
 const TAIL_LINES = 5_000;
 const BOTH = ["stdout", "stderr"];
 
 const target = ({ run, ...task }, query) => api(["runs", run, "logs"], { ...task, ...query });
+
+const coloured = (line) =>
+  styled(line).map(({ text, styles }) => (styles ? html`<span data-style=${styles}>${text}</span>` : text));
 
 export function useLog(source, tail_lines, streams = BOTH) {
   const targets = streams.map((stream) => target(source, { stream, tail_lines, follow: true, times: true }));
@@ -56,7 +60,7 @@ export function Log({ source, query }) {
   const isHeld = !following && lines.length === LINES_MAX;
   const kept = useMemo(() => (isHeld ? [...lines] : lines), [isHeld, lines]);
   const wanted = query.q?.toLowerCase();
-  const shown = wanted ? kept.filter((line) => line.text.toLowerCase().includes(wanted)) : kept;
+  const shown = wanted ? kept.filter((line) => plain(line.text).toLowerCase().includes(wanted)) : kept;
   const [first, last, moveWindow] = useWindow(ROW_PX);
   const box = useRef();
   useLayoutEffect(() => {
@@ -90,7 +94,7 @@ export function Log({ source, query }) {
         ${shown.slice(first, last).map(
           (line, at) =>
             html`<div key=${first + at} class=${line.stream}
-                data-time=${line.ms ? clock(line.ms) : ""}>${plain(line.text)}</div>`,
+                data-time=${line.ms ? clock(line.ms) : ""}>${coloured(line.text)}</div>`,
         )}
       </div>
     </div>`;

@@ -13,9 +13,11 @@ pub(crate) const KEY: &str = "key";
 /// This message is written as people write specs.
 pub(crate) const SPEC: &str = "JobSpec";
 
-/// The fields that a caller may give.
+/// The fields that a caller may give. The gateway fills in the others.
 pub(crate) fn of(message: &MessageDescriptor) -> impl Iterator<Item = FieldDescriptor> {
-    message.fields().filter(|field| field.name() != KEY)
+    message
+        .fields()
+        .filter(|field| field.name() != KEY && field.full_name() != "berth.v1.CreateTokenRequest.hash")
 }
 
 /// The values of an enum with their numbers: `failed` for `RUN_STATUS_FAILED`.

@@ -20,6 +20,8 @@ pub(crate) type Render = fn(&[u8]) -> Result<Value, DecodeError>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reply {
     One(Render),
+    /// A new token, with its secret.
+    Token,
     /// The lines of `crate::logs`.
     Log,
 }
@@ -84,6 +86,9 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/volumes", "Tenants/ListVolumes", |r: ListVolumesReply| list(&r.volumes, form::volume)),
     route!(DELETE "/v1/volumes/{tenant}/{name}", "Tenants/DeleteVolume"),
     route!(GET "/v1/secrets", "Secrets/List", |r: ListSecretsReply| list(&r.secrets, form::secret)),
+    route!(PUT "/v1/secrets/{tenant}/{name}", "Secrets/Set"),
+    route!(DELETE "/v1/secrets/{tenant}/{name}", "Secrets/Delete"),
+    Route { verb: Method::POST, path: "/v1/tokens", method: "Tokens/Create", reply: Reply::Token },
     route!(GET "/v1/tokens", "Tokens/List", |r: ListTokensReply| list(&r.tokens, form::token)),
     route!(DELETE "/v1/tokens/{name}", "Tokens/Revoke"),
     route!(GET "/v1/notices", "Notices/List",
@@ -94,6 +99,19 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/audit", "Audit/List", |r: ListDeedsReply| page(&r.deeds, form::deed, &r.next_page_token)),
     route!(GET "/v1/status", "Operator/Status", |r: StatusReply| form::status(&r)),
     route!(GET "/v1/members", "Operator/Members", |r: MembersReply| list(&r.members, form::member)),
+    route!(POST "/v1/members", "Operator/AddMember", |r: AddMemberReply| json!({ "id": r.id, "cluster_id": r.cluster_id })),
+    route!(DELETE "/v1/members/{id}", "Operator/RemoveMember"),
+    route!(GET "/v1/metrics", "Operator/Metrics", |r: MetricsReply| json!({ "text": r.text })),
+    route!(PUT "/v1/cluster/leader", "Recovery/TransferLeader"),
+    route!(PUT "/v1/cluster/hold", "Operator/Hold"),
+    route!(PUT "/v1/cluster/stop-after", "Operator/SetStopAfter"),
+    route!(PATCH "/v1/cluster/keep", "Operator/SetKeep"),
+    route!(PUT "/v1/cluster/user-ids", "Operator/SetUserIds"),
+    route!(POST "/v1/cluster/close", "Operator/Close"),
+    route!(GET "/v1/cluster/resume", "Recovery/Forecast", |r: ForecastReply| json!(r)),
+    route!(POST "/v1/cluster/resume", "Recovery/Resume"),
+    route!(GET "/v1/upgrade", "Upgrades/Status", |r: UpgradeStatusReply| form::upgrade(&r)),
+    route!(POST "/v1/upgrade/finalize", "Upgrades/Finalize", |r: FinalizeReply| json!({ "feature_level": r.feature_level })),
 ];
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -122,5 +140,25 @@ impl Route {
             }
         }
         parts.next().is_none().then_some(fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_has_a_route_or_the_documentation_says_why_not() {
+        let page = include_str!("../../../docs/page.md");
+        for service in DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1") {
+            for name in service.methods().map(|method| format!("{}/{}", service.name(), method.name())) {
+                let has_route = ROUTES.iter().any(|route| route.method == name);
+                assert_ne!(
+                    has_route,
+                    page.contains(&format!("`{name}`")),
+                    "{name}: see the table in docs/page.md"
+                );
+            }
+        }
     }
 }

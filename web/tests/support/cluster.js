@@ -74,8 +74,8 @@ export class Cluster {
   path = (name) => join(this.dir, name);
 
   /** Starts the program, and waits until it has printed something that matches `ready`. */
-  async start(args, ready, { env, ...options } = {}) {
-    const child = spawn(this.path("berth"), args, { cwd: this.dir, env: { ...this.env, ...env }, ...options });
+  async start(args, ready, { env, program = this.path("berth"), ...options } = {}) {
+    const child = spawn(program, args, { cwd: this.dir, env: { ...this.env, ...env }, ...options });
     this.#processes.push(child);
     let output = "";
     for (const stream of [child.stdout, child.stderr]) stream.on("data", (data) => (output += data));
@@ -119,11 +119,11 @@ export class Cluster {
     return server;
   }
 
-  async addAgent(name, executors = "exec,fake") {
+  async addAgent(name) {
     this.agentWord ??= (await this.berth("operator join-token agent")).join;
     const env = {
       BERTH_AGENT_JOIN: this.agentWord,
-      BERTH_AGENT_EXECUTORS: executors,
+      BERTH_AGENT_EXECUTORS: "exec,fake",
       BERTH_AGENT_CPU: "16",
       BERTH_AGENT_MEMORY: "64Gi",
       BERTH_POLICY_NO_SANDBOX: "true",
@@ -133,6 +133,14 @@ export class Cluster {
     const args = ["agent", "--name", name, "--data-dir", this.path(name), "--metrics-listen", "127.0.0.1:0"];
     await this.start(args, /agent is up/, { env, ...NOBODY });
     await until(`node ${name}`, async () => (await this.ask("GET", `nodes/${name}`)).status === 200);
+  }
+
+  /** Adds nodes that have only the fake executor, all in one process. */
+  async addFakeNodes(count) {
+    const program = join(process.env.BERTH_TEST_PROGRAMS, "berth-bench");
+    const env = { BERTH_TOKEN: await this.newToken("nodes", "node"), TMPDIR: this.dir };
+    await this.start(["nodes", count, this.servers[0].address], /agents are up/, { program, env });
+    await until(`${count} nodes`, async () => (await this.rest("GET", "status")).nodes_ready >= count);
   }
 
   /** Starts `berth ui`, and returns its link. */

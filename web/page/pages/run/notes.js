@@ -1,7 +1,7 @@
 // What people want to know first: why a run has failed, and why it waits.
 
 import { Message } from "../../parts/basics.js";
-import { plain } from "../../parts/log-lines.js";
+import { plain } from "../../parts/terminal.js";
 import { useLog } from "../../parts/log.js";
 import { html } from "../../ui.js";
 import { counted, instant, taskName } from "../../words.js";
