@@ -245,9 +245,10 @@ pub fn start(mut config: Config, mut parts: Parts, tasks: &Tasks) -> Result<Agen
     let contact = ContactFile::open(identity(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
     let run_dirs = run_dirs::RunDirs::new(inventory.run_dirs.clone());
-    let own_run_dirs = config.shared_dir.is_none().then(|| run_dirs.clone());
-    let budgets =
-        config.disk.map(|disk| Budgets::open(disk, data_dir.clone(), own_run_dirs, &parts.registry));
+    let own_run_dirs = config.shared_dir.is_none();
+    let budgets = config
+        .disk
+        .map(|disk| Budgets::open(disk, data_dir.clone(), run_dirs.clone(), own_run_dirs, &parts.registry));
     let over_budget = budgets.as_ref().map(Budgets::barred_before).unwrap_or_default();
     let opened = Opened::open(
         supervisor::Config {

@@ -12,22 +12,39 @@ use std::collections::BTreeMap;
 use berth_core::id::AttemptHandle;
 use berth_core::resources::{self, MEMORY};
 
+use crate::disk::space::Space;
+
 /// A task that has left fewer bytes is not why the disk is full.
 pub(crate) const LARGE: u64 = 1 << 20;
+/// The directories of runs that the servers do not know count together under this name. No budget applies to them: they
+/// may be all that is left of the runs after a backup.
+pub(crate) const UNKNOWN_RUNS: &str = "";
 
 /// How the tenants share the disk of the data directory, as far as the operator sets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Settings {
-    /// The most bytes of one tenant; `None` for half of the disk.
+    /// The most bytes of one tenant; `None` for half of the disk, but only while the disk is short.
     pub tenant: Option<u64>,
     /// The bytes that the agent holds back for the others; `None` for a tenth of the disk, and at most 1 GiB.
     pub reserve: Option<u64>,
+}
+
+impl Settings {
+    /// The most bytes that a tenant may have now; `None` for any amount.
+    pub(crate) fn budget(self, space: Space, is_full: bool, has_bars: bool) -> Option<u64> {
+        // Bars end later than they begin, so that tasks are not started and killed by turns.
+        let part = if has_bars { 5 } else { 10 };
+        let is_short = is_full || space.free < space.bytes / part || space.free_inodes < space.inodes / part;
+        self.tenant.or(is_short.then_some(space.bytes / 2))
+    }
 }
 
 /// What one tenant has on the disk, each thing with its bytes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Holding {
     pub(crate) volumes: Vec<(u64, String)>,
+    /// Directories of volumes that the servers have not confirmed. `berth volume delete` may mean another one.
+    pub(crate) unknown_volumes: Vec<(u64, String)>,
     /// The directories of active runs.
     pub(crate) active: Vec<(u64, String)>,
     /// The directories of runs that are over.
@@ -46,27 +63,37 @@ pub(crate) struct Verdict {
     pub(crate) barred: BTreeMap<String, String>,
 }
 
-/// Judges all tenants. `missing` is how many more bytes must be free so that the disk is no longer full.
-pub(crate) fn judge(tenants: &BTreeMap<String, Holding>, budget: u64, missing: u64) -> Verdict {
+/// Holds each tenant to the budget.
+pub(crate) fn judge(tenants: &BTreeMap<String, Holding>, budget: u64) -> Verdict {
     let mut verdict = Verdict::default();
     let over = format!("is over its disk budget of {}", resources::display(MEMORY, budget));
-    for (tenant, holding) in tenants {
+    for (tenant, holding) in tenants.iter().filter(|(tenant, _)| *tenant != UNKNOWN_RUNS) {
         verdict.add(holding.cut_to(budget, tenant, &over));
     }
-    if missing == 0 || !verdict.is_empty() {
-        return verdict;
-    }
-    // The disk is full although all keep their budgets. Each tenant that has what is missing could end that. If none can
-    // without a bar, all are barred: nobody knows which of them would take the reserve too.
-    let mut large: Vec<_> = tenants.iter().filter(|(_, holding)| holding.bytes() >= missing).collect();
+    verdict
+}
+
+/// Frees `missing` bytes of a disk that is full although all keep their budgets.
+///
+/// The largest tenant is cut first. A bar frees nothing, and the next one could take the reserve, so that one is cut too.
+/// Those with less than half of the largest are spared until the reserve is used up.
+pub(crate) fn relieve(
+    tenants: &BTreeMap<String, Holding>,
+    missing: u64,
+    reserve_is_used_up: bool,
+) -> Verdict {
+    let most = tenants.values().map(Holding::bytes).max().unwrap_or(0);
+    let least = if reserve_is_used_up { missing } else { missing.max(most / 2) };
+    let mut large: Vec<_> = tenants.iter().filter(|(_, holding)| holding.bytes() >= least).collect();
     large.sort_by_key(|(_, holding)| Reverse(holding.bytes()));
-    let cut = |(tenant, holding): (&String, &Holding)| {
-        holding.cut_to(holding.bytes() - missing, tenant, "has much on a disk that is full")
-    };
-    let cuts: Vec<Verdict> = large.into_iter().map(cut).filter(|cut| !cut.is_empty()).collect();
-    match cuts.iter().filter(|cut| cut.barred.is_empty()).min_by_key(|cut| !cut.stop.is_empty()) {
-        Some(mildest) => verdict.add(mildest.clone()),
-        None => cuts.into_iter().for_each(|cut| verdict.add(cut)),
+    let mut verdict = Verdict::default();
+    for (tenant, holding) in large {
+        let cut = holding.cut_to(holding.bytes() - missing, tenant, "has much on a disk that is full");
+        let is_enough = cut.barred.is_empty() && !cut.is_empty();
+        verdict.add(cut);
+        if is_enough {
+            break;
+        }
     }
     verdict
 }
@@ -94,7 +121,7 @@ impl Holding {
 
     /// The bytes that only a person can free.
     fn lasting(&self) -> u64 {
-        sum(&self.volumes).saturating_add(sum(&self.active))
+        sum(&self.volumes).saturating_add(sum(&self.unknown_volumes)).saturating_add(sum(&self.active))
     }
 
     fn cut_to(&self, limit: u64, tenant: &str, problem: &str) -> Verdict {
@@ -110,12 +137,19 @@ impl Holding {
     }
 
     fn way_out(&self, tenant: &str) -> String {
-        let volumes =
-            self.volumes.iter().map(|(bytes, name)| (bytes, format!("volume delete {tenant}/{name}")));
+        let volumes = self
+            .volumes
+            .iter()
+            .map(|(bytes, name)| (bytes, format!("`berth volume delete {tenant}/{name}`")));
         let run_of = |dir: &str| dir.split('.').next().unwrap_or(dir).to_owned();
-        let runs = self.active.iter().map(|(bytes, dir)| (bytes, format!("run cancel {}", run_of(dir))));
-        let verb = volumes.chain(runs).max().map(|(_, verb)| verb).unwrap_or_default();
-        format!("`berth {verb}` frees the most, or an operator gives it more room")
+        let runs =
+            self.active.iter().map(|(bytes, dir)| (bytes, format!("`berth run cancel {}`", run_of(dir))));
+        let unknown = self
+            .unknown_volumes
+            .iter()
+            .map(|(bytes, dir)| (bytes, format!("removing `volumes/{dir}` on the node")));
+        let step = volumes.chain(runs).chain(unknown).max().map(|(_, step)| step).unwrap_or_default();
+        format!("{step} frees the most, or an operator gives it more room")
     }
 }
 

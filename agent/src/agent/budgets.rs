@@ -10,7 +10,7 @@ use berth_daemon::metrics::{Gauge, Registry};
 use tokio::task::spawn_blocking;
 
 use super::run_dirs::RunDirs;
-use crate::budget::{self, Holding, Settings, Verdict};
+use crate::budget::{self, Holding, Settings, UNKNOWN_RUNS, Verdict};
 use crate::disk::reserve::Reserve;
 use crate::disk::space::Space;
 use crate::disk::{TRASH, measure, trash};
@@ -28,8 +28,9 @@ const BARRED_MAX: usize = 100;
 pub(super) struct Budgets {
     settings: Settings,
     data_dir: PathBuf,
-    /// `None` if the directories of runs are in a shared directory.
-    run_dirs: Option<RunDirs>,
+    run_dirs: RunDirs,
+    /// False if the directories of runs are in a shared directory.
+    counts_run_dirs: bool,
     reserve: Reserve,
     /// False once the file system has refused to hold space back.
     can_hold: bool,
@@ -44,7 +45,8 @@ impl Budgets {
     pub(super) fn open(
         settings: Settings,
         data_dir: PathBuf,
-        run_dirs: Option<RunDirs>,
+        run_dirs: RunDirs,
+        counts_run_dirs: bool,
         registry: &Registry,
     ) -> Budgets {
         let (reserve, metrics) = (Reserve::of(&data_dir), registry.component("agent"));
@@ -52,6 +54,7 @@ impl Budgets {
             settings,
             data_dir,
             run_dirs,
+            counts_run_dirs,
             can_hold: true,
             was_crowded: false,
             reserve,
@@ -84,10 +87,12 @@ impl Budgets {
     pub(super) fn look(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Verdict {
         self.hold_reserve();
         let Some(space) = Space::of(&self.data_dir) else { return Verdict::default() };
-        let budget = self.settings.tenant.unwrap_or(space.bytes / 2);
+        let was_crowded = std::mem::take(&mut self.was_crowded);
+        let Some(budget) = self.settings.budget(space, self.missing() > 0, !users.barred.is_empty()) else {
+            return Verdict::default();
+        };
         // Half of the inodes weigh as much as the budget.
         let per_file = budget.min(space.bytes).checked_div(space.inodes / 2).unwrap_or(0);
-        let was_crowded = std::mem::take(&mut self.was_crowded);
         if self.missing() == 0
             && space.bytes.saturating_sub(space.free) <= budget
             && space.free_inodes >= space.inodes / 2
@@ -96,13 +101,15 @@ impl Budgets {
             return Verdict::default();
         }
         let mut tenants = self.volumes_and_attempts(users, per_file, stop);
-        let is_whole = self.add_run_dirs(&mut tenants, users, per_file, stop);
-        let (mut verdict, missing) = (budget::judge(&tenants, budget, 0), self.missing());
+        let knows_volumes = self.confirm_volumes(&mut tenants);
+        let is_whole = self.add_run_dirs(&mut tenants, users, per_file, stop) && knows_volumes;
+        let (mut verdict, missing) = (budget::judge(&tenants, budget), self.missing());
         self.was_crowded = is_whole && missing > 0 && verdict.is_empty();
         // One look is not enough to blame tenants that keep their budgets: the cause may be an attempt that has just
         // begun, or a volume on its way through the trash.
         if was_crowded && self.was_crowded {
-            verdict = budget::judge(&tenants, budget, missing);
+            let is_used_up = self.reserve.is_released() && space.free < space.free_min();
+            verdict = budget::relieve(&tenants, missing, is_used_up);
         } else if self.was_crowded || !is_whole || stop() {
             verdict.barred.extend(users.barred.clone());
         }
@@ -112,9 +119,7 @@ impl Budgets {
     /// Deletes what the verdict names. Releases the reserve if the disk is full and those who filled it cannot take it.
     pub(super) fn free(&self, verdict: &Verdict, users: &DiskUsers, stop: &impl Fn() -> bool) {
         self.barred.set(verdict.barred.len().try_into().unwrap_or(i64::MAX));
-        if let Some(run_dirs) = &self.run_dirs {
-            self.delete(verdict.delete.iter().map(|name| run_dirs.path().join(name)), stop);
-        }
+        self.delete(verdict.delete.iter().map(|name| self.run_dirs.path().join(name)), stop);
         let bars_hold = !users.barred_still_write && verdict.barred.keys().eq(users.barred.keys());
         if bars_hold && self.missing() > 0 && self.reserve.barred() != verdict.barred {
             match self.reserve.release(&verdict.barred) {
@@ -148,15 +153,28 @@ impl Budgets {
         let mut tenants: BTreeMap<String, Holding> = BTreeMap::new();
         let volumes = self.data_dir.join(VOLUMES);
         for dir in names_in(&volumes) {
-            let Some((tenant, name, _)) = Volume::of_dir(&dir) else { continue };
+            let Some((tenant, ..)) = Volume::of_dir(&dir) else { continue };
             let bytes = measure::weigh(&volumes.join(&dir), per_file, stop);
-            tenants.entry(tenant.to_owned()).or_default().volumes.push((bytes, name.to_owned()));
+            tenants.entry(tenant.to_owned()).or_default().unknown_volumes.push((bytes, dir));
         }
         for (attempt, bytes) in measure::of_live(&users.attempts, per_file, stop) {
             let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
             tenants.entry(tenant.clone()).or_default().attempts.push((bytes, attempt));
         }
         tenants
+    }
+
+    /// Asks the servers which directories are their volumes. Returns false if they do not answer.
+    fn confirm_volumes(&self, tenants: &mut BTreeMap<String, Holding>) -> bool {
+        let dirs = tenants.values().flat_map(|holding| &holding.unknown_volumes).map(|(_, dir)| dir.clone());
+        let Some(owners) = self.run_dirs.owners(&dirs.collect::<Vec<_>>()) else { return false };
+        for holding in tenants.values_mut() {
+            let known = holding.unknown_volumes.extract_if(.., |(_, dir)| owners.contains_key(dir));
+            holding
+                .volumes
+                .extend(known.filter_map(|(bytes, dir)| Some((bytes, Volume::of_dir(&dir)?.1.to_owned()))));
+        }
+        true
     }
 
     /// Returns false if the servers do not answer. Then only the directories count that attempts use.
@@ -167,7 +185,10 @@ impl Budgets {
         per_file: u64,
         stop: &impl Fn() -> bool,
     ) -> bool {
-        let Some(run_dirs) = &self.run_dirs else { return true };
+        if !self.counts_run_dirs {
+            return true;
+        }
+        let run_dirs = &self.run_dirs;
         let names: Vec<String> =
             names_in(run_dirs.path()).filter(|name| Run::id_of_dir(name).is_some()).collect();
         let sizes: Vec<u64> =
@@ -179,10 +200,10 @@ impl Budgets {
         for (name, bytes) in names.into_iter().zip(sizes) {
             let (tenant, in_use) = match (used.get(&run_dirs.path().join(&name)), &owners) {
                 (Some(&tenant), _) => (tenant.clone(), true),
-                // Forgotten runs count together as a tenant without a name.
-                (None, Some(owners)) => {
-                    owners.get(&name).map(|owner| (owner.tenant.clone(), owner.in_use)).unwrap_or_default()
-                }
+                (None, Some(owners)) => match owners.get(&name) {
+                    Some(owner) => (owner.tenant.clone(), owner.in_use),
+                    None => (UNKNOWN_RUNS.to_owned(), false),
+                },
                 (None, None) => continue,
             };
             let holding = tenants.entry(tenant).or_default();

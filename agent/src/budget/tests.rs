@@ -13,32 +13,36 @@ fn volume(size: u64) -> Holding {
     Holding { volumes: named(&[size]), ..Holding::default() }
 }
 
-/// Judges the tenants `a`, `b` and so on, with a budget of 100 MiB.
-fn of<const N: usize>(holdings: [Holding; N], missing: u64) -> Verdict {
-    judge(&('a'..).map(String::from).zip(holdings).collect(), 100 << 20, missing << 20)
+/// The tenants `a`, `b` and so on.
+fn tenants<const N: usize>(holdings: [Holding; N]) -> BTreeMap<String, Holding> {
+    ('a'..).map(String::from).zip(holdings).collect()
+}
+
+/// Judges with a budget of 100 MiB.
+fn of<const N: usize>(holdings: [Holding; N]) -> Verdict {
+    judge(&tenants(holdings), 100 << 20)
 }
 
 #[test]
 fn within_its_budget_a_tenant_loses_nothing() {
-    assert!(of([Holding { finished: named(&[30]), attempts: attempts(&[30]), ..volume(40) }], 0).is_empty());
+    assert!(of([Holding { finished: named(&[30]), attempts: attempts(&[30]), ..volume(40) }]).is_empty());
 }
 
 #[test]
 fn the_largest_directories_of_finished_runs_go_if_that_is_enough() {
     let holding = Holding { finished: named(&[5, 40, 10]), attempts: attempts(&[20]), ..volume(60) };
-    assert_eq!(of([holding], 0), Verdict { delete: vec!["40".into()], ..Verdict::default() });
+    assert_eq!(of([holding]), Verdict { delete: vec!["40".into()], ..Verdict::default() });
 }
 
 #[test]
 fn a_task_that_runs_away_costs_its_tenant_nothing_else() {
     let holding = Holding { finished: named(&[5]), attempts: attempts(&[2, 90]), ..volume(20) };
-    assert_eq!(of([holding], 0), Verdict { stop: vec![AttemptHandle(90)], ..Verdict::default() });
+    assert_eq!(of([holding]), Verdict { stop: vec![AttemptHandle(90)], ..Verdict::default() });
 }
 
 #[test]
 fn what_cannot_be_deleted_bars_its_tenant_and_nobody_else() {
-    let verdict =
-        of([Holding { active: named(&[70]), attempts: attempts(&[0]), ..volume(40) }, volume(90)], 10);
+    let verdict = of([Holding { active: named(&[70]), attempts: attempts(&[0]), ..volume(40) }, volume(90)]);
     let why = "tenant a is over its disk budget of 100Mi; `berth run cancel 70` frees the most, or an operator gives it more room";
     assert_eq!(verdict, Verdict { barred: [("a".into(), why.into())].into(), ..Verdict::default() });
 }
@@ -46,16 +50,57 @@ fn what_cannot_be_deleted_bars_its_tenant_and_nobody_else() {
 #[test]
 fn what_cannot_be_measured_is_over_every_budget() {
     let holding = Holding { volumes: vec![(u64::MAX, "deep".into()); 2], ..Holding::default() };
-    assert!(of([holding], 0).barred["a"].contains("berth volume delete a/deep"));
+    assert!(of([holding]).barred["a"].contains("berth volume delete a/deep"));
 }
 
 #[test]
-fn a_disk_that_is_full_within_all_budgets_gets_the_mildest_cure() {
+fn only_a_budget_that_an_operator_has_set_holds_while_the_disk_has_room() {
+    let disk = |free, free_inodes| Space { bytes: 100, free, inodes: 100, free_inodes };
+    let default = Settings::default();
+    assert_eq!(default.budget(disk(10, 10), false, false), None);
+    assert_eq!(default.budget(disk(20, 20), false, true), None);
+    for (space, is_full, has_bars) in [
+        (disk(9, 90), false, false),
+        (disk(90, 9), false, false),
+        (disk(19, 90), false, true),
+        (disk(30, 90), true, false),
+    ] {
+        assert_eq!(default.budget(space, is_full, has_bars), Some(50), "{space:?}");
+    }
+    assert_eq!(Settings { tenant: Some(5), ..default }.budget(disk(90, 90), false, false), Some(5));
+}
+
+#[test]
+fn on_a_full_disk_the_largest_tenant_is_cut_first() {
     let running = Holding { attempts: attempts(&[50]), ..Holding::default() };
-    let finished = Holding { finished: named(&[20]), ..Holding::default() };
+    let finished = Holding { finished: named(&[40]), ..Holding::default() };
     assert_eq!(
-        of([volume(90), running, finished], 10),
-        Verdict { delete: vec!["20".into()], ..Verdict::default() }
+        relieve(&tenants([finished, running]), 10 << 20, false),
+        Verdict { stop: vec![AttemptHandle(50)], ..Verdict::default() }
     );
-    assert!(of([volume(90), volume(30), volume(9)], 10).barred.keys().eq(["a", "b"]));
+}
+
+#[test]
+fn a_small_tenant_loses_nothing_until_the_reserve_is_used_up() {
+    let all = tenants([
+        volume(90),
+        volume(60),
+        Holding { attempts: attempts(&[20]), ..Holding::default() },
+        volume(9),
+    ]);
+    let first = relieve(&all, 10 << 20, false);
+    assert!(first.barred.keys().eq(["a", "b"]) && first.stop.is_empty(), "{first:?}");
+    assert_eq!(relieve(&all, 10 << 20, true), Verdict { stop: vec![AttemptHandle(20)], ..first });
+}
+
+#[test]
+fn directories_of_unknown_runs_stay_unless_they_fill_the_disk() {
+    let beside = |tenant: &[u64]| {
+        let mut all = tenants([Holding { finished: named(tenant), ..Holding::default() }]);
+        all.insert(UNKNOWN_RUNS.into(), Holding { finished: named(&[70, 80]), ..Holding::default() });
+        all
+    };
+    assert!(judge(&beside(&[20]), 100 << 20).is_empty());
+    assert_eq!(relieve(&beside(&[200]), 10 << 20, false).delete, ["200"]);
+    assert_eq!(relieve(&beside(&[20]), 10 << 20, false).delete, ["80"]);
 }

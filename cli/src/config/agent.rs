@@ -65,7 +65,8 @@ pub(crate) struct Agent {
     pub(crate) keep_images: Span,
     /// The space that these images may take, such as `50Gi`. Those that were not used for the longest time go first.
     pub(crate) image_space: String,
-    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk.
+    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk, but
+    /// only while the disk is short.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tenant_disk: Option<String>,
     /// The space that is held back for the others in case a tenant fills the disk, or `none`. `None` for a tenth of the disk,

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use berth_core::command::{Command, Trace, Traces};
 use berth_core::id::{AttemptHandle, NodeEpoch};
-use berth_core::model::{NodeTraces, Run, RunState};
+use berth_core::model::{NodeTraces, Run, RunState, Volume};
 use berth_core::state::State;
 use berth_core::stored;
 use berth_daemon::tasks::{OnFailure, Tasks};
@@ -278,6 +278,11 @@ impl Agents for AgentsService {
 }
 
 fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
+    if let Some((tenant, name, number)) = Volume::of_dir(dir) {
+        let volume = state.tables().volumes.get(&(state.tenant_named(tenant)?, name.to_owned()))?;
+        return (volume.number == number)
+            .then(|| agent::RunDirOwner { tenant: tenant.to_owned(), in_use: true });
+    }
     let run = state.run(state.run_with_id(Run::id_of_dir(dir)?)?);
     let in_use = !matches!(run.state, RunState::Ended { .. }) && run.dir_name() == dir;
     Some(agent::RunDirOwner { tenant: state.tenant(state.job(run.job).tenant).name.clone(), in_use })

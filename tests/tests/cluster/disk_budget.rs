@@ -65,11 +65,36 @@ fn other_files_that_fill_the_disk_go_without_a_person() {
         works_again(cluster, disk, &large).await?;
         let own = fill(cluster, disk, ".").await?;
         works_again(cluster, disk, &own).await?;
-        let many = start(cluster, job(GREEDY, "cd ${run.dir}; seq 3000 | xargs touch; sleep 600")?).await?;
+        let many = start(cluster, job(GREEDY, "cd ${run.dir}; seq 3700 | xargs touch; sleep 600")?).await?;
         ends(cluster, &many, EndReason::DiskExceeded).await?;
         works_again(cluster, disk, &many).await?;
         ensure!(disk.join("runs").join(innocent).join("file").exists());
         another_tenant_works(cluster).await.map(drop)
+    });
+}
+
+#[test]
+fn a_tenant_may_have_most_of_a_disk_until_it_is_short_and_is_not_told_to_delete_the_wrong_volume() {
+    with_small_node(async |cluster, disk| {
+        let writes = |line| job(GREEDY, line).map(|spec| with_volume(spec, false));
+        ends(cluster, &start(cluster, writes("echo precious > /data/word")?).await?, EndReason::Succeeded)
+            .await?;
+        // A restore leaves such a directory beside the volume of the same name.
+        let unknown = disk.join("volumes/greedy.data.999999");
+        fs::create_dir(&unknown)?;
+        fs::write(unknown.join("most"), vec![1; 80 << 20])?;
+        // The agent looks at a disk within a second of such a change.
+        ends(cluster, &start(cluster, writes("sleep 4")?).await?, EndReason::Succeeded).await?;
+
+        let fills = start(cluster, writes("head -c 26M /dev/zero > /data/more; sleep 600")?).await?;
+        ends(cluster, &fills, EndReason::DiskExceeded).await?;
+        let log = cluster.agents[0].daemon.as_ref().context("the agent runs")?.log()?;
+        ensure!(
+            log.contains("removing `volumes/greedy.data.999999` on the node")
+                && !log.contains("volume delete"),
+            "{log}"
+        );
+        Ok(())
     });
 }
 
