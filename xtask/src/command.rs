@@ -18,7 +18,14 @@ pub(crate) fn command(program: &str, arguments: &[&str]) -> Command {
 /// The cargo that called this program.
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    command(&cargo, arguments)
+    let mut cargo = command(&cargo, arguments);
+    // The build script of `ring` watches these. With the values of this package, all above it would be compiled again.
+    for (key, _) in env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| key.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(key);
+        }
+    }
+    cargo
 }
 
 /// Shows the command and runs it on this terminal. Fails when the command fails.

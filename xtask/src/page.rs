@@ -31,8 +31,8 @@ pub(crate) fn test(browser: &Path, long: bool) -> Result<()> {
     fs::create_dir_all(&folder)?;
     let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefer-offline", "--prefix"];
     quiet(command("npm", &install).arg(&folder).args(MODULES))?;
-    // As the cluster tests build it, so that nothing is compiled again.
-    run(&mut cargo(&["build", "--workspace", "--bin", "berth", "--bin", "berth-bench"]))?;
+    // As the cluster tests build them, so that nothing is compiled again.
+    run(&mut cargo(&["build", "--workspace", "--bins", "--examples"]))?;
     run(command("node", &["--test-reporter=spec", "web/tests/all.js"])
         .env("NODE_PATH", folder.join("node_modules"))
         .env("BERTH_TEST_PROGRAMS", workspace::target().join("debug"))

@@ -82,7 +82,8 @@ fn tests(machine: Machine, summary: &mut Summary, long: bool) {
         Err(error) => summary.step("stores", || Err(error)),
     }
     summary.step(if long { "long tests" } else { "tests and doc tests" }, || {
-        run_command(&mut cargo(&["test", "--workspace", "--no-run"]))?;
+        // One build for tests and programs. The cluster tests, the page and the guest find everything compiled.
+        run_command(&mut cargo(&["build", "--workspace", "--bins", "--tests"]))?;
         // Without --all-targets cargo runs the doc tests too.
         let mut command = cargo(&["test", "--workspace", "--no-fail-fast"]);
         if long {

@@ -31,8 +31,8 @@ pub(crate) fn program() -> PathBuf {
 fn build() -> Result<PathBuf> {
     let source = Path::new(env!("CARGO_TARGET_TMPDIR")).join(NAME);
     copy(programs::repository(), &source, &edits())?;
-    let mut build = programs::build(&source, &[NAME]);
-    build.arg("--offline");
+    let mut build = programs::build(&source);
+    build.args(["--offline", "--bin", NAME]);
     let lock = fs::read_to_string(source.join("Cargo.lock"))?;
     for name in lock.lines().filter_map(|line| line.strip_prefix("name = \"berth-")?.strip_suffix('"')) {
         for setting in ["opt-level=0", "debug=0"] {

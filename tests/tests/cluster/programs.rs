@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// All programs that the tests start.
-const PROGRAMS: [&str; 4] = ["berth", "berth-transfer", "submit_and_wait", "watch_and_logs"];
-
 /// The path of a program. The first call builds all programs.
 pub(crate) fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
@@ -27,19 +24,23 @@ pub(crate) fn command(name: &str) -> Command {
 /// The same for a program at another path.
 pub(crate) fn command_of(program: &Path) -> Command {
     let mut command = Command::new(program);
+    remove_variables(&mut command, &["BERTH_"]);
+    command
+}
+
+fn remove_variables(command: &mut Command, prefixes: &[&str]) {
     for (key, _) in env::vars_os() {
-        if key.to_string_lossy().starts_with("BERTH_") {
+        if prefixes.iter().any(|prefix| key.to_string_lossy().starts_with(prefix)) {
             command.env_remove(key);
         }
     }
-    command
 }
 
 fn folder() -> PathBuf {
     if let Some(folder) = env::var_os("BERTH_TEST_PROGRAMS") {
         return folder.into();
     }
-    let status = build(repository(), &PROGRAMS).status().expect("cargo can be started");
+    let status = build(repository()).arg("--bins").status().expect("cargo can be started");
     assert!(status.success(), "the programs cannot be built: {status}");
     built()
 }
@@ -51,16 +52,17 @@ pub(crate) fn built() -> PathBuf {
     this.ancestors().nth(2).expect("tests are built into a folder of the target folder").to_owned()
 }
 
-/// The command that builds programs of a workspace into [`built`].
-pub(crate) fn build(workspace: &Path, programs: &[&str]) -> Command {
+/// The command that builds programs of a workspace into [`built`], from the libraries that `cargo test --workspace` has compiled.
+pub(crate) fn build(workspace: &Path) -> Command {
     let folder = built();
-    // The build is that of the whole workspace, so that libraries are compiled once for all programs.
     let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    build.current_dir(workspace).args(["build", "--quiet", "--workspace"]);
+    // With `--examples`, the features of dev-dependencies count, as they do for tests.
+    build.current_dir(workspace).args(["build", "--quiet", "--workspace", "--examples"]);
+    // The build script of `ring` watches these. With the values of this package, all above it would be compiled again.
+    remove_variables(&mut build, &["CARGO_PKG_", "CARGO_MANIFEST_"]);
     build.arg("--target-dir").arg(folder.parent().expect("profiles are folders of the target folder"));
     if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
         build.arg("--profile").arg(profile);
     }
-    build.args(programs.iter().flat_map(|name| ["--bin", name]));
     build
 }
