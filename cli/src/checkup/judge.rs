@@ -66,14 +66,17 @@ fn members(survey: &Survey, found: &mut Vec<Finding>) {
     if !survey.is_led {
         let silent = survey.members.iter().filter(|member| !survey.has_answer_of(member.id));
         let silent = named("server", silent.map(|member| format!("{} at {}", member.id, member.address)));
-        let silent = silent.map(|servers| format!("; no answer from {servers}")).unwrap_or_default();
+        let silent = silent.map(|servers| format!("; no status came from {servers}")).unwrap_or_default();
         let way_out = "start a majority of the servers, and let them reach each other; if they are lost for good: docs/recovery.md";
         found.push(Finding::problem("no_leader", format!("the cluster has no leader{silent}"), way_out));
+        return;
     }
     let last = survey.members.iter().filter_map(|member| member.match_index).max().unwrap_or(0);
     for member in &survey.members {
         let (id, lag) = (member.id, last - member.match_index.unwrap_or(last));
-        if member.reachable == Some(false) {
+        // A new leader calls all members reachable at first, but knows the address only of those that answer it.
+        let is_silent = member.client_address.is_empty() && !survey.has_answer_of(id);
+        if member.reachable == Some(false) || is_silent {
             let text = format!("the leader cannot reach server {id} at {}", member.address);
             let way_out = format!(
                 "start it; if it is lost for good, `berth operator remove {id}`, and let a new one join"

@@ -38,13 +38,12 @@ pub(crate) struct Server {
 
 impl Survey {
     /// Fails only if no server answers, or if the caller may not see the cluster.
-    pub(crate) async fn take(config: &Config) -> Result<Survey, Error> {
+    pub(crate) async fn take(client: &Client) -> Result<Survey, Error> {
+        let (config, known) = (client.config(), client.reading_stale().members().await?);
         let client = Client::connect(config.clone().deadline(config.deadline.min(ANSWER_WITHIN)))?;
-        let stale = client.reading_stale();
-        let mut survey = match client.members().await {
-            Ok(members) => Survey { members, is_led: true, ..Survey::default() },
-            Err(_) => Survey { members: stale.members().await?, ..Survey::default() },
-        };
+        let of_leader = client.members().await;
+        let mut survey =
+            Survey { is_led: of_leader.is_ok(), members: of_leader.unwrap_or(known), ..Survey::default() };
         survey.ask(client.config(), config.endpoints.clone()).await;
         let others = survey.members.iter().filter(|member| !survey.has_answer_of(member.id));
         let others = others
@@ -58,7 +57,7 @@ impl Survey {
         if survey.is_led {
             survey.upgrade = survey.or_gap("the releases", client.upgrade_status().await);
         }
-        let reader = if survey.is_led { client } else { stale };
+        let reader = if survey.is_led { client } else { client.reading_stale() };
         survey.nodes = survey.or_gap("the nodes", reader.nodes().collect().await);
         survey.tokens = survey.or_gap("the tokens", reader.tokens("").await).unwrap_or_default();
         let failed = reader.notices(NoticeFilter { failed_only: true, ..NoticeFilter::default() });
@@ -81,7 +80,12 @@ impl Survey {
     }
 
     fn or_gap<T>(&mut self, what: &str, answer: Result<T, Error>) -> Option<T> {
-        answer.map_err(|error| self.gaps.insert(what.to_owned(), error.to_string())).ok()
+        // The words of a server about tokens are meant for tenants.
+        let why = |error| match error {
+            Error::Token(_) => "it asks for a valid token".to_owned(),
+            other => other.to_string(),
+        };
+        answer.map_err(|error| self.gaps.insert(what.to_owned(), why(error))).ok()
     }
 
     async fn ask(&mut self, config: &Config, addresses: Vec<String>) {

@@ -70,7 +70,7 @@ fn the_doctor_follows_a_cluster_that_falls_apart() {
         cluster.kill_server(first)?;
         finds(cluster, leader, &[&format!("`berth operator remove {}`", first + 1), "2 of 3"]).await?;
         cluster.kill_server((leader + 2) % 3)?;
-        finds(cluster, leader, &["has no leader; no answer from servers", "no node takes work"]).await?;
+        finds(cluster, leader, &["has no leader; no status came from servers", "no node takes work"]).await?;
         says(
             &cluster.berth(&["operator", "debug", "-", "--timeout", "2s"])?,
             0,

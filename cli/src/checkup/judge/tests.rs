@@ -45,6 +45,7 @@ fn servers_must_be_led_reachable_and_up_to_date() {
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(7)), "server_lags");
     assert_eq!(checks(|survey| survey.members[1].reachable = Some(false)), "server_unreachable");
     assert_eq!(checks(|survey| survey.members[1].set_role(MemberRole::Learner)), "few_servers");
+    assert_eq!(checks(|survey| survey.servers.truncate(2)), "server_unreachable");
     assert_eq!(checks(|survey| survey.is_led = false), "no_leader");
 }
 

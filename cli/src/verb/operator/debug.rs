@@ -24,7 +24,7 @@ pub(crate) struct DebugBundle {
 
 impl DebugBundle {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let mut survey = Box::pin(Survey::take(&session.config()?)).await?;
+        let mut survey = Box::pin(Survey::take(&session.client()?)).await?;
         let client = session.client()?.reading_stale();
         let work = Work {
             tenants: survey.first_of("the tenants", client.tenants()).await,

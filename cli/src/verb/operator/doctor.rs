@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session) -> Result<Exit, Failure> {
-    let survey = Box::pin(Survey::take(&session.config()?)).await?;
+    let survey = Box::pin(Survey::take(&session.client()?)).await?;
     let findings = judge(&survey);
     let problems = findings.iter().filter(|finding| finding.severity == Severity::Problem).count();
     let text = || findings.iter().map(paragraph).chain([summary(&survey, problems)]).collect();
