@@ -24,6 +24,8 @@ pub(crate) struct Agent {
     pub(crate) token_file: Option<PathBuf>,
     /// The address of `/metrics`.
     pub(crate) metrics_listen: SocketAddr,
+    /// Allows `metrics_listen` to be an address that other machines can reach.
+    pub(crate) metrics_public: bool,
     /// Holds the journal, the attempts and their logs.
     pub(crate) data_dir: PathBuf,
     /// How this new agent joins a cluster: what `berth operator join-token` has printed.
@@ -63,7 +65,8 @@ pub(crate) struct Agent {
     pub(crate) keep_images: Span,
     /// The space that these images may take, such as `50Gi`. Those that were not used for the longest time go first.
     pub(crate) image_space: String,
-    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk.
+    /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk, but
+    /// only while the disk is short.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tenant_disk: Option<String>,
     /// The space that is held back for the others in case a tenant fills the disk, or `none`. `None` for a tenth of the disk,
@@ -74,7 +77,7 @@ pub(crate) struct Agent {
     pub(crate) keep_logs: Span,
     /// How long the logs of attempts that failed are kept.
     pub(crate) keep_failed_logs: Span,
-    /// Allows metrics on addresses that other machines can reach.
+    /// Does the same as `metrics_public`.
     pub(crate) insecure: bool,
 }
 
@@ -86,6 +89,7 @@ impl Default for Agent {
             token_file: None,
             join: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
+            metrics_public: false,
             data_dir: "/var/lib/berth/agent".into(),
             shared_dir: None,
             shared_name: "shared".to_owned(),

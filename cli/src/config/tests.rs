@@ -33,6 +33,13 @@ fn a_listener_that_others_reach_is_refused_without_insecure() {
 }
 
 #[test]
+fn metrics_are_opened_to_others_without_opening_the_cluster() {
+    let listen = ("BERTH_SERVER_METRICS_LISTEN", "0.0.0.0:7072");
+    assert!(loaded_with(&[listen], Vec::new()).unwrap_err().to_string().contains("server.metrics_public"));
+    loaded_with(&[listen, ("BERTH_SERVER_METRICS_PUBLIC", "true")], Vec::new()).unwrap();
+}
+
+#[test]
 fn the_sample_file_is_valid_with_and_without_its_examples() {
     let sample = include_str!("../../../dist/berth.toml");
     let uncommented = |line: &str| {
