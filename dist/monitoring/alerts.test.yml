@@ -188,3 +188,21 @@ tests:
       - expr: count by (cluster) (ALERTS{alertname="BerthLeftoversStuck",alertstate="firing"})
         eval_time: 1h
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_logs_failing{cluster="well"}', values: 0+0x60 }
+      - { series: 'berth_logs_failing{cluster="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthLogsNotStored",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_logs_unindexed_bytes{cluster="well"}', values: 0+0x60 }
+      - { series: 'berth_logs_unindexed_bytes{cluster="ill"}', values: 90000000x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthSearchBehind",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]

@@ -153,3 +153,21 @@ groups:
         annotations:
           summary: The agent {{ $labels.instance }} cannot remove what tasks have left.
           runbook: docs/alerts/BerthLeftoversStuck.md
+
+  - name: berth-logs
+    rules:
+      - alert: BerthLogsNotStored
+        expr: berth_logs_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The server {{ $labels.instance }} stores no logs of tasks.
+          runbook: docs/alerts/BerthLogsNotStored.md
+
+      - alert: BerthSearchBehind
+        expr: berth_logs_unindexed_bytes > 50e6
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The index of {{ $labels.instance }} lacks many logs.
+          runbook: docs/alerts/BerthSearchBehind.md
