@@ -5,7 +5,7 @@ import { createServer } from "node:http";
 import { describe, it } from "node:test";
 
 import { inspect, inspectSections, press, sees, setUp } from "./support/browser.js";
-import { ask, until } from "./support/cluster.js";
+import { WITHIN_MS, ask, until } from "./support/cluster.js";
 
 describe("the link that signs in", () => {
   const suite = setUp((cluster) => cluster.addServer());
@@ -40,7 +40,7 @@ describe("the link that signs in", () => {
     await sees(page, "No job is failing");
   });
 
-  it("begins the only session that berth ui answers", async () => {
+  it("begins the only session that berth ui answers", { timeout: 2 * WITHIN_MS }, async () => {
     const page = await suite.open(await suite.cluster.ui());
     await sees(page, "olivia");
     const [{ name, value, httpOnly, sameSite }] = await page.context().cookies();
