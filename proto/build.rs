@@ -10,7 +10,6 @@ const PLAIN_JSON: &[&str] = &[
     "DrainView",
     "ErrorGroup",
     "FailingView",
-    "FindReply",
     "ForecastReply",
     "HistogramBar",
     "Hit",

@@ -182,9 +182,9 @@ impl AgentHandle {
         answered.await.ok()
     }
 
-    async fn writers(&self, turn: u64) -> Option<Writers> {
+    async fn writers(&self, cursor: u64) -> Option<Writers> {
         let (answer, answered) = oneshot::channel();
-        self.requests.send(Request::Writers(turn, answer)).await.ok()?;
+        self.requests.send(Request::Writers(cursor, answer)).await.ok()?;
         answered.await.ok()
     }
 

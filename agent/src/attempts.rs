@@ -45,10 +45,10 @@ pub struct Forgotten {
 #[derive(Debug, Default)]
 pub struct Attempts {
     known: BTreeMap<AttemptHandle, Attempt>,
-    /// Each with its turn: the number of attempts that this process has forgotten before it.
+    /// Each with its cursor: the number of attempts that this process has forgotten before it.
     forgotten: BTreeMap<AttemptHandle, (Forgotten, u64)>,
-    turns: BTreeMap<u64, AttemptHandle>,
-    next_turn: u64,
+    cursors: BTreeMap<u64, AttemptHandle>,
+    next_cursor: u64,
     /// The forgotten attempts by age, those that succeeded first.
     ages: BTreeSet<(bool, Timestamp, AttemptHandle)>,
     names: BTreeSet<String>,
@@ -158,15 +158,15 @@ impl Attempts {
     pub fn insert_forgotten(&mut self, handle: AttemptHandle, forgotten: Forgotten) {
         self.ages.insert((forgotten.failed, forgotten.at, handle));
         self.names.insert(forgotten.name.clone());
-        self.forgotten.insert(handle, (forgotten, self.next_turn));
-        self.turns.insert(self.next_turn, handle);
-        self.next_turn += 1;
+        self.forgotten.insert(handle, (forgotten, self.next_cursor));
+        self.cursors.insert(self.next_cursor, handle);
+        self.next_cursor += 1;
     }
 
     /// Removes an attempt of which only the logs were left, and returns it.
     pub fn take_forgotten(&mut self, handle: AttemptHandle) -> Option<Forgotten> {
-        let (forgotten, turn) = self.forgotten.remove(&handle)?;
-        self.turns.remove(&turn);
+        let (forgotten, cursor) = self.forgotten.remove(&handle)?;
+        self.cursors.remove(&cursor);
         self.ages.remove(&(forgotten.failed, forgotten.at, handle));
         self.names.remove(&forgotten.name);
         Some(forgotten)
@@ -178,9 +178,9 @@ impl Attempts {
         self.ages.iter().map(|&(_, _, attempt)| attempt)
     }
 
-    /// The attempts that were forgotten from a turn on, and the turn of the next one.
-    pub fn forgotten_since(&self, turn: u64) -> (impl Iterator<Item = AttemptHandle>, u64) {
-        (self.turns.range(turn..).map(|(_, attempt)| *attempt), self.next_turn)
+    /// The attempts that were forgotten from a cursor on, and the cursor of the next one.
+    pub fn forgotten_since(&self, cursor: u64) -> (impl Iterator<Item = AttemptHandle>, u64) {
+        (self.cursors.range(cursor..).map(|(_, attempt)| *attempt), self.next_cursor)
     }
 
     /// The forgotten attempts that succeeded, or those that failed, oldest first.

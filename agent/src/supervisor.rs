@@ -194,13 +194,13 @@ impl Supervisor {
         Some(Located { name: name.clone(), dir: self.dir(name), kind, over })
     }
 
-    /// All attempts but those that were forgotten before the look that returned `turn`; 0 for the first look.
-    pub fn writers(&self, turn: u64) -> Writers {
-        let (forgotten, turn) = self.attempts.forgotten_since(turn);
+    /// The present attempts, and those that were forgotten since `cursor`. The first cursor is 0.
+    pub fn writers(&self, cursor: u64) -> Writers {
+        let (forgotten, cursor) = self.attempts.forgotten_since(cursor);
         // The directory of an attempt that is not kept may belong to another one with the same name.
         let kept = self.attempts.iter().filter(|(_, attempt)| attempt.kept).map(|(handle, _)| handle);
         let located = forgotten.chain(kept).filter_map(|handle| Some((handle, self.locate(handle)?)));
-        Writers { attempts: located.collect(), turn }
+        Writers { attempts: located.collect(), cursor }
     }
 
     /// The directories of live attempts with a limit on the disk, for [`Input::OnDisk`].

@@ -51,7 +51,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let mut process = Process::start(&std::env::current_exe()?.with_file_name(index::PROGRAM), dir.path())?;
     let all: Covered = catalog.packs().map(|pack| (pack.name.id, pack.last.end)).collect();
     let mut memory = 0;
-    while process.covered()? != all {
+    while process.covered()?.as_ref() != Some(&all) {
         ensure!(began.elapsed() < WAIT_MAX, "the index is not complete");
         memory = own_memory(&process)?.max(memory);
         thread::sleep(Duration::from_millis(100));
@@ -88,7 +88,7 @@ fn question(query: &str) -> Result<Question> {
 /// Does what a server does for one search.
 fn find(process: &mut Process, catalog: &Catalog, query: &str) -> Result<(Duration, Tally)> {
     let (began, question) = (Instant::now(), question(query)?);
-    let tally = search::complete(catalog, &question, process.ask(&question)?);
+    let tally = search::complete(catalog, &question, process.ask(&question)?.context("the index is busy")?);
     let mut hits = Hits::new(catalog, &question.query);
     let mut shown = tally.hits.iter().copied().chain(tally.groups.values().map(|group| group.newest));
     ensure!(tally.lines > 0 && shown.all(|id| hits.read(id).is_some()), "`{query}` has not found its lines");

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::chunk::{Chunk, Weight};
-use crate::pack::{Listed, PackId, PackName, Reader, list};
+use crate::pack::{Listed, PackId, PackName, Reader, Shelf, list};
 
 /// A catalog never changes, and a clone is cheap. Its packs may be deleted at any time; readers then find less.
 #[derive(Debug, Clone)]
 pub struct Catalog {
     pub(crate) dir: Arc<Path>,
     pub(crate) packs: OrdMap<PackId, Pack>,
+    /// For each shelf, the newest pack that the limits have deleted since the store was opened.
+    pub(crate) trimmed: OrdMap<Shelf, PackId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +37,7 @@ impl Catalog {
         };
         Ok(Catalog {
             dir: dir.into(),
+            trimmed: OrdMap::new(),
             packs: PackName::all_in(dir)?.into_iter().filter_map(listed).collect(),
         })
     }
@@ -52,9 +55,23 @@ impl Catalog {
         self.packs.get(&id)
     }
 
+    /// Only one pack, with so many of its shelf before it and after it.
+    pub(crate) fn around(&self, id: PackId, count: usize) -> Catalog {
+        let shelf = self.pack(id).map(|pack| &pack.name.shelf);
+        let is_near = |(_, pack): &(&PackId, &Pack)| Some(&pack.name.shelf) == shelf;
+        let before = self.packs.range(..id).rev().filter(is_near).take(count);
+        let near = before.chain(self.packs.range(id..).filter(is_near).take(count + 1));
+        Catalog { packs: near.map(|(id, pack)| (*id, pack.clone())).collect(), ..self.clone() }
+    }
+
     /// How many bytes of a pack are here.
     pub fn length_of(&self, id: PackId) -> u32 {
         self.pack(id).map_or(0, |pack| pack.last.end)
+    }
+
+    /// Whether a pack is so old that the limits would delete it here. Another server may have more room.
+    pub fn has_outlived(&self, name: &PackName) -> bool {
+        self.pack(name.id).is_none() && self.trimmed.get(&name.shelf).is_some_and(|newest| name.id <= *newest)
     }
 
     pub fn weight(&self) -> Weight {
@@ -71,7 +88,7 @@ impl Catalog {
     }
 
     /// The chunk between two offsets of a pack; `None` if it is gone or damaged.
-    pub(crate) fn chunk(&self, pack: PackId, start: u32, end: u32) -> Option<Chunk> {
+    pub fn chunk(&self, pack: PackId, start: u32, end: u32) -> Option<Chunk> {
         let pack = self.pack(pack).filter(|pack| end <= pack.last.end)?;
         Reader::open(&self.dir, &pack.name).ok()?.chunk(start, end)
     }

@@ -41,6 +41,9 @@ pub struct Piece {
     /// The stream ends with this piece.
     #[prost(bool, tag = "5")]
     pub is_last: bool,
+    /// It is the end of the standard error of a task that failed, so its last line probably says why.
+    #[prost(bool, tag = "6")]
+    pub has_cause: bool,
 }
 
 /// Where lines come from. What does not apply is empty.
@@ -111,6 +114,11 @@ impl Piece {
     /// The offset behind its last byte.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(self.text.len() as u64)
+    }
+
+    /// The offset of its last byte that is no white space.
+    pub(crate) fn last_sign(&self) -> u64 {
+        self.offset.saturating_add(self.text.trim_ascii_end().len() as u64).saturating_sub(1)
     }
 
     pub fn weight(&self) -> Weight {

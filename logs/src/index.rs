@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,8 @@ pub const DIR: &str = "index";
 pub const FORMAT: &str = "1";
 /// A process that takes longer for an answer hangs.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// How long a caller waits for an answer, beyond the patience of its question.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// How many bytes of each pack are in the index.
 pub type Covered = BTreeMap<PackId, u32>;
@@ -58,7 +60,9 @@ impl Question {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    line: BufReader<UnixStream>,
+    socket: BufReader<UnixStream>,
+    /// When the question was asked whose answer has not come yet.
+    asked: Option<Instant>,
 }
 
 impl Process {
@@ -68,7 +72,6 @@ impl Process {
     /// The program cannot be started.
     pub fn start(program: &Path, packs: &Path) -> io::Result<Process> {
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(ANSWER_MAX))?;
         let mut command = Command::new(program);
         command
             .arg(FORMAT)
@@ -76,31 +79,53 @@ impl Process {
             .stdin(OwnedFd::from(theirs.try_clone()?))
             .stdout(OwnedFd::from(theirs));
         // Ctrl-C is for the server.
-        Ok(Process { child: command.process_group(0).spawn()?, line: BufReader::new(ours) })
+        Ok(Process { child: command.process_group(0).spawn()?, socket: BufReader::new(ours), asked: None })
     }
 
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
+    /// `None` if the answer is late, or if that to an earlier question still is.
+    ///
     /// # Errors
     /// The process has ended or hangs. It must not be asked again.
-    pub fn ask(&mut self, question: &Question) -> io::Result<Answer> {
-        self.line.get_mut().write_all((serde_json::to_string(question)? + "\n").as_bytes())?;
-        let mut answer = String::new();
-        if self.line.read_line(&mut answer)? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+    pub fn ask(&mut self, question: &Question) -> io::Result<Option<Answer>> {
+        if self.asked.is_some() && self.receive(Duration::from_millis(1))?.is_none() {
+            return Ok(None);
         }
-        Ok(serde_json::from_str(&answer)?)
+        self.socket.get_mut().write_all((serde_json::to_string(question)? + "\n").as_bytes())?;
+        self.asked = Some(Instant::now());
+        Ok(self
+            .receive(question.patience + GRACE)?
+            .map(|answer| serde_json::from_slice(&answer))
+            .transpose()?)
     }
 
     /// How far the index is.
     ///
     /// # Errors
     /// Those of [`Process::ask`].
-    pub fn covered(&mut self) -> io::Result<Covered> {
+    pub fn covered(&mut self) -> io::Result<Option<Covered>> {
         let query = Query { clauses: Vec::new(), time_ms: 0..0 };
-        Ok(self.ask(&Question { query, tally: Tally::new(0, None), patience: Duration::ZERO })?.covered)
+        Ok(self
+            .ask(&Question { query, tally: Tally::new(0, None), patience: Duration::ZERO })?
+            .map(|answer| answer.covered))
+    }
+
+    /// Reads to the end of an answer; `None` if that does not come in time.
+    fn receive(&mut self, within: Duration) -> io::Result<Option<Vec<u8>>> {
+        let mut answer = Vec::new();
+        self.socket.get_ref().set_read_timeout(Some(within))?;
+        match self.socket.read_until(b'\n', &mut answer) {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) => Ok(self.asked.take().map(|_| answer)),
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            Err(_) if self.asked.is_some_and(|at| at.elapsed() > ANSWER_MAX) => {
+                Err(io::ErrorKind::TimedOut.into())
+            }
+            Err(_) => Ok(None),
+        }
     }
 }
 

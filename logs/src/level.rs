@@ -8,6 +8,9 @@ const WORDS_MAX: usize = 24;
 const PATTERN_BYTES_MAX: usize = 200;
 /// What stands before the level in lines of JSON and of logfmt.
 const KEYS: [&str; 4] = ["\"level\":", "\"levelname\":", "\"severity\":", "level="];
+const MESSAGE_KEYS: [&str; 3] = ["\"msg\":", "\"message\":", " msg="];
+/// A short number behind these words says what went wrong.
+const CODE_WORDS: [&str; 5] = ["code", "signal", "status", "http", "errno"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
@@ -18,12 +21,27 @@ pub enum Level {
 }
 
 impl Level {
-    /// The level that a line names first; `Info` if it names none.
-    pub(crate) fn guess(text: &str) -> Level {
+    /// The level that a line names first.
+    pub(crate) fn guess(text: &str) -> Option<Level> {
         let behind = |key: &str| Level::named(Words(text.split_once(key)?.1).next()?);
         // `contains` is much faster than a search for the place.
         let keyed = KEYS.into_iter().filter(|key| text.contains(key)).find_map(behind);
-        keyed.or_else(|| Words(text).take(WORDS_MAX).find_map(Level::named)).unwrap_or(Level::Info)
+        let mut before = "";
+        let mut words = Words(text)
+            .take(WORDS_MAX)
+            .filter(|word| !matches!(std::mem::replace(&mut before, word), "no" | "No" | "without"));
+        keyed.or_else(|| Level::of_glog(text)).or_else(|| words.find_map(Level::named))
+    }
+
+    /// Such lines begin with a letter, the month and the day: `E1225 10:00:00`.
+    fn of_glog(text: &str) -> Option<Level> {
+        let [letter, b'0' | b'1', _, _, _, b' ', _, _, b':', ..] = text.as_bytes() else { return None };
+        match letter {
+            b'E' | b'F' => Some(Level::Error),
+            b'W' => Some(Level::Warn),
+            b'I' => Some(Level::Info),
+            _ => None,
+        }
     }
 
     fn named(word: &str) -> Option<Level> {
@@ -52,14 +70,22 @@ impl Level {
     }
 }
 
-/// What errors that are alike have in common: the text with `*` for numbers, times, ids and paths.
+/// What errors that are alike have in common: the text with `*` for numbers, times, ids and paths. Exit codes and the like
+/// stay. Of a line of JSON or logfmt, only the part from its message on counts.
 pub fn pattern(text: &str) -> String {
+    let text = MESSAGE_KEYS.into_iter().find_map(|key| text.find(key)).map_or(text, |at| &text[at..]);
+    let mut before = "";
     let is_border = |letter: char| letter.is_whitespace() || "\"'`,;=()[]{}<>".contains(letter);
     let mut pattern = String::new();
     for part in text.trim().split_inclusive(is_border) {
         let value = part.trim_end_matches(is_border);
         let varies = value.contains(|letter: char| letter.is_ascii_digit() || matches!(letter, '/' | '@'));
-        if varies {
+        let is_code = value.trim_end_matches([':', '.']).len() <= 3
+            && CODE_WORDS.iter().any(|word| word.eq_ignore_ascii_case(before));
+        if value.contains(char::is_alphanumeric) {
+            before = value.trim_end_matches(':');
+        }
+        if varies && !is_code {
             pattern.push('*');
             pattern.push_str(&part[value.len()..]);
         } else if part != " " || !pattern.ends_with(' ') {
@@ -87,9 +113,11 @@ mod tests {
             ("KeyError: 'id'", Level::Error),
             ("Caused by: java.io.IOException: Broken pipe", Level::Error),
             ("thread 'main' panicked at src/main.rs:2:5", Level::Error),
+            ("E1225 10:00:00.1 sync failed", Level::Error),
+            ("finished with no error", Level::Info),
             ("done with 0 errors, and no terror", Level::Info),
         ] {
-            assert_eq!(Level::guess(line), level, "{line}");
+            assert_eq!(Level::guess(line).unwrap_or(Level::Info), level, "{line}");
         }
     }
 
@@ -98,6 +126,11 @@ mod tests {
         let one = pattern("10:00:01 ERROR  cannot read '/in/a.csv' (id=3f2a-abcd, try 1)");
         assert_eq!(one, "* ERROR cannot read '*' (id=*, try *)");
         assert_eq!(one, pattern("23:59:00 ERROR cannot read '/in/old/b.csv' (id=beef-77aa, try 12)"));
+        assert_eq!(
+            pattern(r#"{"pod":"abc","msg":"row 7 failed", "status": 503}"#),
+            r#""msg":"row * failed", "status": 503}"#
+        );
+        assert_ne!(pattern("failed(exit code 1)"), pattern("failed(exit code 137)"));
         assert_ne!(pattern("KeyError: 'id'"), pattern("KeyError: 'name'"));
     }
 }

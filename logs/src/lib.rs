@@ -13,14 +13,15 @@
 pub mod chunk;
 pub mod pack;
 pub mod catalog;
+pub mod disk;
 pub mod limits;
 pub mod store;
 pub mod stream;
 
 pub mod text;
 pub mod level;
+pub mod tally;
 pub mod line;
 pub mod query;
-pub mod tally;
 pub mod index;
 pub mod search;

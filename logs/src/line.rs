@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use crate::chunk::{Chunk, Kind, Piece, Source};
 use crate::level::{self, Level};
+use crate::pack::{Listed, PackName};
+use crate::tally::LineId;
 use crate::text;
 
 /// What a query can ask about a line, beside its words and its time.
@@ -22,7 +24,7 @@ pub enum Field {
     Group,
 }
 
-/// Each field with its name in queries.
+/// Each field with its name in queries, in the order of the variants.
 pub const FIELDS: [(Field, &str); 11] = [
     (Field::Kind, "kind"),
     (Field::Level, "level"),
@@ -50,9 +52,16 @@ pub struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// The lines of a chunk with their numbers.
-    pub fn all(tenant: &'a str, chunk: &'a Chunk) -> impl Iterator<Item = (u32, Line<'a>)> {
-        (0..).zip(raw(chunk).map(move |(piece, offset, bytes)| Line::new(tenant, piece, offset, bytes)))
+    /// The lines of a chunk of a pack.
+    pub fn all(
+        pack: &'a PackName,
+        Listed { start, end, .. }: Listed,
+        chunk: &'a Chunk,
+    ) -> impl Iterator<Item = (LineId, Line<'a>)> {
+        (0..).zip(raw(chunk)).map(move |(number, (piece, offset, bytes))| {
+            let id = LineId { time_ms: piece.time_ms, pack: pack.id, start, end, number };
+            (id, Line::new(pack.shelf.tenant(), piece, offset, bytes))
+        })
     }
 
     pub(crate) fn numbered(tenant: &'a str, chunk: &'a Chunk, number: u32) -> Option<Line<'a>> {
@@ -61,8 +70,12 @@ impl<'a> Line<'a> {
 
     fn new(tenant: &'a str, piece: &'a Piece, offset: u64, bytes: &'a [u8]) -> Line<'a> {
         let text = text::plain(bytes);
+        let is_cause = piece.has_cause
+            && (offset..offset.saturating_add(bytes.len() as u64)).contains(&piece.last_sign());
         let level = match piece.source.kind() {
-            Kind::Stdout | Kind::Stderr => Level::guess(&text),
+            Kind::Stdout | Kind::Stderr => {
+                Level::guess(&text).unwrap_or(if is_cause { Level::Error } else { Level::Info })
+            }
             Kind::Error => Level::Error,
             Kind::Event | Kind::Audit => Level::Info,
         };
@@ -106,4 +119,22 @@ pub(crate) fn split(piece: &Piece) -> impl Iterator<Item = (u64, &[u8])> {
 
 fn raw(chunk: &Chunk) -> impl Iterator<Item = (&Piece, u64, &[u8])> {
     chunk.pieces.iter().flat_map(|piece| split(piece).map(move |(offset, bytes)| (piece, offset, bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_of_a_failure_is_an_error_without_saying_so() {
+        let piece = Piece {
+            offset: 9,
+            text: b"begun\nsh: cannot open x \n \n".into(),
+            has_cause: true,
+            ..Piece::default()
+        };
+        let chunk = Chunk { pieces: vec![piece] };
+        let levels = [0, 1, 2].map(|number| Line::numbered("acme", &chunk, number).unwrap().level);
+        assert_eq!(levels, [Level::Info, Level::Error, Level::Info]);
+    }
 }

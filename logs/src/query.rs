@@ -34,6 +34,15 @@ pub enum Term {
     Field(Field, String),
 }
 
+impl Term {
+    fn words(&self) -> impl Iterator<Item = &str> {
+        match self {
+            Term::Phrase(words) => words.split_whitespace(),
+            Term::Field(..) => "".split_whitespace(),
+        }
+    }
+}
+
 impl Query {
     /// Finds only lines with this value, whatever else the query says.
     pub fn require(&mut self, field: Field, value: &str) {
@@ -48,10 +57,7 @@ impl Query {
     /// The words that the query asks for.
     pub fn words(&self) -> impl Iterator<Item = &str> {
         let wanted = self.clauses.iter().filter(|clause| !clause.is_negated).flat_map(|clause| &clause.terms);
-        wanted.flat_map(|term| match term {
-            Term::Phrase(words) => words.split_whitespace(),
-            Term::Field(..) => "".split_whitespace(),
-        })
+        wanted.flat_map(Term::words)
     }
 
     pub fn matches(&self, line: &Line<'_>) -> bool {

@@ -1,7 +1,7 @@
 //! Completes the answer of the index, and reads the lines that were found.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::catalog::{Catalog, Pack};
 use crate::chunk::{Chunk, Piece};
@@ -13,8 +13,8 @@ use crate::stream::Stream;
 use crate::tally::{LineId, Tally};
 use crate::text;
 
-/// Context reaches back this far at least.
-const CONTEXT_MS: u64 = 6 * 3600 * 1000;
+/// Context comes from the pack of a line, and from so many packs of its shelf on each side.
+const CONTEXT_PACKS: usize = 2;
 /// Context comes from at most so many pieces on each side: a log may have very many empty lines.
 const CONTEXT_PIECES_MAX: usize = 64;
 
@@ -33,18 +33,16 @@ pub fn complete(catalog: &Catalog, question: &Question, answer: Answer) -> Tally
         }
         let Ok(reader) = Reader::open(catalog.dir(), &pack.name) else { continue };
         let newest_first = catalog.chunks_of(pack, from(pack)).into_iter().rev();
-        for listed in newest_first.take_while(|chunk| chunk.newest_ms >= query.time_ms.start) {
+        for listed in newest_first
+            .filter(|chunk| chunk.newest_ms >= query.time_ms.start && chunk.oldest_ms < query.time_ms.end)
+        {
             if Instant::now() >= deadline {
                 tally.skip(listed.newest_ms);
                 break;
             }
             let chunk = reader.chunk(listed.start, listed.end).unwrap_or_default();
-            for (number, line) in
-                Line::all(pack.name.shelf.tenant(), &chunk).filter(|(_, line)| query.matches(line))
-            {
-                let time_ms = line.piece.time_ms;
-                let id = LineId { time_ms, pack: pack.name.id, start: listed.start, end: listed.end, number };
-                tally.count(time_ms, line.group.map(|group| (group, line.job_hash())), || id);
+            for (id, line) in Line::all(&pack.name, listed, &chunk).filter(|(_, line)| query.matches(line)) {
+                tally.count(id.time_ms, line.group.map(|group| (group, line.job_hash())), || id);
             }
         }
     }
@@ -87,24 +85,30 @@ impl<'a> Hits<'a> {
 pub struct Context<'a> {
     catalog: &'a Catalog,
     lines: usize,
-    since_ms: u64,
-    /// By their runs and keys.
-    streams: BTreeMap<(String, u64), Stream>,
+    deadline: Instant,
+    /// By the packs of their lines, and their keys.
+    streams: BTreeMap<(PackId, u64), Stream>,
 }
 
 impl<'a> Context<'a> {
-    /// Reads so many `lines` on each side of the hits of a tally.
-    pub fn new(catalog: &'a Catalog, tally: &Tally, lines: usize) -> Context<'a> {
-        let since_ms = tally.hits.first().map_or(0, |oldest| oldest.time_ms.saturating_sub(CONTEXT_MS));
-        Context { catalog, lines, since_ms, streams: BTreeMap::new() }
+    /// Reads so many `lines` on each side, until the patience is over.
+    pub fn new(catalog: &'a Catalog, lines: usize, patience: Duration) -> Context<'a> {
+        Context { catalog, lines, deadline: Instant::now() + patience, streams: BTreeMap::new() }
     }
 
-    /// The lines before a line, and those after it.
-    pub fn of(&mut self, line: &Line<'_>) -> [Vec<String>; 2] {
+    /// The lines before a line of this pack, and those after it; `None` if the time is over.
+    pub fn of(&mut self, pack: PackId, line: &Line<'_>) -> Option<[Vec<String>; 2]> {
         let source = &line.piece.source;
-        let Some(key) = source.stream_key().filter(|_| self.lines > 0) else { return Default::default() };
-        let stream = self.streams.entry((source.run.clone(), key));
-        let stream = stream.or_insert_with(|| Stream::find(self.catalog, line.tenant, source, self.since_ms));
+        let Some(key) = source.stream_key().filter(|_| self.lines > 0) else {
+            return Some(Default::default());
+        };
+        if Instant::now() >= self.deadline {
+            return None;
+        }
+        let stream = self.streams.entry((pack, key));
+        let stream = stream.or_insert_with(|| {
+            Stream::find(&self.catalog.around(pack, CONTEXT_PACKS), line.tenant, source, 0)
+        });
         let lines = |piece: Piece| -> Vec<String> {
             line::split(&piece).map(|(_, bytes)| text::plain(bytes).into()).collect()
         };
@@ -114,15 +118,7 @@ impl<'a> Context<'a> {
             .flat_map(|piece| lines(piece).into_iter().rev());
         let mut before: Vec<String> = before.take(self.lines).collect();
         before.reverse();
-        [
-            before,
-            stream
-                .after(line.offset)
-                .take(CONTEXT_PIECES_MAX)
-                .flat_map(lines)
-                .skip(1)
-                .take(self.lines)
-                .collect(),
-        ]
+        let after = stream.after(line.offset).take(CONTEXT_PIECES_MAX).flat_map(lines).skip(1);
+        Some([before, after.take(self.lines).collect()])
     }
 }

@@ -10,7 +10,8 @@ use std::path::Path;
 use imbl::OrdMap;
 
 use crate::catalog::{Catalog, Pack};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, Weight};
+use crate::disk::Disk;
 use crate::limits::Limits;
 use crate::pack::{Listed, PackId, PackName, Shelf, list};
 
@@ -21,6 +22,10 @@ mod tests;
 pub struct Store {
     catalog: Catalog,
     limits: Limits,
+    /// The limit of all shelves as it was set. That in `limits` also depends on the disk.
+    total_max: Weight,
+    /// The weight at which the disk became low.
+    frozen: Option<Weight>,
     /// The packs that this value has begun, and that take new chunks.
     open: BTreeMap<Shelf, PackId>,
     changes: u64,
@@ -33,8 +38,7 @@ impl Store {
     /// The directory cannot be made or read. A single pack that cannot be read is left out.
     pub fn open(dir: &Path, limits: Limits) -> io::Result<Store> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let catalog = Catalog { dir: dir.into(), packs: OrdMap::new() };
-        let mut store = Store { catalog, limits, open: BTreeMap::new(), changes: 0 };
+        let mut store = Store::empty(dir, limits);
         let mut names = PackName::all_in(dir)?;
         names.sort_by_key(|name| name.id);
         for name in names {
@@ -44,6 +48,12 @@ impl Store {
             }
         }
         Ok(store)
+    }
+
+    /// A store for a directory that cannot be opened. It takes new chunks as soon as the directory does.
+    pub fn empty(dir: &Path, limits: Limits) -> Store {
+        let catalog = Catalog { dir: dir.into(), packs: OrdMap::new(), trimmed: OrdMap::new() };
+        Store { catalog, limits, total_max: limits.total, frozen: None, open: BTreeMap::new(), changes: 0 }
     }
 
     pub fn catalog(&self) -> &Catalog {
@@ -72,6 +82,13 @@ impl Store {
     /// # Errors
     /// The disk has not taken them.
     pub fn extend(&mut self, name: PackName, from: u32, sealed: Vec<Vec<u8>>) -> io::Result<()> {
+        // A pack that somebody has deleted is copied again from its beginning.
+        if self.catalog.pack(name.id).is_some_and(|pack| {
+            !pack.name.list_path(&self.catalog.dir).exists() || !pack.name.path(&self.catalog.dir).exists()
+        }) {
+            self.catalog.packs.remove(&name.id);
+            return Err(io::Error::other(format!("{name} was deleted")));
+        }
         let is_other = self.catalog.pack(name.id).is_some_and(|pack| pack.name != name);
         if is_other || sealed.is_empty() || self.catalog.length_of(name.id) != from {
             return Ok(());
@@ -83,11 +100,17 @@ impl Store {
         self.append(name, opened)
     }
 
-    /// Deletes the packs that are beyond the limits.
-    pub fn trim(&mut self, now_ms: u64) {
+    /// Deletes the packs that are beyond the limits. All logs get at most a quarter of the disk. On a low disk they stay
+    /// as large as they are, or at a hundredth of it: what others write there must not delete them all.
+    pub fn trim(&mut self, now_ms: u64, disk: Disk) {
+        let present = || self.catalog.weight().max(disk.bytes / 100);
+        self.frozen = disk.is_low().then(|| self.frozen.unwrap_or_else(present));
+        self.limits.total = self.total_max.min(disk.bytes / 4).min(self.frozen.unwrap_or(Weight::MAX));
         for id in self.limits.surplus(self.catalog.packs(), now_ms) {
             let Some(Pack { name, .. }) = self.catalog.packs.remove(&id) else { continue };
             self.open.retain(|_, open| *open != id);
+            let newest = self.catalog.trimmed.entry(name.shelf.clone()).or_default();
+            *newest = id.max(*newest);
             for path in [name.list_path(&self.catalog.dir), name.path(&self.catalog.dir)] {
                 if let Err(error) = fs::remove_file(&path) {
                     tracing::warn!(path = %path.display(), %error, "old logs cannot be deleted");

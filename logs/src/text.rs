@@ -1,21 +1,30 @@
 //! Turns bytes into text and text into words, in the same way for lines and for queries.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// A word is known by its first bytes.
 const WORD_BYTES_MAX: usize = 64;
 
 /// The text of a line, without the codes for colours.
 pub fn plain(bytes: &[u8]) -> Cow<'_, str> {
-    let text = String::from_utf8_lossy(bytes);
     if memchr::memchr(0x1b, bytes).is_none() {
-        return text;
+        return String::from_utf8_lossy(bytes);
     }
-    let mut parts = text.split("\x1b[");
-    let first = parts.next();
-    // A code ends with its first character from `@` to `~`.
-    let rest = parts.map(|part| part.split_once(|letter| matches!(letter, '@'..='~')).unwrap_or_default().1);
-    first.into_iter().chain(rest).collect::<String>().into()
+    let plain: Vec<u8> = visible(bytes).flat_map(|part| &bytes[part]).copied().collect();
+    String::from_utf8_lossy(&plain).into_owned().into()
+}
+
+/// The places between the codes for colours.
+pub fn visible(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut next = 0;
+    memchr::memmem::find_iter(bytes, b"\x1b[").chain([bytes.len()]).map(move |code| {
+        // Numbers and signs follow, and then one letter.
+        let rest = bytes.get(code + 2..).unwrap_or_default();
+        let numbers = rest.iter().take_while(|byte| matches!(byte, b' '..=b'?')).count();
+        let end = code + 2 + numbers + usize::from(matches!(rest.get(numbers), Some(b'@'..=b'~')));
+        std::mem::replace(&mut next, end)..code
+    })
 }
 
 /// The runs of letters and digits in a text. Chinese and Japanese have no spaces, so each of their characters is a word.

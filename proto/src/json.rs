@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::convert::job_spec::schedule_from_proto;
 use crate::v1::{
-    AttemptView, DeedView, EndReason, JobView, MemberView, NodeView, NoticeView, Notify, OutcomeView,
-    Pattern, Progress, QueuedStep, Release, RunView, Schedule, SecretView, StatusReply, StepView, TaskUsage,
-    TaskView, TenantView, TokenView, UpgradeStatusReply, VolumeView, WaitReason, WhoAmIReply, end_reason,
-    pattern,
+    AttemptView, DeedView, EndReason, FindReply, JobView, MemberView, NodeView, NoticeView, Notify,
+    OutcomeView, Pattern, Progress, QueuedStep, Release, RunView, Schedule, SecretView, StatusReply,
+    StepView, TaskUsage, TaskView, TenantView, TokenView, UpgradeStatusReply, VolumeView, WaitReason,
+    WhoAmIReply, end_reason, pattern,
 };
 use crate::words;
 
@@ -345,6 +345,21 @@ pub fn secret(secret: &SecretView) -> Value {
         "version": secret.version,
         "changed_ms": secret.changed_ms,
         "by": secret.by,
+    })
+}
+
+pub fn found(reply: &FindReply) -> Value {
+    let [next_page_token, partial] =
+        [&reply.next_page_token, &reply.partial].map(|text| (!text.is_empty()).then_some(text));
+    json!({
+        "items": reply.hits,
+        "next_page_token": next_page_token,
+        "lines": reply.lines,
+        "histogram": reply.histogram,
+        "bar_ms": reply.bar_ms,
+        "groups": reply.groups,
+        "partial": partial,
+        "words": reply.words,
     })
 }
 

@@ -9,8 +9,8 @@ use berth_replica::config::Settings;
 use berth_replica::membership::MemberId;
 
 use crate::leader;
-use crate::log_store;
 use crate::rates::Pace;
+use crate::task_logs;
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -42,7 +42,7 @@ pub struct Config {
     /// The address of the page, such as `https://berth.example.org`. With it, messages to people have links.
     pub page_url: Option<String>,
     /// How much of the output of tasks the server keeps.
-    pub logs: log_store::Config,
+    pub logs: task_logs::Config,
 }
 
 /// How a new data directory becomes a member's directory.

@@ -7,6 +7,7 @@ use berth_core::id::RunId;
 use berth_core::model::{Deed, DeedKind, Keep};
 use berth_core::resources;
 use berth_core::state::State;
+use berth_core::time::Timestamp;
 
 /// The most lines of one difference. Each has at most [`LINE_MAX`] characters.
 const LINES_MAX: usize = 40;
@@ -94,8 +95,8 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         }
         Command::RevokeToken { tenant, name } => deed(tenant, "revoke token", name, []),
         Command::Close => of_cluster("close cluster", ""),
-        Command::SetSecret { tenant, name, .. } => of_work(deed(tenant, "set secret", name, [])),
-        Command::DeleteSecret { tenant, name } => of_work(deed(tenant, "delete secret", name, [])),
+        Command::SetSecret { tenant, name, .. } => of_work(deed(tenant, SET_SECRET, name, [])),
+        Command::DeleteSecret { tenant, name } => of_work(deed(tenant, DELETE_SECRET, name, [])),
         Command::RetryNotices(notices) => {
             of_work(deed("", "send notices again", "", [format!("{} notices", notices.len())]))
         }
@@ -158,6 +159,22 @@ pub(crate) fn of_run(
     Deed { kind: DeedKind::Run, ..deed(tenant, action, &run.to_string(), lines) }
 }
 
+const SET_SECRET: &str = "set secret";
+const DELETE_SECRET: &str = "delete secret";
+
+/// How often a secret was set or deleted after a time, as far as the state remembers deeds.
+pub(crate) fn changes_of_secret(state: &State, tenant: &str, name: &str, since: Timestamp) -> usize {
+    let records = state.tables().deeds_of_work.range(0..).rev().map(|(_, record)| record);
+    let deeds = records.take_while(|record| record.at > since).map(|record| &record.deed);
+    deeds
+        .filter(|deed| {
+            [SET_SECRET, DELETE_SECRET].contains(&deed.action.as_str())
+                && deed.tenant == tenant
+                && deed.object == name
+        })
+        .count()
+}
+
 /// What the object of a deed names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Object<'a> {
@@ -166,7 +183,7 @@ pub(crate) enum Object<'a> {
     Node,
 }
 
-/// Reads that from the words that this module writes; `None` for tenants, tokens and the like.
+/// Returns the kind of object that a deed names, by its action; `None` for tenants, tokens and the like.
 pub(crate) fn object_of(deed: &Deed) -> Option<Object<'_>> {
     match (deed.action.as_str(), deed.action.rsplit(' ').next()?) {
         ("start run", _) | (_, "job" | "backfill") => Some(Object::Job),

@@ -1,6 +1,6 @@
 //! Watches the free space on the disk of the data directory.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Gauge;
@@ -61,8 +61,11 @@ impl Prober {
     }
 
     fn look(&self) {
-        let (free, total) = match measure(&self.dir) {
-            Ok(space) => space,
+        let (free, total) = match statvfs(&self.dir) {
+            Ok(disk) => (
+                disk.blocks_available().saturating_mul(disk.fragment_size()),
+                disk.blocks().saturating_mul(disk.fragment_size()),
+            ),
             Err(error) => {
                 tracing::error!(dir = %self.dir.display(), %error, "the disk cannot be looked at");
                 return;
@@ -81,13 +84,4 @@ impl Prober {
             Some(alarm) => tracing::error!(%dir, free_mib, "{alarm}"),
         }
     }
-}
-
-/// The free bytes and all bytes of the disk of a directory.
-pub(crate) fn measure(dir: &Path) -> nix::Result<(u64, u64)> {
-    let disk = statvfs(dir)?;
-    Ok((
-        disk.blocks_available().saturating_mul(disk.fragment_size()),
-        disk.blocks().saturating_mul(disk.fragment_size()),
-    ))
 }

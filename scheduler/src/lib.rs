@@ -29,7 +29,7 @@ pub mod log_hub;
 pub mod known_agents;
 pub mod vault;
 pub mod visits;
-pub mod log_store;
+pub mod task_logs;
 
 pub mod courier;
 

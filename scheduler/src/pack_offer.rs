@@ -50,7 +50,8 @@ impl PackOffer {
         };
         let chunks = match tokio::task::spawn_blocking(read).await.map_err(std::io::Error::from)? {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            chunks => chunks?,
+            chunks => chunks
+                .inspect_err(|error| tracing::warn!(%error, "a pack of logs cannot be read for a copy"))?,
         };
         Ok(ReadPackReply { chunks: chunks.into_iter().map(Into::into).collect() })
     }

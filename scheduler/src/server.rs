@@ -38,12 +38,12 @@ use crate::known_agents::KnownAgents;
 use crate::lead::Lead;
 use crate::log::{Forwarded, Log};
 use crate::log_hub::LogHub;
-use crate::log_store;
 use crate::machine::Machine;
 use crate::measures;
 use crate::publish::Publisher;
 use crate::restore;
 use crate::succession;
+use crate::task_logs;
 use crate::vault::Vault;
 
 use crate::visits::Visits;
@@ -77,8 +77,6 @@ pub enum StartError {
     Replaced(#[from] succession::Replaced),
     #[error(transparent)]
     Restore(#[from] restore::Error),
-    #[error("cannot use `{}` in the data directory", log_store::DIR)]
-    LogStore(#[source] std::io::Error),
     #[error("no random numbers from the operating system")]
     Random(#[source] std::io::Error),
     #[error("the server's keys cannot be used: {0}")]
@@ -178,8 +176,7 @@ impl Server {
         let mixed = Arc::new(AtomicBool::new(mixed));
 
         let reached_at = config.advertise.clone().unwrap_or_else(|| address.to_string());
-        let logs = log_store::Opened::new(&config.data_dir, config.logs.clone(), random()?)
-            .map_err(StartError::LogStore)?;
+        let logs = task_logs::Opened::new(&config.data_dir, config.logs.clone(), random()?);
         let forwarded = Forwarded::new(reached_at.clone(), keys.is_some(), logs.offer.clone());
         let metrics = Arc::new(Metrics::default());
         let (publisher, views) = Publisher::new();
@@ -242,7 +239,7 @@ impl Server {
             channels: config.channels,
             insecure: config.insecure,
             keys: keys.clone(),
-            log_store: logs.start(&log, vault.clone(), registry, &tasks),
+            task_logs: logs.start(&log, vault.clone(), registry, &tasks),
             vault,
             mixed,
             known_agents: KnownAgents::default(),

@@ -1,15 +1,22 @@
 //! Encrypts the secrets of tenants before they enter the log, and decrypts them for nodes that run their tasks.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::{fmt, iter};
 
 use berth_core::id::RunHandle;
 use berth_core::state::State;
+use berth_core::time::Timestamp;
 use berth_core::upload::Bytes;
+use berth_logs::text;
 use berth_tls::Keys;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
+
+use crate::deeds;
+use values::Values;
 
 /// The key of the cluster for secrets. Every server has it.
 pub struct Vault {
@@ -91,6 +98,11 @@ impl Vault {
     }
 }
 
+/// The tasks of a run share files, so each can print the secrets of all.
+fn secrets_of(state: &State, run: RunHandle) -> BTreeSet<String> {
+    state.spec(state.run(run).spec).tasks.iter().flat_map(|task| task.secrets()).collect()
+}
+
 /// A sealed value is of no use under another name.
 fn place(tenant: &str, name: &str) -> Vec<u8> {
     format!("{tenant}/{name}").into_bytes()
@@ -99,26 +111,21 @@ fn place(tenant: &str, name: &str) -> Vec<u8> {
 /// Hides values in what tasks have written, with as many stars, so that places in a log stay the same.
 #[derive(Clone, Default)]
 pub(crate) struct Mask {
-    values: Vec<Vec<u8>>,
+    values: Arc<Values>,
     /// The last bytes that were shown, as they are.
     shown: Vec<u8>,
     /// Bytes that may begin a value.
     held: Vec<u8>,
 }
 
-/// Shorter values would hide harmless text everywhere.
-const HIDDEN_MIN: usize = 4;
-
 impl Mask {
     /// Hides the secrets that the spec of a run names.
     pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
         let Some(vault) = vault else { return Mask::default() };
-        let run = state.run(run);
-        let owner = state.job(run.job).tenant;
+        let owner = state.job(state.run(run).job).tenant;
         let tenant = &state.tenant(owner).name;
-        let names = state.spec(run.spec).tasks.iter().flat_map(|task| task.secrets());
         // One that was deleted since is not known any more.
-        let known = names.filter_map(|name| {
+        let known = secrets_of(state, run).into_iter().filter_map(|name| {
             let secret = state.tables().secrets.get(&(owner, name.clone()))?;
             Some((name, secret))
         });
@@ -128,59 +135,52 @@ impl Mask {
         Mask::new(sealed.filter_map(|(name, sealed)| vault.open(tenant, &name, sealed)))
     }
 
+    /// Whether the mask of a run has all values that its secrets have had since a time. The state forgets the value of a deleted
+    /// secret, and keeps only a few earlier ones.
+    pub(crate) fn is_complete(
+        state: &State,
+        run: RunHandle,
+        since: Timestamp,
+        vault: Option<&Vault>,
+    ) -> bool {
+        let owner = state.job(state.run(run).job).tenant;
+        secrets_of(state, run).into_iter().all(|name| {
+            let changes = || deeds::changes_of_secret(state, &state.tenant(owner).name, &name, since).max(1);
+            let secret = vault.and(state.tables().secrets.get(&(owner, name.clone())));
+            secret.is_some_and(|secret| secret.changed <= since || changes() <= secret.earlier.len())
+        })
+    }
+
     pub(crate) fn new(values: impl Iterator<Item = String>) -> Mask {
-        // Programs print the lines of a longer value one by one.
-        let lines =
-            values.flat_map(|value| value.lines().map(|line| line.as_bytes().to_vec()).collect::<Vec<_>>());
-        let mut values: Vec<Vec<u8>> = lines.filter(|line| line.len() >= HIDDEN_MIN).collect();
-        // The longest comes first.
-        values.sort_by_key(|value| std::cmp::Reverse(value.len()));
-        Mask { values, ..Mask::default() }
+        Mask { values: Arc::new(Values::new(values)), ..Mask::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.values.is_empty()
+        self.reach() == 0
     }
 
-    /// Hides all values within these bytes.
-    pub(crate) fn hide(&self, bytes: &mut [u8]) {
-        // They may overlap, so all are found before one is hidden.
-        for found in self.find(bytes) {
+    /// Hides all values within these bytes. Returns where the stream can be cut, if its rest is hidden later and without
+    /// these bytes: the cut goes through no value, and through nothing that may become one.
+    pub(crate) fn hide(&self, bytes: &mut [u8]) -> usize {
+        let mut cut = bytes.len() - self.values.open_end(bytes);
+        for found in self.values.find(bytes) {
+            if found.contains(&cut) {
+                cut = found.start;
+            }
             bytes[found].fill(b'*');
         }
-    }
-
-    /// How many of these bytes can be hidden now, if the rest of their stream is hidden later and without them. The cut
-    /// goes through no value, and through nothing that may become one.
-    pub(crate) fn safe_length(&self, bytes: &[u8]) -> usize {
-        let mut found = self.find(bytes);
-        found.sort_by_key(|found| found.start);
-        let before = |cut: usize, found: &Range<usize>| if found.contains(&cut) { found.start } else { cut };
-        found.iter().rfold(bytes.len() - self.open_end(bytes), before)
-    }
-
-    fn find(&self, bytes: &[u8]) -> Vec<Range<usize>> {
-        let mut found = Vec::new();
-        for value in &self.values {
-            let finder = memchr::memmem::Finder::new(value);
-            let starts =
-                iter::successors(finder.find(bytes), |at| Some(at + 1 + finder.find(&bytes[at + 1..])?));
-            found.extend(starts.map(|at| at..at + value.len()));
+        // Programs such as `grep` colour a part of a value. A terminal and a search show it as a whole.
+        if !self.is_empty() && bytes.contains(&0x1b) {
+            let places: Vec<usize> = text::visible(bytes).flatten().collect();
+            let plain: Vec<u8> = places.iter().map(|at| bytes[*at]).collect();
+            self.values.find(&plain).into_iter().flatten().for_each(|at| bytes[places[at]] = b'*');
         }
-        found
-    }
-
-    /// How many bytes at the end may begin a value.
-    fn open_end(&self, bytes: &[u8]) -> usize {
-        let begins = |length: &usize| {
-            self.values.iter().any(|value| value.starts_with(&bytes[bytes.len() - length..]))
-        };
-        (1..=self.reach().min(bytes.len())).rev().find(begins).unwrap_or(0)
+        cut
     }
 
     /// So many bytes before a place decide whether what is there belongs to a value.
     pub(crate) fn reach(&self) -> usize {
-        self.values.first().map_or(0, |longest| longest.len() - 1)
+        self.values.reach()
     }
 
     /// Takes the next bytes of a stream. Returns those that can be shown, with their distance before the new ones. Some at
@@ -188,7 +188,7 @@ impl Mask {
     pub(crate) fn next(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
         let before = self.held.len();
         self.held.extend_from_slice(bytes);
-        let kept = self.open_end(&self.held);
+        let kept = self.values.open_end(&self.held);
         (before, self.show(self.held.len() - kept))
     }
 
@@ -246,6 +246,13 @@ mod tests {
     }
 
     #[test]
+    fn a_value_is_hidden_without_its_spaces_and_between_colours() {
+        let mut text = *b"pass1word, pass\x1b[31m1\x1b[mword";
+        Mask::new([" pass1word ".to_owned()].into_iter()).hide(&mut text);
+        assert_eq!(&text, b"*********, ****\x1b[31m*\x1b[m****");
+    }
+
+    #[test]
     fn two_parts_that_are_hidden_apart_show_no_more_than_the_whole() {
         let mask = Mask::new(["abcda", "dabx", "admin2024!", "admin"].map(str::to_owned).into_iter());
         let text = b"abcdabcdabx admin2024! admin abcda\n";
@@ -253,12 +260,12 @@ mod tests {
         mask.hide(&mut whole);
         for written in 0..=text.len() {
             let mut parts = *text;
-            let (first, second) = parts.split_at_mut(mask.safe_length(&text[..written]));
+            let (first, second) = parts.split_at_mut(mask.hide(&mut text[..written].to_vec()));
             mask.hide(first);
             mask.hide(second);
             assert_eq!(parts, whole, "{written}");
         }
-        assert_eq!(mask.safe_length(text), text.len());
+        assert_eq!(mask.hide(&mut text.to_vec()), text.len());
     }
 
     #[test]

@@ -8,10 +8,10 @@ use std::{fs, io, thread};
 use arc_swap::ArcSwapOption;
 use berth_logs::catalog::{Catalog, Pack};
 use berth_logs::chunk::{Piece, Weight};
+use berth_logs::disk::Disk;
 use berth_logs::index::{Covered, DIR, FORMAT};
 use berth_logs::line::Line;
 use berth_logs::pack::Reader;
-use berth_logs::tally::LineId;
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::{Index, IndexWriter, Result, Term};
 
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A commit costs some syncs, and a search reads a few chunks fast. So less than this waits, for at most [`COMMIT_EVERY`].
 const COMMIT_WEIGHT_MIN: Weight = 1 << 20;
 const COMMIT_EVERY: Duration = Duration::from_secs(30);
-/// The most that is added between two commits. This also bounds the lines that wait for the writer's thread.
+/// The most that is added between two commits. It bounds the memory for lines that wait for the writer.
 const COMMIT_WEIGHT_MAX: Weight = 64 << 20;
 const WRITER_MEMORY_BYTES: usize = 128 << 20;
 /// Larger segments are not merged, so that each covers a short time and a search can leave most of them out.
@@ -84,15 +84,18 @@ impl Indexer {
         loop {
             let catalog = Catalog::read(&self.packs)?;
             let gone = self.covered.extract_if(.., |pack, covered| catalog.length_of(*pack) < *covered);
-            let deleted = gone
-                .map(|(pack, _)| self.writer.delete_term(Term::from_field_u64(self.fields.pack, pack.0)))
-                .count();
+            let mut has_deleted = false;
+            for (pack, _) in gone {
+                self.writer.delete_term(Term::from_field_u64(self.fields.pack, pack.0));
+                has_deleted = true;
+            }
             let mut packs: Vec<&Pack> = catalog.packs().collect();
             packs.sort_by_key(|pack| pack.last.newest_ms);
-            for pack in packs.into_iter().rev() {
+            let has_room = !Disk::of(&self.packs).is_full();
+            for pack in packs.into_iter().rev().filter(|_| has_room) {
                 self.add(&catalog, pack)?;
             }
-            if deleted > 0 || self.added >= COMMIT_WEIGHT_MIN || (self.added > 0 && Instant::now() >= due) {
+            if has_deleted || self.added >= COMMIT_WEIGHT_MIN || (self.added > 0 && Instant::now() >= due) {
                 return Ok(());
             }
             thread::sleep(LOOK_EVERY);
@@ -108,18 +111,8 @@ impl Indexer {
         let Ok(reader) = Reader::open(&self.packs, &pack.name) else { return Ok(()) };
         for listed in catalog.chunks_of(pack, from) {
             let chunk = reader.chunk(listed.start, listed.end).unwrap_or_default();
-            let documents = Line::all(pack.name.shelf.tenant(), &chunk).map(|(number, line)| {
-                let id = LineId {
-                    time_ms: line.piece.time_ms,
-                    pack: pack.name.id,
-                    start: listed.start,
-                    end: listed.end,
-                    number,
-                };
-                self.fields.document(id, &line)
-            });
-            for document in documents {
-                self.writer.add_document(document)?;
+            for (id, line) in Line::all(&pack.name, listed, &chunk) {
+                self.writer.add_document(self.fields.document(id, &line))?;
             }
             self.covered.insert(pack.name.id, listed.end);
             self.added += chunk.pieces.iter().map(Piece::weight).sum::<Weight>();

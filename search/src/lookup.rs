@@ -27,11 +27,12 @@ pub(crate) fn answer(snapshot: &Snapshot, question: &Question) -> Result<Answer>
         if newest_ms < wanted.start || times.min_value() >= wanted.end {
             continue;
         }
-        if (tally.lines >= COUNTED_MAX && !tally.wants(newest_ms)) || Instant::now() >= deadline {
+        let has_enough = tally.lines >= COUNTED_MAX && !tally.wants(newest_ms);
+        let lines = if has_enough { None } else { matching(&clauses, &segment.reader, deadline)? };
+        let Some(lines) = lines else {
             tally.skip(newest_ms);
             break;
-        }
-        let lines = matching(&clauses, &segment.reader)?;
+        };
         for line in lines.into_iter().rev().filter(|line| !segment.reader.is_deleted(*line)) {
             if let Some(time_ms) = times.first(line).filter(|time_ms| wanted.contains(time_ms)) {
                 segment.count(line, time_ms, &mut tally);
@@ -62,9 +63,11 @@ impl Prepared {
 }
 
 /// The lines of a segment for which all clauses hold, in their order. The rarest clause names them, and the others test them.
+/// `None` if the deadline passes.
 ///
 /// `BooleanQuery` would do this, but in tantivy 0.27 it breaks an assertion when it leaves out a phrase.
-fn matching(clauses: &[Prepared], segment: &SegmentReader) -> Result<Vec<DocId>> {
+fn matching(clauses: &[Prepared], segment: &SegmentReader, deadline: Instant) -> Result<Option<Vec<DocId>>> {
+    let mut watch = Watch { deadline, steps: 0, is_late: Instant::now() >= deadline };
     let mut open = Vec::new();
     for Prepared { is_negated, terms } in clauses {
         open.push((
@@ -77,7 +80,7 @@ fn matching(clauses: &[Prepared], segment: &SegmentReader) -> Result<Vec<DocId>>
     match open.next_if(|(is_negated, _)| !is_negated) {
         Some((_, terms)) => {
             for mut term in terms {
-                while term.doc() != TERMINATED {
+                while term.doc() != TERMINATED && watch.has_time() {
                     lines.push(term.doc());
                     term.advance();
                 }
@@ -89,11 +92,29 @@ fn matching(clauses: &[Prepared], segment: &SegmentReader) -> Result<Vec<DocId>>
     }
     for (is_negated, mut terms) in open {
         lines.retain(|&line| {
-            terms.iter_mut().any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line))
-                != is_negated
+            watch.has_time()
+                && terms
+                    .iter_mut()
+                    .any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line))
+                    != is_negated
         });
     }
-    Ok(lines)
+    Ok((!watch.is_late).then_some(lines))
+}
+
+/// Reads the clock only now and then, because most steps take less time than that.
+struct Watch {
+    deadline: Instant,
+    steps: u64,
+    is_late: bool,
+}
+
+impl Watch {
+    fn has_time(&mut self) -> bool {
+        self.steps += 1;
+        self.is_late |= self.steps.is_multiple_of(64) && Instant::now() >= self.deadline;
+        !self.is_late
+    }
 }
 
 fn value(field: Field, pattern: &str) -> Result<Box<dyn Query>> {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use berth_logs::chunk::{Chunk, Piece, Source};
+use berth_logs::disk::Disk;
 use berth_logs::index::{self, Covered, Process, Question};
 use berth_logs::limits::Limits;
 use berth_logs::pack::Shelf;
@@ -14,6 +15,7 @@ use berth_logs::query::Query;
 use berth_logs::search;
 use berth_logs::store::Store;
 use berth_logs::tally::Tally;
+use rustix::process::{Pid, Signal, kill_process};
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const NOW_MS: u64 = 1_000_000;
@@ -53,7 +55,7 @@ fn write(store: &mut Store, tenant: &str, pieces: std::ops::Range<u32>) {
             job: ["etl-a", "etl-b", "backup", ""][n as usize % 4].into(),
             run: format!("r{}", n % 23),
             task: format!("t{}", n % 3),
-            index: (n % 11 > 0).then_some(n % 11),
+            index: (n % 11).checked_sub(1),
             attempt: n % 3,
             attempt_handle: n.into(),
             node: format!("n.{}", n % 2),
@@ -72,7 +74,7 @@ fn start(store: &Store) -> Process {
 fn wait_for_index(process: &mut Process, store: &Store) {
     let all: Covered = store.catalog().packs().map(|pack| (pack.name.id, pack.last.end)).collect();
     let began = Instant::now();
-    while process.covered().unwrap() != all {
+    while process.covered().unwrap().as_ref() != Some(&all) {
         assert!(began.elapsed() < WAIT_MAX, "the index has not followed the packs");
         thread::sleep(Duration::from_millis(20));
     }
@@ -82,7 +84,7 @@ fn wait_for_index(process: &mut Process, store: &Store) {
 fn assert_equal(process: &mut Process, store: &Store, text: &str) -> u64 {
     let query = Query::parse(text, NOW_MS).unwrap();
     let question = Question { query, tally: Tally::new(20, None), patience: WAIT_MAX };
-    let answer = process.ask(&question).expect(text);
+    let answer = process.ask(&question).expect(text).unwrap();
     assert!(!answer.covered.is_empty(), "the index has refused `{text}`");
     let read = search::complete(store.catalog(), &question, question.unanswered());
     assert_eq!(search::complete(store.catalog(), &question, answer), read, "{text}");
@@ -137,7 +139,15 @@ fn the_index_has_each_line_once_after_kills_damage_and_deleted_packs() {
     }
     let (_, mut process) = restarted(&store);
 
-    store.trim(NOW_MS);
+    store.trim(NOW_MS, Disk::of(dir.path()));
     wait_for_index(&mut process, &store);
     assert!((1..before).contains(&assert_equal(&mut process, &store, "reset")));
+
+    // A late answer is not taken for the answer to the next question.
+    let pid = Pid::from_raw(process.id().cast_signed()).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    while process.covered().unwrap().is_some() {}
+    kill_process(pid, Signal::CONT).unwrap();
+    wait_for_index(&mut process, &store);
+    assert_equal(&mut process, &store, "reset");
 }

@@ -142,7 +142,7 @@ impl Driver {
             Request::Upkeep(within) => self.upkeep_at = self.upkeep_at.min(Instant::now() + within),
             // If the sender of the request is gone, it needs no answer.
             Request::Locate(attempt, answer) => drop(answer.send(self.deps.supervisor.locate(attempt))),
-            Request::Writers(turn, answer) => drop(answer.send(self.deps.supervisor.writers(turn))),
+            Request::Writers(cursor, answer) => drop(answer.send(self.deps.supervisor.writers(cursor))),
             Request::Figures(answer) => drop(answer.send(self.deps.supervisor.figures())),
         }
     }

@@ -22,6 +22,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// The pause after a failure, unless a new session begins.
 const PAUSE: Duration = Duration::from_secs(3);
+/// After so many failures in a row, the agent warns once. A change of the leader causes fewer.
+const FAILURES_QUIET: u64 = 20;
 
 /// Takes the connection of each session that a leader has welcomed.
 pub(super) type ShippingLine = watch::Sender<Option<Line>>;
@@ -30,13 +32,15 @@ struct Shipping {
     node: String,
     handle: AgentHandle,
     line: watch::Receiver<Option<Line>>,
+    failures: u64,
 }
 
 /// Starts the task. It outlives sessions.
 pub(super) fn start(node: String, handle: AgentHandle, tasks: &Tasks) -> ShippingLine {
-    let ((lines, line), stop) = (watch::channel(None), tasks.token());
+    let (lines, line) = watch::channel(None);
+    let stop = tasks.token();
     tasks.spawn("agent.shipping", OnFailure::Log, async move {
-        stop.run_until_cancelled(Shipping { node, handle, line }.run()).await;
+        stop.run_until_cancelled(Shipping { node, handle, line, failures: 0 }.run()).await;
     });
     lines
 }
@@ -44,11 +48,11 @@ pub(super) fn start(node: String, handle: AgentHandle, tasks: &Tasks) -> Shippin
 impl Shipping {
     /// Returns when the agent ends.
     async fn run(mut self) -> Option<()> {
-        let (mut shipper, mut turn) = (Shipper::default(), 0);
+        let (mut shipper, mut cursor) = (Shipper::default(), 0);
         loop {
             let next_look = Instant::now() + LOOK_EVERY;
-            let writers = self.handle.writers(turn).await?;
-            turn = writers.turn;
+            let writers = self.handle.writers(cursor).await?;
+            cursor = writers.cursor;
             shipper.learn(writers.attempts, Now::read().boot);
             while shipper.has_due() && Instant::now() < next_look {
                 shipper = self.ship(shipper).await?;
@@ -69,6 +73,7 @@ impl Shipping {
         let Some(Ok(sealed)) = sealed else { return Some(shipper) };
         match self.send(line, sealed).await {
             Ok(receipt) => {
+                self.failures = 0;
                 let note = move || {
                     shipper.note(&parts, &receipt, Now::read().boot);
                     shipper
@@ -76,7 +81,10 @@ impl Shipping {
                 spawn_blocking(note).await.ok()
             }
             Err(status) => {
-                tracing::debug!(code = ?status.code(), reason = status.message(), "the server takes no logs");
+                self.failures += 1;
+                if self.failures == FAILURES_QUIET {
+                    tracing::warn!(code = ?status.code(), reason = status.message(), "no server takes logs; they wait on this node");
+                }
                 let _ = timeout(PAUSE, self.line.changed()).await;
                 Some(shipper)
             }

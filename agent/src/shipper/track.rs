@@ -66,9 +66,9 @@ impl Track {
             }
         }
         // An attempt without output costs the servers nothing. One whose logs were deleted must not look complete there.
-        let is_empty =
-            |part: &LogPart| part.data.is_empty() && (part.offset == 0 || !self.located.dir.exists());
-        if parts.len() == STREAMS.len() && parts.iter().all(is_empty) {
+        let is_silent =
+            parts.len() == STREAMS.len() && parts.iter().all(|part| part.data.is_empty() && part.offset == 0);
+        if is_silent || (self.located.over && !self.located.dir.exists()) {
             self.offsets = Some([DONE; 2]);
             parts.clear();
         }

@@ -103,7 +103,7 @@ pub struct Located {
 pub struct Writers {
     pub attempts: Vec<(AttemptHandle, Located)>,
     /// For the next look.
-    pub turn: u64,
+    pub cursor: u64,
 }
 
 /// Figures for metrics.

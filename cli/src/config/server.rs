@@ -7,7 +7,7 @@ use berth_core::resources::MEMORY;
 use berth_logs::index;
 use berth_logs::limits::Limits;
 use berth_scheduler::config::KEYS;
-use berth_scheduler::log_store;
+use berth_scheduler::task_logs;
 use serde::{Deserialize, Serialize};
 
 use crate::joining::JoinWord;
@@ -70,7 +70,7 @@ pub(crate) struct Server {
     /// How much output it keeps for one tenant. The oldest goes first.
     pub(crate) tenant_log_space: String,
     /// How much output one tenant may add in a second. The rest waits on the nodes.
-    pub(crate) tenant_log_pace: String,
+    pub(crate) tenant_log_rate: String,
 }
 
 impl Server {
@@ -81,17 +81,17 @@ impl Server {
     }
 
     /// The settings of the log store, or the key that is wrong and why.
-    pub(crate) fn logs(&self) -> Result<log_store::Config, (&'static str, String)> {
+    pub(crate) fn logs(&self) -> Result<task_logs::Config, (&'static str, String)> {
         let bytes = |key, text: &str| {
             berth_spec::parse_amount(MEMORY, text).map_err(|error| (key, error.to_string()))
         };
-        Ok(log_store::Config {
+        Ok(task_logs::Config {
             limits: Limits {
                 keep_ms: self.keep_logs.millis().0,
                 shelf: bytes("server.tenant_log_space", &self.tenant_log_space)?,
                 total: bytes("server.log_space", &self.log_space)?,
             },
-            pace: bytes("server.tenant_log_pace", &self.tenant_log_pace)?,
+            rate: bytes("server.tenant_log_rate", &self.tenant_log_rate)?,
             search_program: std::env::current_exe().ok().map(|own| own.with_file_name(index::PROGRAM)),
         })
     }
@@ -99,7 +99,7 @@ impl Server {
 
 impl Default for Server {
     fn default() -> Server {
-        let logs = log_store::Config::default();
+        let logs = task_logs::Config::default();
         Server {
             listen: (Ipv4Addr::LOCALHOST, 7070).into(),
             socket: local::own_socket(),
@@ -122,7 +122,7 @@ impl Default for Server {
             keep_logs: Span::from_secs(logs.limits.keep_ms / 1000),
             log_space: units::exact(MEMORY, logs.limits.total),
             tenant_log_space: units::exact(MEMORY, logs.limits.shelf),
-            tenant_log_pace: units::exact(MEMORY, logs.pace),
+            tenant_log_rate: units::exact(MEMORY, logs.rate),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! `berth search`
 
 use berth_client::api::{FindReply, FindRequest};
+use berth_core::time::Timestamp;
 use clap::Args;
-use serde_json::json;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::json;
+use crate::moment::Past;
 use crate::session::Session;
 use crate::verb::run::count;
 use crate::view::search as view;
@@ -22,6 +24,9 @@ pub(crate) struct Search {
     ///   job:etl-*                              also tenant, run, task, index, attempt, node, stream and group
     #[arg(verbatim_doc_comment)]
     query: Vec<String>,
+    /// Only lines since this instant, or this time ago, such as 2h
+    #[arg(long, value_name = "TIME")]
+    since: Option<Past>,
     /// Count errors that are alike, instead of showing lines
     #[arg(long, conflicts_with = "around")]
     groups: bool,
@@ -42,7 +47,7 @@ impl Search {
         let text = || {
             if self.groups { view::groups(&found.groups) } else { view::hits(&found.hits, self.around > 0) }
         };
-        let exit = session.output.data(text, || json!(found))?;
+        let exit = session.output.data(text, || json::found(&found))?;
         if !session.output.is_json() {
             view::summary(&found, !self.groups).iter().for_each(|line| session.output.say(line));
         }
@@ -56,8 +61,10 @@ impl Search {
     async fn find(&self, session: &Session) -> Result<FindReply, Failure> {
         let client = session.client()?;
         let errors = if self.groups { "level:error " } else { "" };
+        let since =
+            self.since.map(|since| format!("since:{} ", Timestamp(since.0).rfc3339())).unwrap_or_default();
         let request = |shown: usize, page_token: &str| FindRequest {
-            query: format!("{errors}{}", self.query.join(" ")),
+            query: format!("{errors}{since}{}", self.query.join(" ")),
             tenant: self.tenant.clone().unwrap_or_default(),
             context: self.around,
             page_size: u32::try_from(self.limit - shown).unwrap_or(u32::MAX),

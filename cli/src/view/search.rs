@@ -44,6 +44,9 @@ pub(crate) fn groups(groups: &[ErrorGroup]) -> String {
 
 /// How many lines match, when they were written, and how to see more.
 pub(crate) fn summary(found: &FindReply, shows_hits: bool) -> Vec<String> {
+    if found.lines == 0 && !found.partial.is_empty() {
+        return vec!["no line matches in the part that was searched".to_owned()];
+    }
     if found.lines == 0 {
         return vec!["no line matches; a search finds whole words, and `word*` their beginnings".to_owned()];
     }

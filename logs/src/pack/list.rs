@@ -1,6 +1,6 @@
 //! The list of a pack says where its chunks are, and which streams they hold. It follows from the pack, so it is not synced.
 //!
-//! Each chunk has a row for each of its streams, and then a row of its own. A row is four little-endian numbers of 64 bits.
+//! Each chunk has a row for each of its streams, and then a row of its own. A row is five little-endian numbers of 64 bits.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,19 +11,21 @@ use std::path::Path;
 
 use crate::chunk::{Chunk, Piece, Weight};
 
-const ROW_BYTES: usize = 32;
+const ROW_BYTES: usize = 40;
 /// Stands in the row of a chunk where other rows have the key of a stream.
 const CHUNK_KEY: u64 = u64::MAX;
 /// The first bytes of each zstd frame.
 const FRAME_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
-/// A chunk in its pack. The sums include all chunks before it, so the last one describes the whole pack.
+/// A chunk in its pack. `weight` and `newest_ms` include all chunks before it, so the last one describes the whole pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Listed {
     pub start: u32,
     pub end: u32,
     pub weight: Weight,
     pub newest_ms: u64,
+    /// Of this chunk alone.
+    pub oldest_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,11 +44,11 @@ impl Row {
     fn write(&self, to: &mut Vec<u8>) {
         let place = |start: u32, end: u32| u64::from(start) << 32 | u64::from(end);
         let numbers = match *self {
-            Row::Chunk(Listed { start, end, weight, newest_ms }) => {
-                [CHUNK_KEY, place(start, end), weight, newest_ms]
+            Row::Chunk(Listed { start, end, weight, newest_ms, oldest_ms }) => {
+                [CHUNK_KEY, place(start, end), weight, newest_ms, oldest_ms]
             }
             Row::Stream { key, start, end, ref offsets } => {
-                [key, place(start, end), offsets.start, offsets.end]
+                [key, place(start, end), offsets.start, offsets.end, 0]
             }
         };
         to.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
@@ -54,11 +56,11 @@ impl Row {
 
     #[expect(clippy::cast_possible_truncation, reason = "the second number holds two of 32 bits")]
     fn read(bytes: &[u8; ROW_BYTES]) -> Row {
-        let [key, place, third, fourth] =
+        let [key, place, third, fourth, oldest_ms] =
             std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at]));
         let (start, end) = ((place >> 32) as u32, place as u32);
         match key {
-            CHUNK_KEY => Row::Chunk(Listed { start, end, weight: third, newest_ms: fourth }),
+            CHUNK_KEY => Row::Chunk(Listed { start, end, weight: third, newest_ms: fourth, oldest_ms }),
             key => Row::Stream { key, start, end, offsets: third..fourth },
         }
     }
@@ -90,7 +92,8 @@ pub(crate) fn add(
     }
     let weight = last.weight + chunk.pieces.iter().map(Piece::weight).sum::<Weight>();
     let newest_ms = chunk.pieces.iter().map(|piece| piece.time_ms).fold(last.newest_ms, u64::max);
-    let listed = Listed { start, end, weight, newest_ms };
+    let oldest_ms = chunk.pieces.iter().map(|piece| piece.time_ms).min().unwrap_or(newest_ms);
+    let listed = Listed { start, end, weight, newest_ms, oldest_ms };
     Row::Chunk(listed).write(rows);
     Ok(listed)
 }

@@ -8,11 +8,17 @@ use crate::line::{FIELDS, Field};
 use crate::text;
 
 const TEXT_BYTES_MAX: usize = 1024;
+/// Each word of a phrase costs the index a pass over all its places.
+const WORDS_MAX: usize = 40;
+/// The clock of a caller may be so far ahead.
+const CLOCKS_APART_MS: u64 = 60_000;
 
 /// Why a text is no query.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("a query has at most {TEXT_BYTES_MAX} bytes; search for a part of the text")]
+    #[error(
+        "a query has at most {TEXT_BYTES_MAX} bytes and {WORDS_MAX} words; search for a part of the text"
+    )]
     TooLong,
     #[error("a `\"` has no partner; put one before a phrase and one behind it")]
     OpenQuote,
@@ -41,6 +47,16 @@ pub enum Error {
     Or,
     #[error("write `-word` to leave out lines, instead of `NOT word`")]
     Not,
+    #[error("`{0}` cannot stand here; use `tenant:` and `job:`, or `task:` and `index:`")]
+    TwoNames(String),
+    #[error(
+        "brackets make no groups: `OR` joins only its two neighbours. For words in a row, write `\"a b\" OR \"c d\"`"
+    )]
+    Brackets,
+    #[error(
+        "`since:` is in the future; a time without a zone is in UTC, so add yours, as in `2026-12-01T08:00+01:00`"
+    )]
+    Future,
 }
 
 impl Query {
@@ -56,6 +72,11 @@ impl Query {
                 ["AND" | "*"] => {}
                 [part] if part.starts_with("since:") => query.time_ms.start = time(part, now_ms)?,
                 [part] if part.starts_with("until:") => query.time_ms.end = time(part, now_ms)?,
+                [part] if printed_name(part).is_some() => {
+                    for (field, value) in printed_name(part).into_iter().flatten() {
+                        query.require(field, value);
+                    }
+                }
                 _ => query.clauses.push(clause(choice)?),
             }
         }
@@ -64,6 +85,12 @@ impl Query {
         query.clauses.retain(|clause| !clause.terms.is_empty());
         if had_clauses && query.clauses.is_empty() {
             return Err(Error::NoWords(text.trim().to_owned()));
+        }
+        if query.clauses.iter().flat_map(|clause| &clause.terms).flat_map(Term::words).count() > WORDS_MAX {
+            return Err(Error::TooLong);
+        }
+        if query.time_ms.start > now_ms.saturating_add(CLOCKS_APART_MS) {
+            return Err(Error::Future);
         }
         if query.time_ms.is_empty() { Err(Error::EmptyTime) } else { Ok(query) }
     }
@@ -83,8 +110,31 @@ fn parts(text: &str) -> Result<Vec<&str>, Error> {
     if is_quoted { Err(Error::OpenQuote) } else { Ok(parts) }
 }
 
+/// Names as Berth prints them stand for two fields: `job:acme/orders` and `task:load[3]`.
+fn printed_name(part: &str) -> Option<[(Field, &str); 2]> {
+    match part.split_once(':').filter(|_| !part.contains([',', '"']))? {
+        ("job", name) => {
+            name.split_once('/').map(|(tenant, job)| [(Field::Tenant, tenant), (Field::Job, job)])
+        }
+        ("task", name) => name
+            .strip_suffix(']')?
+            .split_once('[')
+            .map(|(task, index)| [(Field::Task, task), (Field::Index, index)]),
+        _ => None,
+    }
+}
+
 /// Reads one part, or several with `OR` between them.
 fn clause(choice: &[&str]) -> Result<Clause, Error> {
+    let unpaired = |part: &str, inner, outer| {
+        !part.contains('"') && part.matches(inner).count() > part.matches(outer).count()
+    };
+    let is_group = |pair: &[&str]| {
+        (pair[1] == "OR" && unpaired(pair[0], ')', '(')) || (pair[0] == "OR" && unpaired(pair[1], '(', ')'))
+    };
+    if choice.windows(2).any(is_group) || choice.iter().any(|part| part.starts_with("-(")) {
+        return Err(Error::Brackets);
+    }
     let mut clause = Clause { is_negated: false, terms: Vec::new() };
     for side in choice.split(|part| *part == "OR") {
         let [part] = *side else { return Err(Error::Or) };
@@ -139,6 +189,7 @@ fn field_term(field: Field, name: &str, value: &str) -> Result<Term, Error> {
         };
     let value = match field {
         _ if value.is_empty() => return Err(Error::NoValue(name.to_owned())),
+        _ if value.contains(['/', '[']) => return Err(Error::TwoNames(value.to_owned())),
         Field::Kind => one_of(&["log", "event", "error", "audit"])?,
         Field::Level => one_of(&["error", "warn", "info", "debug"])?,
         Field::Stream => one_of(&["stdout", "stderr"])?,
@@ -176,7 +227,13 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     fn finds(query: &str) -> bool {
-        let source = Source { job: "etl-orders".into(), run: "3kd9aa".into(), ..Source::default() };
+        let source = Source {
+            job: "etl-orders".into(),
+            run: "3kd9aa".into(),
+            task: "load".into(),
+            index: Some(3),
+            ..Source::default()
+        };
         let text = b"ERROR: Connection reset - db:5432 /in/part-0017.csv --force".to_vec();
         let chunk = Chunk { pieces: vec![Piece { source, text, time_ms: 9 * HOUR_MS, ..Piece::default() }] };
         Query::parse(query, 10 * HOUR_MS).unwrap().matches(&Line::numbered("acme", &chunk, 0).unwrap())
@@ -194,6 +251,8 @@ mod tests {
             ("(timeout OR reset)", "timeout OR refused reset"),
             ("level:warn,ERROR", "-level:warn,error"),
             ("job:e*-*ers tenant:acme", "job:etl-orders*s"),
+            ("job:acme/etl-*", "job:other/etl-*"),
+            ("task:load[3]", "task:load[4]"),
             ("run:3kd", "run:kd9"),
             ("-node:*", "stream:stderr"),
             ("since:1970-01-01 until:1970-01-01T09:01", "until:1970-01-01T10:00+01:00"),
@@ -216,6 +275,10 @@ mod tests {
             ("a OR", "between two"),
             ("a OR -b", "between two"),
             ("*error", "end of a word"),
+            (&"a.".repeat(41), "40 words"),
+            ("(a b) OR (c d)", "no groups"),
+            ("-job:acme/etl", "`tenant:` and `job:`"),
+            ("since:1970-01-01T11:00", "UTC"),
             ("!!!", "letters and digits"),
         ] {
             let message = Query::parse(query, 10 * HOUR_MS).unwrap_err().to_string();

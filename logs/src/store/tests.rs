@@ -19,7 +19,7 @@ fn write(store: &mut Store, offset: usize, text: &str) {
         text: b"?".into(),
         ..piece.clone()
     };
-    store.add(&Shelf::Output("acme".into()), Chunk::gather([piece, other]), 0).unwrap();
+    store.add(&Shelf::Output("acme".into()), Chunk::gather([piece, other]), offset as u64).unwrap();
 }
 
 fn three_lines() -> (TempDir, Store, Pack) {
@@ -86,7 +86,7 @@ fn a_store_adds_only_to_packs_that_it_has_begun_and_deletes_both_files_of_old_on
     let mut again = Store::open(dir.path(), Limits::default()).unwrap();
     write(&mut again, 14, "four");
     assert_eq!(again.catalog().length_of(pack.name.id), pack.last.end);
-    again.trim(Limits::default().keep_ms + 10);
+    again.trim(Limits::default().keep_ms + 10, Disk::of(dir.path()));
     assert_eq!((read(&again).as_str(), fs::read_dir(dir.path()).unwrap().count()), ("four", 2));
 }
 
@@ -97,6 +97,20 @@ fn a_reader_can_begin_at_the_last_lines_or_at_a_time() {
     assert_eq!([0, 1, 2, 3, 4].map(|lines| stream.tail_lines(lines)), [14, 8, 4, 0, 0]);
     assert_eq!([0, 4, 5, 9].map(|time_ms| stream.since(time_ms)), [0, 4, 8, 14]);
     assert!(Stream::find(store.catalog(), "other", &Source::default(), 0).is_empty());
+}
+
+#[test]
+fn on_a_low_disk_new_logs_replace_old_ones() {
+    let (_dir, mut store, pack) = three_lines();
+    let low = Disk { free_bytes: 900, bytes: 10_000 };
+    store.trim(0, low);
+    assert_eq!(read(&store), "one\ntwo\nthree\n");
+    write(&mut store, 14, "four\n");
+    store.trim(0, low);
+    assert_eq!(read(&store), "four\n");
+    (0..5).for_each(|at| write(&mut store, 19 + at, "\n"));
+    store.trim(0, Disk { free_bytes: 5_000, ..low });
+    assert!(store.catalog().weight() > pack.last.weight);
 }
 
 proptest! {

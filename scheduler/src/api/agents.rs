@@ -25,7 +25,7 @@ use crate::lead::Connections;
 use crate::leader::elsewhere;
 use crate::log::Log;
 use crate::log_hub::LogHub;
-use crate::log_store::LogStore;
+use crate::task_logs::TaskLogs;
 use crate::vault::Vault;
 use crate::visits::Visits;
 
@@ -44,7 +44,7 @@ struct Reception {
     log: Log,
     connections: Connections,
     logs: LogHub,
-    log_store: LogStore,
+    task_logs: TaskLogs,
     visits: Visits,
     known: KnownAgents,
     vault: Option<Arc<Vault>>,
@@ -59,7 +59,7 @@ impl AgentsService {
             log: parts.log.clone(),
             connections,
             logs: parts.hub.clone(),
-            log_store: parts.log_store.clone(),
+            task_logs: parts.task_logs.clone(),
             visits: parts.visits.clone(),
             known: parts.known_agents.clone(),
             vault: parts.vault.clone(),
@@ -185,8 +185,8 @@ impl Agents for AgentsService {
         if state.stands_still() || node.is_some_and(|node| node.traces != NodeTraces::Adopted) {
             return Err(Status::unavailable("the restored cluster does not know all its runs yet"));
         }
-        let Reception { log, log_store, .. } = admitted.behind;
-        log_store.intake.take(state, shipment, log.time().time).await.map(Response::new)
+        let Reception { log, task_logs, .. } = admitted.behind;
+        task_logs.intake.take(state, shipment, log.time().time).await.map(Response::new)
     }
 
     async fn secrets(

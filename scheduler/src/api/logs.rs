@@ -36,7 +36,7 @@ impl Logs for Api {
         request: Request<v1::ReadLogsRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
-        let Parts { log, hub, log_store, vault, .. } = admitted.behind;
+        let Parts { log, hub, task_logs, vault, .. } = admitted.behind;
         // The nodes are connected only to the leader.
         must_lead(log).await?;
         if request.stream() == LogStream::Unspecified {
@@ -56,8 +56,8 @@ impl Logs for Api {
         drop(view);
         let node = place.node.clone().unwrap_or_default();
         let shown = match from_node(hub, place, &request, mask).await {
-            Ok(shown) => shown,
-            Err(absence) => stored.read(log_store.offer.catalog(), request, &node, absence).await?,
+            Ok(shown) => stored.fill_gaps(task_logs.offer.clone(), shown, request.times),
+            Err(absence) => stored.read(task_logs.offer.catalog(), request, &node, absence).await?,
         };
         Ok(Response::new(Box::pin(shown.take_until(admitted.revoked()))))
     }

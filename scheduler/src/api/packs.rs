@@ -14,7 +14,7 @@ impl Packs for Api {
         request: Request<v1::ListPacksRequest>,
     ) -> Result<Response<v1::ListPacksReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
-        Ok(Response::new(admitted.behind.log_store.offer.list(&request)))
+        Ok(Response::new(admitted.behind.task_logs.offer.list(&request)))
     }
 
     async fn read(
@@ -22,6 +22,6 @@ impl Packs for Api {
         request: Request<v1::ReadPackRequest>,
     ) -> Result<Response<v1::ReadPackReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
-        admitted.behind.log_store.offer.read(request).await.map(Response::new)
+        admitted.behind.task_logs.offer.read(request).await.map(Response::new)
     }
 }

@@ -12,7 +12,7 @@ use berth_tls::Keys;
 use crate::known_agents::KnownAgents;
 use crate::log::Log;
 use crate::log_hub::LogHub;
-use crate::log_store::LogStore;
+use crate::task_logs::TaskLogs;
 use crate::vault::Vault;
 use crate::visits::Visits;
 
@@ -36,7 +36,7 @@ pub struct Parts {
     /// Agents that have shown who they are.
     pub known_agents: KnownAgents,
     pub hub: LogHub,
-    pub log_store: LogStore,
+    pub task_logs: TaskLogs,
     pub visits: Visits,
     pub tasks: Tasks,
 }

@@ -31,7 +31,7 @@ const GROUPS_MAX: usize = 50;
 impl Search for Api {
     async fn find(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::FindReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
-        let Parts { log, log_store, .. } = admitted.behind;
+        let Parts { log, task_logs, .. } = admitted.behind;
         let query = Query::parse(&request.query, log.time().time.0);
         let mut query = query.map_err(|error| unknown(ErrorCode::Invalid, error.to_string()))?;
         let mut lane = "";
@@ -53,9 +53,14 @@ impl Search for Api {
         }
         let context = CONTEXT_MAX.min(request.context as usize);
         let size = page::size(request.page_size).min(LINES_MAX / (2 * context + 1));
-        let shape = Shape { size, context, has_index: log_store.searcher.has_program() };
+        let shape = Shape {
+            size,
+            context,
+            has_index: task_logs.searcher.has_program(),
+            why_behind: task_logs.why_behind(),
+        };
         let question = Question { query, tally: Tally::new(size + 1, first), patience: PATIENCE };
-        let found = log_store.searcher.find(lane, question, move |catalog, question, tally| {
+        let found = task_logs.searcher.find(lane, question, move |catalog, question, tally| {
             shape.reply(catalog, &question.query, tally)
         });
         let busy = || unknown(ErrorCode::Overloaded, "other searches keep this server busy; try again");
@@ -68,6 +73,7 @@ struct Shape {
     size: usize,
     context: usize,
     has_index: bool,
+    why_behind: Option<&'static str>,
 }
 
 impl Shape {
@@ -89,41 +95,51 @@ impl Shape {
             lines: bar.lines,
             errors: bar.errors,
         });
+        let (hits, next) = self.hits(catalog, query, tally);
         v1::FindReply {
-            hits: self.hits(catalog, query, tally),
-            next_page_token: tally.hits.iter().nth_back(self.size).map(LineId::to_string).unwrap_or_default(),
+            hits,
+            next_page_token: next.map(|id| id.to_string()).unwrap_or_default(),
             lines: tally.lines,
             histogram: bars.collect(),
             bar_ms: tally.bar_ms,
             groups: groups.collect(),
-            partial: tally.unseen_until_ms.map(|until| self.partial(Timestamp(until))).unwrap_or_default(),
+            partial: self.partial(tally),
             words: query.words().map(str::to_owned).collect(),
         }
     }
 
-    fn hits(&self, catalog: &Catalog, query: &Query, tally: &Tally) -> Vec<v1::Hit> {
-        let (mut lines, mut context) =
-            (Hits::new(catalog, query), Context::new(catalog, tally, self.context));
-        let mut seen = BTreeSet::new();
-        let hits = tally.hits.iter().rev().take(self.size).filter_map(|&id| {
-            let line = lines.read(id)?;
+    /// The hits of a page, and the first one of the next page. A page ends early if its context takes too long.
+    fn hits(&self, catalog: &Catalog, query: &Query, tally: &Tally) -> (Vec<v1::Hit>, Option<LineId>) {
+        let mut lines = Hits::new(catalog, query);
+        let mut context = Context::new(catalog, self.context, PATIENCE / 2);
+        let (mut hits, mut seen) = (Vec::new(), BTreeSet::new());
+        for &id in tally.hits.iter().rev().take(self.size) {
             // A line is stored twice if the answer to its node was lost.
-            seen.insert((line.piece.source.clone(), line.offset, line.text.to_string())).then_some(())?;
-            let [before, after] =
-                context.of(&line).map(|lines| lines.iter().map(|text| excerpt(text, query)).collect());
-            Some(v1::Hit { before, after, ..hit(id, &line, query) })
-        });
-        hits.collect()
+            let is_new = |line: &Line<'_>| {
+                seen.insert((line.piece.source.clone(), line.offset, line.text.to_string()))
+            };
+            let Some(line) = lines.read(id).filter(is_new) else { continue };
+            let Some(around) = context.of(id.pack, &line) else { return (hits, Some(id)) };
+            let [before, after] = around.map(|lines| lines.iter().map(|text| excerpt(text, query)).collect());
+            hits.push(v1::Hit { before, after, ..hit(id, &line, query) });
+        }
+        (hits, tally.hits.iter().nth_back(self.size).copied())
     }
 
-    fn partial(&self, until: Timestamp) -> String {
+    fn partial(&self, tally: &Tally) -> String {
+        let Some(until) = tally.unseen_until_ms.map(Timestamp) else {
+            return self
+                .why_behind
+                .map(|why| format!("this server {why}, so lines may be missing"))
+                .unwrap_or_default();
+        };
         let help = match self.has_index {
             true => "narrow it with more words, `job:`, `since:` or `until:`",
             false => {
                 "the server has no index: put the program `berth-search` beside it (`cargo build --release -p berth-search`)"
             }
         };
-        format!("the search has not seen all lines up to {}; {help}", until.rfc3339())
+        format!("the search stopped early, so lines of {} and before may be missing; {help}", until.rfc3339())
     }
 }
 

@@ -113,7 +113,9 @@ impl Witness {
         let read = timeout_at(deadline, tail(hub, &self.node, self.handle, deadline)).await;
         match read.map_err(late).flatten() {
             Ok(mut output) => {
-                output.iter_mut().for_each(|stream| mask.hide(stream));
+                for stream in &mut output {
+                    mask.hide(stream);
+                }
                 let [stdout, stderr] = output;
                 (self.stdout, self.stderr) = (last_lines(&stdout), last_lines(&stderr));
             }

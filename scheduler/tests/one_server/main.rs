@@ -188,7 +188,10 @@ async fn submit(cluster: &Cluster, spec: &JobSpec, key: u8) -> v1::SubmitReply {
 /// scheduling exist.
 fn check_metrics(text: &str) {
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(name.starts_with("berth_raft_") || name.starts_with("berth_scheduler_"), "{name}");
+        assert!(
+            ["berth_raft_", "berth_scheduler_", "berth_logs_"].iter().any(|part| name.starts_with(part)),
+            "{name}"
+        );
         assert!(text.contains(&format!("# HELP {name} ")), "{name} has no help");
     }
     let value = |name: &str| {

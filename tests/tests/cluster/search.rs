@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_logs::catalog::Catalog;
-use berth_scheduler::log_store;
+use berth_scheduler::task_logs;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, READY_WITHIN, with_cluster};
@@ -25,7 +25,7 @@ fn json(output: &Output) -> Result<Value> {
 async fn found(lines: usize, search: impl Fn() -> Result<Output>) -> Result<Value> {
     until("the lines of a search", 3 * READY_WITHIN, async || {
         let reply = json(&search()?)?;
-        let shown = reply["hits"].as_array().context("hits")?.len();
+        let shown = reply["items"].as_array().context("hits")?.len();
         ensure!(shown == lines, "it shows {shown} lines, not {lines}");
         Ok(Some(reply))
     })
@@ -44,7 +44,7 @@ fn start(cluster: &Cluster, job: &str, count: u32, line: &str) -> Result<()> {
 }
 
 fn catalog(data_dir: &Path) -> Result<Catalog> {
-    Ok(Catalog::read(&data_dir.join(log_store::DIR))?)
+    Ok(Catalog::read(&data_dir.join(task_logs::DIR))?)
 }
 
 #[test]
@@ -117,6 +117,16 @@ fn short_tasks_share_chunks_and_their_errors_are_one_group_also_in_the_index() {
         })
         .await?;
         ensure!(json(&search_at(cluster, 0, query)?)? == before);
+
+        // The node has rotated the beginning of a log away.
+        start(cluster, "long", 1, "echo first; echo second")?;
+        found(2, || search_at(cluster, 0, "job:long kind:log")).await?;
+        let run = json(&cluster.berth(&["run", "show", "long", "-o", "json"])?)?;
+        let name = format!("attempts/{}.work.0.1/log", &run["id"].as_str().context("an id")?[..10]);
+        let log = cluster.agents[0].data_dir.join(name);
+        fs::write(log.join("stdout.0"), "SECOND\n")?;
+        fs::write(log.join("stdout.0.idx"), [6u64, 0].map(u64::to_le_bytes).as_flattened())?;
+        says(&cluster.berth(&["logs", "long"])?, 0, &["first\nSECOND\n"])?;
         says(&cluster.berth(&["search", "levl:error"])?, 3, &["no field `levl`"])
     });
 }
@@ -151,6 +161,25 @@ fn nobody_finds_a_secret_or_another_tenant_and_only_admins_find_deeds() {
         fs::write(guarded.place.join("go"), "")?;
         found(1, || operator("done kind:log")).await?;
         found(0, || operator("hunter*")).await?;
+
+        // A task goes on with a value that the servers have forgotten.
+        fs::remove_file(guarded.place.join("go"))?;
+        let late = fs::read_to_string(guarded.place.join("login.yaml"))?.replace("login", "late");
+        fs::write(guarded.place.join("late.yaml"), late.replace("done' $PW", "done' $PW; exit 3"))?;
+        does("job run late.yaml")?;
+        found(1, || operator("whole job:late kind:log")).await?;
+        does("secret delete pw --tenant acme --force")?;
+        fs::write(guarded.place.join("value"), "another")?;
+        does("secret set pw --tenant acme --file value")?;
+        fs::write(guarded.place.join("go"), "")?;
+        found(1, || operator("kind:error \"exit code 3\" attempt:1")).await?;
+        fs::write(
+            guarded.place.join("after.yaml"),
+            berth_spec::to_yaml(&specs::shell("after", 1, "100m", "echo later")?),
+        )?;
+        does("job run after.yaml")?;
+        found(1, || operator("later kind:log")).await?;
+        ensure!(json(&operator("hunter*")?)?["lines"] == 0);
         node.lose()?;
         says(
             &guarded.local(&["logs", "acme/login"])?,
@@ -164,8 +193,8 @@ fn nobody_finds_a_secret_or_another_tenant_and_only_admins_find_deeds() {
         {
             let token = guarded.token(&[&format!("{tenant}/{role}"), "--role", role])?;
             for (query, lines) in [
-                ("kind:log tenant:acme OR tenant:*", output),
-                ("\"add job\" kind:audit OR kind:log", deeds),
+                ("job:login kind:log tenant:acme OR tenant:*", output),
+                ("\"add job\" job:login kind:audit OR kind:log", deeds),
                 ("node registered", 0),
             ] {
                 let reply = json(&guarded.with(&token, &["search", query, "-o", "json"])?)?;
@@ -183,7 +212,7 @@ fn nobody_finds_a_secret_or_another_tenant_and_only_admins_find_deeds() {
             &own.packs().find(|pack| pack.name.to_string().contains("output")).context("a pack")?.name;
         ensure!(
             fs::read(output.path(own.dir()))?
-                == fs::read(output.path(&guarded.place.join("with").join(log_store::DIR)))?
+                == fs::read(output.path(&guarded.place.join("with").join(task_logs::DIR)))?
         );
         Ok(())
     });

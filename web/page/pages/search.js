@@ -79,7 +79,9 @@ function Groups({ q, groups, showsAll }) {
 
 function Lines({ reply, asked, from, open }) {
   if (!reply.lines) {
-    const text = "No line matches. A search finds whole words, and `word*` their beginnings.";
+    const text = reply.partial
+      ? "No line matches in the part that was searched."
+      : "No line matches. A search finds whole words, and `word*` their beginnings.";
     return html`<${Card}><${Empty} text=${text} /><//>`;
   }
   const title = `${reply.partial ? "At least " : ""}${counted(reply.lines, from ? "older line" : "line")}`;
@@ -88,7 +90,7 @@ function Lines({ reply, asked, from, open }) {
     ${reply.next_page_token && html`<a href=${here({ from: reply.next_page_token, open: "" })}>Older</a>`}`;
   return html`<${Card} title=${title} tools=${tools}>
     <ol class="hits" aria-label="Lines">
-      ${reply.hits.map(
+      ${reply.items.map(
         (hit) => html`<${Hit} key=${hit.id} hit=${hit} words=${reply.words} asked=${asked} isOpen=${hit.id === open} />`,
       )}
     </ol>

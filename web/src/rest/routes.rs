@@ -71,7 +71,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/v1/runs/{run}/cancel", "Runs/Cancel", |r: CancelRunReply| json!({ "run": r.run })),
     route!(POST "/v1/runs/{run}/retry", "Runs/Retry", |r: RetryRunReply| json!({ "run": r.run })),
     route!(POST "/v1/runs/{run}/tasks/{task}/mark", "Runs/MarkTask", |r: MarkTaskReply| json!({ "run": r.run })),
-    route!(GET "/v1/search", "Search/Find", |r: FindReply| json!(r)),
+    route!(GET "/v1/search", "Search/Find", |r: FindReply| form::found(&r)),
     route!(GET "/v1/usage", "Visits/Usage", |r: UsageReply| replies::usage(r)),
     route!(GET "/v1/nodes", "Nodes/List", |r: ListNodesReply| page(&r.nodes, form::node, &r.next_page_token)),
     route!(GET "/v1/nodes/{name}", "Nodes/Get", |r: GetNodeReply| form::node(&r.node.unwrap_or_default())),

@@ -6,7 +6,7 @@ use std::{fs, io};
 use berth_logs::limits::Limits;
 use berth_logs::pack::PackName;
 use berth_logs::store::Store;
-use berth_scheduler::log_store;
+use berth_scheduler::task_logs;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -51,7 +51,7 @@ pub(super) fn find(dir: &Path) -> Result<Vec<PackName>, Failure> {
 
 /// Copies the packs into a data directory. The server lists them at its start.
 pub(super) fn restore(dir: &Path, data_dir: &Path) -> Result<(), Failure> {
-    let (packs, to) = (find(dir)?, data_dir.join(log_store::DIR));
+    let (packs, to) = (find(dir)?, data_dir.join(task_logs::DIR));
     let copy = |()| packs.iter().try_for_each(|pack| fs::copy(pack.path(dir), pack.path(&to)).map(drop));
     fs::create_dir_all(&to).and_then(copy).map_err(|error| {
         Failure::new(Exit::Other, None, format!("the state is restored, but not all logs: {error}")).help(

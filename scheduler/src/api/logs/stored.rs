@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::api::{Replies, unknown};
+use crate::pack_offer::PackOffer;
 
 /// A gap of this size stands for one of unknown size.
 const UNKNOWN_GAP: u64 = 1;
@@ -32,7 +33,7 @@ pub(super) enum Absence {
 }
 
 /// What the state knows of the attempt.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Stored {
     tenant: String,
     attempt: AttemptHandle,
@@ -48,6 +49,7 @@ struct Reading {
     stream: Stream,
     locator: v1::LogLocator,
     next: u64,
+    until: u64,
     times: bool,
 }
 
@@ -86,6 +88,32 @@ impl Stored {
         spawn_blocking(move || self.open(&catalog, &request, &why, may_grow))
             .await
             .map_err(io::Error::from)?
+    }
+
+    /// Puts stored bytes into the gaps of a log from a node. A node keeps only the end of a long log.
+    pub(super) fn fill_gaps(
+        self,
+        packs: PackOffer,
+        chunks: Replies<v1::LogChunk>,
+        times: bool,
+    ) -> Replies<v1::LogChunk> {
+        let filled = chunks.flat_map(move |chunk| match chunk {
+            Ok(v1::LogChunk {
+                locator: Some(locator), offset, piece: Some(Piece::GapBytes(bytes)), ..
+            }) => {
+                let (stored, catalog) = (self.clone(), packs.catalog());
+                let request =
+                    v1::ReadLogsRequest { from: Some(From::Offset(offset)), times, ..Default::default() };
+                let until = offset.saturating_add(bytes);
+                let found = spawn_blocking(move || Reading {
+                    until,
+                    ..stored.reading(&catalog, locator.stream(), &request)
+                });
+                stream::once(found).flat_map(stream::iter).flat_map(Reading::chunks).boxed()
+            }
+            other => stream::iter([other]).boxed(),
+        });
+        filled.boxed()
     }
 
     /// A follower of a log that may grow gets an error behind the stored bytes, and asks again.
@@ -139,6 +167,7 @@ impl Stored {
             Some(From::SinceMs(ms)) => stream.since(ms),
         };
         Reading {
+            until: stream.end(),
             stream,
             locator: v1::LogLocator { stream: wire.into(), ..self.locator.clone() },
             next,
@@ -159,7 +188,9 @@ impl Reading {
     /// The next data and gaps; none at the end.
     fn step(&mut self) -> Vec<v1::LogChunk> {
         let (mut chunks, mut bytes) = (Vec::new(), 0);
-        for piece in self.stream.after(self.next) {
+        let until = self.until;
+        for mut piece in self.stream.after(self.next).take_while(|piece| piece.offset < until) {
+            piece.text.truncate(usize::try_from(until - piece.offset).unwrap_or(usize::MAX));
             chunks.extend(self.gap(piece.offset));
             self.next = piece.end();
             bytes += piece.text.len() + size_of::<v1::LogChunk>();
@@ -172,8 +203,8 @@ impl Reading {
                 return chunks;
             }
         }
-        chunks.extend(self.gap(self.stream.end()));
-        self.next = self.next.max(self.stream.end());
+        chunks.extend(self.gap(until));
+        self.next = self.next.max(until);
         chunks
     }
 

@@ -19,7 +19,7 @@ const marked = (text, words) =>
 export function Hit({ hit, words, asked, isOpen }) {
   const alone = isOpen && api(["search"], { ...asked, page_token: hit.id, page_size: 1, context: CONTEXT_LINES });
   const { data, error } = useOnce(alone);
-  const { before = [], after = [] } = data?.hits.find(({ id }) => id === hit.id) ?? {};
+  const { before = [], after = [] } = data?.items.find(({ id }) => id === hit.id) ?? {};
   const around = (lines) => lines.length > 0 && html`<pre class="dim">${lines.join("\n")}</pre>`;
   const { tenant, job, run, task, index, attempt, node } = hit;
   const place = `${shortId(run)} ${taskName({ name: task, index, array: index !== null })}`;

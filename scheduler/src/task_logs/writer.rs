@@ -7,13 +7,12 @@ use std::time::Duration;
 use berth_daemon::metrics::{Component, Gauge};
 use berth_logs::catalog::Catalog;
 use berth_logs::chunk::{Chunk, Piece};
+use berth_logs::disk::Disk;
 use berth_logs::pack::{PackName, Shelf};
 use berth_logs::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::disk;
-use crate::disk_space::DiskSpace;
 use crate::log::Log;
 
 /// The most writes that wait. When the queue is full, senders wait.
@@ -38,7 +37,7 @@ pub(super) struct Writer {
     catalog: watch::Sender<Catalog>,
     log: Log,
     weight: Gauge,
-    failing: Gauge,
+    pub(super) failing: Gauge,
 }
 
 impl WriterHandle {
@@ -98,16 +97,14 @@ impl Writer {
         // A wall clock that jumps ahead must not delete everything.
         let reading = self.log.time();
         let now = if reading.doubt.is_some() { self.log.latest().state.time() } else { reading.time };
-        self.store.trim(now.0);
+        self.store.trim(now.0, Disk::of(self.store.catalog().dir()));
         self.catalog.send_replace(self.store.catalog().clone());
         self.weight.set(i64::try_from(self.store.catalog().weight()).unwrap_or(i64::MAX));
     }
 
     fn write(&mut self, batch: Vec<(Write, Done)>) {
-        // Logs give way before the replicated log has to refuse anything.
-        let space = disk::measure(self.store.catalog().dir()).map(|(free, total)| DiskSpace::of(free, total));
-        if space.is_ok_and(|space| space > DiskSpace::Enough) {
-            return self.answer(Err(io::Error::other("less than 10 % of the disk are free")), []);
+        if Disk::of(self.store.catalog().dir()).is_full() {
+            return self.answer(Err(io::Error::other("the disk is almost full")), []);
         }
         let mut shelves: BTreeMap<Shelf, (Vec<Chunk>, Vec<Done>)> = BTreeMap::new();
         for (write, done) in batch {

@@ -11,7 +11,7 @@ use berth_core::model::{AttemptState, DeedRecord, OutcomeKind};
 use berth_core::reason::EndReason;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
-use berth_logs::catalog::Catalog;
+use berth_logs::catalog::{Catalog, Pack};
 use berth_logs::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source};
 use berth_logs::pack::Shelf;
 
@@ -23,6 +23,8 @@ use crate::publish::View;
 use crate::vault::{Mask, Vault};
 
 const WRITE_EVERY: Duration = Duration::from_secs(1);
+/// The pause after a failure. The next try goes through all events that the server remembers.
+const RETRY_AFTER: Duration = Duration::from_secs(15);
 
 /// One line of history.
 #[derive(Debug, Default)]
@@ -43,27 +45,38 @@ pub(super) async fn run(log: Log, own: PackOffer, writer: WriterHandle, vault: O
             written = None;
             continue;
         }
-        let (view, known) = (log.latest(), written);
-        let mut shelves = since(&view, known.unwrap_or(0), vault.as_deref());
-        written = Some(view.applied.index);
-        drop(view);
-        if known.is_none() {
-            drop_stored(&mut shelves, &own.catalog());
+        let (view, catalog, vault) = (log.latest(), own.catalog(), vault.clone());
+        let known = written.replace(view.applied.index);
+        if known == written {
+            continue;
         }
-        for (shelf, pieces) in shelves {
+        let render = move || {
+            let mut shelves = since(&view, known.unwrap_or(0), vault.as_deref());
+            if known.is_none() {
+                drop_stored(&mut shelves, &catalog);
+            }
+            shelves
+        };
+        for (shelf, pieces) in tokio::task::spawn_blocking(render).await.unwrap_or_default() {
             if !writer.add(shelf, pieces).await {
                 written = None;
             }
         }
+        if written.is_none() {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
     }
 }
 
-/// Leaves out what the store has already. The time of the state never goes back.
+/// Leaves out what the store has already. The time counts before the index, because a restore sets the index back.
 fn drop_stored(shelves: &mut BTreeMap<Shelf, Vec<Piece>>, catalog: &Catalog) {
-    for pack in catalog.packs().rev() {
-        if let Some(pieces) = shelves.get_mut(&pack.name.shelf) {
-            pieces.retain(|piece| piece.time_ms > pack.last.newest_ms);
-        }
+    for Pack { name, last, .. } in catalog.packs().rev() {
+        let overlaps =
+            |pieces: &&mut Vec<Piece>| pieces.first().is_some_and(|first| first.time_ms <= last.newest_ms);
+        let Some(pieces) = shelves.get_mut(&name.shelf).filter(overlaps) else { continue };
+        let index =
+            catalog.chunk(name.id, last.start, last.end).and_then(|chunk| Some(chunk.pieces.last()?.offset));
+        pieces.retain(|piece| (piece.time_ms, Some(piece.offset)) > (last.newest_ms, index));
     }
 }
 
@@ -86,7 +99,7 @@ fn since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<Shelf, Vec<
             offset,
             time_ms,
             text,
-            is_last: false,
+            ..Piece::default()
         });
     }
     shelves

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_daemon::metrics::{Component, Counter};
-use berth_logs::chunk::{PIECE_BYTES_MAX, Piece, Source, Weight};
+use berth_logs::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source, Weight};
 use berth_logs::pack::Shelf;
 use berth_proto::agent::{LogPart, LogParts, PartReceipt, Shipment, ShipmentReceipt};
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
@@ -24,20 +24,22 @@ use owner::Owner;
 
 /// The most shipments that are unpacked or wait for the disk. Each node has one under way; more wait in their order.
 const SHIPMENTS_MAX: usize = 32;
-/// After a pause, a tenant may add at once what its pace allows in this time.
+/// After a pause, a tenant may add at once what its rate allows in this time.
 const BURST: Duration = Duration::from_secs(10);
+/// The most bytes that are left to the next part. No value of a secret is so long.
+const HELD_BYTES_MAX: usize = 256 << 10;
 
-/// For each tenant, the instant at which its pace has paid for all that it has added.
-type Paid = BTreeMap<String, Instant>;
+/// When the token bucket of each tenant is full again.
+type Buckets = BTreeMap<String, Instant>;
 
 #[derive(Debug)]
 pub(crate) struct Intake {
     writer: WriterHandle,
     vault: Option<Arc<Vault>>,
-    pace: Weight,
+    rate: Weight,
     room: Semaphore,
     /// Held while a shipment is unpacked, so that logs take at most one core from the leader.
-    paid: Arc<Mutex<Paid>>,
+    buckets: Arc<Mutex<Buckets>>,
     taken: Counter,
     dropped: Counter,
     put_off: Counter,
@@ -55,15 +57,15 @@ impl Intake {
     pub(super) fn new(
         writer: WriterHandle,
         vault: Option<Arc<Vault>>,
-        pace: Weight,
+        rate: Weight,
         metrics: &Component,
     ) -> Intake {
         Intake {
             writer,
             vault,
-            pace,
+            rate,
             room: Semaphore::new(SHIPMENTS_MAX),
-            paid: Arc::default(),
+            buckets: Arc::default(),
             taken: metrics.counter("taken_bytes", "Output of tasks that this server has stored for nodes"),
             dropped: metrics.counter(
                 "dropped_bytes",
@@ -82,8 +84,8 @@ impl Intake {
         now: Timestamp,
     ) -> Result<ShipmentReceipt, Status> {
         let _room = self.room.acquire().await;
-        let (intake, mut paid) = (Arc::clone(self), Arc::clone(&self.paid).lock_owned().await);
-        let unpack = move || intake.unpack(&state, &shipment, &mut paid, now);
+        let (intake, mut buckets) = (Arc::clone(self), Arc::clone(&self.buckets).lock_owned().await);
+        let unpack = move || intake.unpack(&state, &shipment, &mut buckets, now);
         let unpacked = tokio::task::spawn_blocking(unpack).await.map_err(std::io::Error::from)?;
         let (shares, mut parts) =
             unpacked.ok_or_else(|| Status::invalid_argument("the parts cannot be unpacked"))?;
@@ -102,7 +104,7 @@ impl Intake {
         &self,
         state: &State,
         shipment: &Shipment,
-        paid: &mut Paid,
+        buckets: &mut Buckets,
         now: Timestamp,
     ) -> Option<(BTreeMap<String, Share>, Vec<PartReceipt>)> {
         let LogParts { parts } =
@@ -110,27 +112,38 @@ impl Intake {
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let (mut shares, mut masks, mut too_fast) =
             (BTreeMap::<String, Share>::new(), BTreeMap::new(), BTreeSet::new());
-        let instant = Instant::now();
         for (place, part) in parts.iter().enumerate() {
-            let Some(Owner { tenant, run, source }) = Owner::of(state, &shipment.node, part) else {
+            let instant = Instant::now();
+            let can_hide =
+                |owner: &Owner<'_>| Mask::is_complete(state, owner.run, owner.placed, self.vault.as_deref());
+            let Some(Owner { tenant, run, source, has_failed, .. }) =
+                Owner::of(state, &shipment.node, part).filter(can_hide)
+            else {
                 self.dropped.inc_by(part.data.len() as u64);
                 receipts[place].taken = Some(part.data.len() as u64);
                 continue;
             };
-            let paid = paid.entry(tenant.to_owned()).or_insert(instant);
-            if *paid > instant + BURST {
+            let full_at = buckets.entry(tenant.to_owned()).or_insert(instant);
+            if *full_at > instant + BURST {
                 too_fast.insert(tenant);
                 continue;
             }
             let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
             let mut text = part.data.to_vec();
-            let length = if part.last { text.len() } else { mask.safe_length(&text) };
-            mask.hide(&mut text);
+            let cut = mask.hide(&mut text);
+            // A whole part of values would come again for ever.
+            let length = if part.last || text.len() - cut > HELD_BYTES_MAX { text.len() } else { cut };
             // The clock of a node may be far off.
-            let pieces =
+            let mut pieces =
                 pieces(part, &text[..length], &source, |ms| ms.min(now.0).max(state.run(run).created.0));
+            if let Some(last) = pieces.last_mut() {
+                last.has_cause = last.is_last && has_failed && source.kind() == Kind::Stderr;
+            }
             let weight: Weight = pieces.iter().map(Piece::weight).sum();
-            *paid = instant.max(*paid) + Duration::from_micros(weight * 1_000_000 / self.pace.max(1));
+            // Very many secrets make a few bytes costly, so the time for them counts too.
+            let cost =
+                Duration::from_micros(weight * 1_000_000 / self.rate.max(1)).max(4 * instant.elapsed());
+            *full_at = instant.max(*full_at) + cost;
             let share = shares.entry(tenant.to_owned()).or_default();
             share.pieces.extend(pieces);
             share.parts.push((place, length as u64));
@@ -155,6 +168,7 @@ fn pieces(part: &LogPart, text: &[u8], source: &Source, checked: impl Fn(u64) ->
             time_ms: checked(written_ms),
             text: rest[..length].to_vec(),
             is_last: part.last && start == text.len(),
+            has_cause: false,
         });
     }
     pieces

@@ -21,7 +21,7 @@ use crate::pack_offer::PackOffer;
 const INDEXED_MIN: Weight = 1 << 20;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A search that has not begun in this time is refused. This bounds the queue.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const WAIT_MAX: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug)]
 pub(crate) struct Searcher {
@@ -107,11 +107,14 @@ impl Searcher {
 }
 
 /// Ends a process that does not answer.
-fn ask<T>(index: &mut Option<Process>, question: impl FnOnce(&mut Process) -> io::Result<T>) -> Option<T> {
+fn ask<T>(
+    index: &mut Option<Process>,
+    question: impl FnOnce(&mut Process) -> io::Result<Option<T>>,
+) -> Option<T> {
     let answer = question(index.as_mut()?);
     if let Err(error) = &answer {
         tracing::warn!(%error, "berth-search does not answer; searches are slow until it has started again");
         *index = None;
     }
-    answer.ok()
+    answer.ok()?
 }

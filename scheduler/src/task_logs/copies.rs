@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_daemon::metrics::Gauge;
 use berth_logs::pack::PackName;
 use berth_proto::peer::errand::Errand;
 use berth_proto::peer::errand_reply::Answer;
@@ -10,7 +11,7 @@ use berth_proto::v1::{ListPacksRequest, ReadPackRequest};
 use berth_replica::membership::MemberId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::writer::WriterHandle;
 use crate::log::Log;
@@ -18,6 +19,8 @@ use crate::pack_offer::PackOffer;
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// After this time a round begins again with the newest packs, so that a long catch-up does not hold up new lines.
+const ROUND_MAX: Duration = Duration::from_secs(3);
 
 struct Copies {
     log: Log,
@@ -26,8 +29,10 @@ struct Copies {
 }
 
 /// Follows all other members at once, so that a silent one does not hold up the others.
-pub(super) async fn run(log: Log, own: PackOffer, writer: WriterHandle) {
-    let (this, copies) = (log.node().identity().member, &Copies { log, own, writer });
+pub(super) async fn run(log: Log, own: PackOffer, writer: WriterHandle, uncopied: Gauge) {
+    let this = log.node().identity().member;
+    let copies = &Copies { log, own, writer };
+    let mut lacking: BTreeMap<MemberId, i64> = BTreeMap::new();
     // The cursor of each member. A round that is under way has taken it.
     let mut cursors: BTreeMap<MemberId, Option<String>> = BTreeMap::new();
     let mut rounds = FuturesUnordered::new();
@@ -37,29 +42,42 @@ pub(super) async fn run(log: Log, own: PackOffer, writer: WriterHandle) {
             rounds.push(async move {
                 let next = copies.round(member, cursor.clone()).await;
                 sleep(ASK_EVERY).await;
-                (member, next.unwrap_or(cursor))
+                (member, next.unwrap_or((cursor, 0)))
             });
         }
         match rounds.next().await {
-            Some((member, cursor)) => drop(cursors.insert(member, Some(cursor))),
+            Some((member, (cursor, bytes))) => {
+                cursors.insert(member, Some(cursor));
+                lacking.insert(member, bytes);
+                lacking.retain(|member, _| copies.log.members().contains(member));
+                uncopied.set(lacking.values().copied().max().unwrap_or(0));
+            }
             None => sleep(ASK_EVERY).await,
         }
     }
 }
 
 impl Copies {
-    /// Copies the packs that have grown, the newest first. Returns the next cursor if nothing has failed.
-    async fn round(&self, member: MemberId, cursor: String) -> Option<String> {
-        let Answer::Packs(listed) = self.ask(member, Errand::ListPacks(ListPacksRequest { cursor })).await?
-        else {
-            return None;
-        };
+    /// Copies the packs that have grown, the newest first. Returns the cursor for the next round, and the bytes that are left
+    /// for it; `None` if the member does not answer.
+    async fn round(&self, member: MemberId, cursor: String) -> Option<(String, i64)> {
+        let request = ListPacksRequest { cursor: cursor.clone() };
+        let Answer::Packs(listed) = self.ask(member, Errand::ListPacks(request)).await? else { return None };
+        let deadline = Instant::now() + ROUND_MAX;
+        let mut left = 0;
         for (name, length) in listed.lengths.into_iter().rev() {
             // A later release may have other kinds of packs.
             let Some(name) = PackName::parse(&name) else { continue };
-            self.copy(member, name, length).await?;
+            let catalog = self.own.catalog();
+            let lacking = length.saturating_sub(catalog.length_of(name.id));
+            if catalog.has_outlived(&name) {
+                continue;
+            }
+            if Instant::now() >= deadline || self.copy(member, name, length).await.is_none() {
+                left += i64::from(lacking);
+            }
         }
-        Some(listed.cursor)
+        Some((if left == 0 { listed.cursor } else { cursor }, left))
     }
 
     async fn copy(&self, member: MemberId, name: PackName, length: u32) -> Option<()> {

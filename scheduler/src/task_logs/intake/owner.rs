@@ -2,7 +2,10 @@
 
 use berth_core::id::{IdPrefix, RunHandle};
 use berth_core::job_spec::Count;
+use berth_core::model::AttemptState;
+use berth_core::reason::EndReason;
 use berth_core::state::State;
+use berth_core::time::Timestamp;
 use berth_logs::chunk::{Kind, Source};
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
@@ -14,12 +17,14 @@ const RUNS_MAX: usize = 8;
 pub(super) struct Owner<'a> {
     pub(super) tenant: &'a str,
     pub(super) run: RunHandle,
+    pub(super) placed: Timestamp,
+    /// The program has ended with an exit code other than 0.
+    pub(super) has_failed: bool,
     pub(super) source: Source,
 }
 
 impl<'a> Owner<'a> {
-    /// `None` if the part must not be stored: the state has no such attempt on this node, or a secret of the task was
-    /// deleted, so that nobody can hide its value any more.
+    /// `None` if the state has no such attempt on this node.
     pub(super) fn of(state: &'a State, node: &str, part: &LogPart) -> Option<Owner<'a>> {
         // The handle alone does not find the finished tasks of arrays.
         let [run, task, index, number] = part.name.split('.').collect::<Vec<_>>()[..] else { return None };
@@ -31,7 +36,12 @@ impl<'a> Owner<'a> {
             let step = tables.steps.get(run.step(place)).filter(|step| index < step.size)?;
             let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
             let is_own = attempt.0 == part.attempt && tables.nodes.get(placed_on)?.name == node;
-            let can_hide = spec.secrets().all(|name| tables.secrets.get(&(job.tenant, name)).is_some());
+            let record = tables.attempts.get(attempt);
+            let has_failed = record.is_some_and(|attempt| {
+                matches!(attempt.state, AttemptState::Ended { reason: EndReason::FailedExit(_), .. })
+            });
+            let placed = record.map(|attempt| attempt.placed);
+            let placed = placed.or_else(|| Some(state.done_task(step, index)?.span(run).0))?;
             let source = Source {
                 kind: if part.stream() == LogStream::Stderr { Kind::Stderr } else { Kind::Stdout }.into(),
                 job: job.name.clone(),
@@ -42,9 +52,11 @@ impl<'a> Owner<'a> {
                 attempt_handle: attempt.0,
                 node: node.to_owned(),
             };
-            (is_own && can_hide).then(|| Owner {
+            is_own.then(|| Owner {
                 tenant: &state.tenant(job.tenant).name,
                 run: handle,
+                has_failed,
+                placed,
                 source,
             })
         })

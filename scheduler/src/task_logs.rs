@@ -13,11 +13,10 @@ mod history;
 mod intake;
 mod searcher;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_daemon::metrics::Registry;
+use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_logs::catalog::Catalog;
 use berth_logs::chunk::Weight;
@@ -25,7 +24,6 @@ use berth_logs::limits::Limits;
 use berth_logs::store::Store;
 use tokio::sync::watch;
 
-use crate::disk;
 use crate::log::Log;
 use crate::pack_offer::PackOffer;
 use crate::vault::Vault;
@@ -35,21 +33,19 @@ use writer::Writer;
 
 /// The directory of the packs, in the data directory.
 pub const DIR: &str = "task-logs";
-/// Logs never count for more than this part of their disk, whatever the limits say.
-const DISK_PART: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub struct Config {
     pub limits: Limits,
     /// How much each tenant may add in a second. The rest waits on its nodes.
-    pub pace: Weight,
+    pub rate: Weight,
     /// Where `berth-search` is or will be. Without it, searches read the chunks.
     pub search_program: Option<PathBuf>,
 }
 
 impl Default for Config {
     fn default() -> Config {
-        Config { limits: Limits::default(), pace: 16 << 20, search_program: None }
+        Config { limits: Limits::default(), rate: 16 << 20, search_program: None }
     }
 }
 
@@ -64,21 +60,32 @@ pub(crate) struct Opened {
 
 /// What handlers use of the running store. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct LogStore {
+pub struct TaskLogs {
     pub(crate) offer: PackOffer,
     pub(crate) intake: Arc<Intake>,
     pub(crate) searcher: Arc<Searcher>,
+    /// The bytes that another server has and this one lacks.
+    uncopied: Gauge,
+    failing: Gauge,
+}
+
+impl TaskLogs {
+    /// Why this server may lack lines that nodes or other servers have.
+    pub(crate) fn why_behind(&self) -> Option<&'static str> {
+        let failing = (self.failing.get() > 0).then_some("cannot store logs just now");
+        failing.or((self.uncopied.get() > 0).then_some("still copies logs from the others"))
+    }
 }
 
 impl Opened {
-    pub(crate) fn new(data_dir: &Path, mut config: Config, random: u128) -> io::Result<Opened> {
+    pub(crate) fn new(data_dir: &Path, config: Config, random: u128) -> Opened {
         let dir = data_dir.join(DIR);
-        // An operator may have mounted another disk there.
-        let (_, disk_bytes) = disk::measure(&dir).or_else(|_| disk::measure(data_dir))?;
-        config.limits.total = config.limits.total.min(disk_bytes / DISK_PART);
-        let store = Store::open(&dir, config.limits)?;
+        let store = Store::open(&dir, config.limits).unwrap_or_else(|error| {
+            tracing::error!(dir = %dir.display(), %error, "the logs of tasks cannot be opened; mend that, and restart the server");
+            Store::empty(&dir, config.limits)
+        });
         let (catalog, latest) = watch::channel(store.catalog().clone());
-        Ok(Opened { config, store, catalog, offer: PackOffer::new(latest, random) })
+        Opened { config, store, catalog, offer: PackOffer::new(latest, random) }
     }
 
     pub(crate) fn start(
@@ -87,19 +94,33 @@ impl Opened {
         vault: Option<Arc<Vault>>,
         registry: &Registry,
         tasks: &Tasks,
-    ) -> LogStore {
-        let (Opened { config, store, catalog, offer }, metrics) = (self, registry.component("logs"));
+    ) -> TaskLogs {
+        let Opened { config, store, catalog, offer } = self;
+        let metrics = registry.component("logs");
+        let uncopied = metrics
+            .gauge("uncopied_bytes", "Compressed logs that this server has yet to copy from another one");
         let (writer, handle) = Writer::new(store, catalog, log.clone(), &metrics);
+        let failing = writer.failing.clone();
         let searcher = Arc::new(Searcher::new(config.search_program, offer.clone(), &metrics));
         tasks.spawn("logs.writer", OnFailure::Log, writer.run(tasks.token()));
-        until_stop(tasks, "logs.copies", copies::run(log.clone(), offer.clone(), handle.clone()));
+        until_stop(
+            tasks,
+            "logs.copies",
+            copies::run(log.clone(), offer.clone(), handle.clone(), uncopied.clone()),
+        );
         until_stop(
             tasks,
             "logs.history",
             history::run(log.clone(), offer.clone(), handle.clone(), vault.clone()),
         );
         until_stop(tasks, "logs.index", Arc::clone(&searcher).run());
-        LogStore { offer, intake: Arc::new(Intake::new(handle, vault, config.pace, &metrics)), searcher }
+        TaskLogs {
+            offer,
+            uncopied,
+            failing,
+            intake: Arc::new(Intake::new(handle, vault, config.rate, &metrics)),
+            searcher,
+        }
     }
 }
 
