@@ -22,6 +22,7 @@ mod recovery;
 mod render;
 mod runs;
 mod secrets;
+mod spec_text;
 mod tenants;
 mod tokens;
 mod upgrades;
@@ -45,11 +46,12 @@ pub use parts::Parts;
 #[derive(Debug)]
 pub struct Api {
     gate: gate::Gate<Parts>,
+    parser: spec_text::Parser,
 }
 
 impl Api {
     pub fn new(parts: Parts) -> Api {
-        Api { gate: gate::Gate::new(parts) }
+        Api { gate: gate::Gate::new(parts), parser: spec_text::Parser::new() }
     }
 }
 

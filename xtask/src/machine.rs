@@ -43,6 +43,21 @@ impl Machine {
         }
     }
 
+    /// Looks for programs, each given with its Debian package. With `CI=true` it installs those that are not there.
+    pub(crate) fn provide(self, programs: &[(&str, &str)]) -> Result<Result<(), Missing>> {
+        let lacking = programs.iter().copied().filter(|(program, _)| find(program).is_none());
+        let (programs, packages): (Vec<&str>, Vec<&str>) = lacking.unzip();
+        if programs.is_empty() { Ok(Ok(())) } else { self.lacks(&programs.join(", "), &packages) }
+    }
+
+    /// Installs what is missing with `CI=true`. Otherwise says how a person does that.
+    pub(crate) fn lacks(self, what: &str, packages: &[&str]) -> Result<Result<(), Missing>> {
+        match self.ci {
+            true => self.install(packages).map(Ok),
+            false => Ok(Err(Missing { what: what.to_owned(), install: self.install_command(packages) })),
+        }
+    }
+
     /// Installs packages. Shows the output only when that fails.
     pub(crate) fn install(self, packages: &[&str]) -> Result<()> {
         anyhow::ensure!(self.apt, "this system has no apt-get: {}", self.install_command(packages));

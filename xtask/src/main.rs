@@ -1,7 +1,7 @@
 //! `cargo xtask`: sets up the machine, tests, simulates and measures.
 //!
 //! ```text
-//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, clippy, tests, page, guest --> summary
+//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, clippy, tests, page, python, guest --> summary
 //! ```
 //!
 //! This program only calls others. What is tested and measured is in the crates themselves.
@@ -21,6 +21,8 @@ mod release;
 mod setup;
 mod stores;
 mod page;
+mod venv;
+mod python;
 mod summary;
 mod test;
 mod workspace;
@@ -32,7 +34,7 @@ use anyhow::{Result, bail};
 const USAGE: &str = "\
 usage: cargo xtask <verb>
 
-  test [STEP..]              everything, or only the named steps: fmt layers clippy tests page guest
+  test [STEP..]              everything, or only the named steps: fmt layers clippy tests page python guest
   test long                  the tests with larger numbers, for an hour or more; before an issue is closed
   setup [--stop]             prepare the machine as `test` does, and leave the Docker engine running;
                              --stop ends that engine

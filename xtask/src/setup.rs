@@ -72,15 +72,5 @@ pub(crate) fn docker(machine: Machine, life: Life) -> Result<Result<Engine, Miss
 /// Checks for the programs that build and run the QEMU guest.
 pub(crate) fn guest_tools(machine: Machine) -> Result<Result<(), Missing>> {
     let needed = [("qemu-system-x86_64", "qemu-system-x86"), ("busybox", "busybox-static"), ("cpio", "cpio")];
-    let missing: Vec<_> = needed.iter().filter(|(program, _)| find(program).is_none()).collect();
-    if missing.is_empty() {
-        return Ok(Ok(()));
-    }
-    let packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
-    if machine.ci {
-        machine.install(&packages)?;
-        return Ok(Ok(()));
-    }
-    let programs: Vec<&str> = missing.iter().map(|(program, _)| *program).collect();
-    Ok(Err(Missing { what: programs.join(", "), install: machine.install_command(&packages) }))
+    machine.provide(&needed)
 }

@@ -21,6 +21,20 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
+    /// Runs a step if the machine is ready for it, and skips it otherwise.
+    pub(crate) fn step_if(
+        &mut self,
+        name: &str,
+        ready: Result<Result<(), Missing>>,
+        work: impl FnOnce() -> Result<()>,
+    ) {
+        match ready {
+            Ok(Ok(())) => self.step(name, work),
+            Ok(Err(missing)) => self.skip(name, missing),
+            Err(error) => self.step(name, || Err(error)),
+        }
+    }
+
     /// Runs a step and records its result. Later steps run in any case.
     pub(crate) fn step(&mut self, name: &str, work: impl FnOnce() -> Result<()>) {
         println!("\n==> {name}");

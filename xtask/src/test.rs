@@ -13,11 +13,12 @@ use crate::image;
 use crate::layers;
 use crate::machine::Machine;
 use crate::page;
+use crate::python;
 use crate::setup;
 use crate::stores;
 use crate::summary::Summary;
 
-const STEPS: [&str; 7] = ["fmt", "layers", "clippy", "tests", "page", "guest", LONG];
+const STEPS: [&str; 8] = ["fmt", "layers", "clippy", "tests", "page", "python", "guest", LONG];
 /// This step runs only when it is named. It sets the variable `BERTH_TEST_LONG` for the tests.
 const LONG: &str = "long";
 
@@ -51,6 +52,9 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
             Ok(Err(missing)) => summary.skip("page", missing),
             Err(error) => summary.step("page", || Err(error)),
         }
+    }
+    if wanted("python") || wanted(LONG) {
+        summary.step_if("python", python::ready(machine), || python::test(wanted(LONG)));
     }
     if wanted("guest") {
         guest(machine, &mut summary);

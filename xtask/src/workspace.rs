@@ -1,6 +1,8 @@
 //! The paths of the repository.
 
 use std::env;
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 
 /// The root of the repository.
@@ -13,4 +15,14 @@ pub(crate) fn root() -> PathBuf {
 /// Cargo's target folder.
 pub(crate) fn target() -> PathBuf {
     root().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// Makes an empty folder below the target folder, in place of what was there.
+pub(crate) fn fresh(name: &str) -> io::Result<PathBuf> {
+    let folder = target().join(name);
+    if folder.exists() {
+        fs::remove_dir_all(&folder)?;
+    }
+    fs::create_dir_all(&folder)?;
+    Ok(folder)
 }

@@ -150,6 +150,10 @@ impl Jobs for Script {
         unimplemented!()
     }
 
+    async fn parse(&self, _: Request<ParseRequest>) -> Result<Response<ParseReply>, Status> {
+        unimplemented!()
+    }
+
     async fn upload(&self, _: Request<UploadRequest>) -> Result<Response<UploadReply>, Status> {
         unimplemented!()
     }

@@ -5,6 +5,7 @@ use super::Action;
 pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Jobs/Submit", Action::Submit),
     ("berth.v1.Jobs/Validate", Action::Read),
+    ("berth.v1.Jobs/Parse", Action::Read),
     ("berth.v1.Jobs/Stop", Action::Submit),
     ("berth.v1.Jobs/Pause", Action::Submit),
     ("berth.v1.Jobs/Delete", Action::Submit),

@@ -80,6 +80,11 @@ impl Jobs for Api {
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
     }
 
+    async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
+        let (_, request) = self.gate.admit(request, |_| Resource::Visible)?;
+        self.parser.parse(request).await.map(Response::new)
+    }
+
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let v1::UploadRequest { tenant, name, parts, part, data } = request;

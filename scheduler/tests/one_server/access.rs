@@ -134,6 +134,7 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
     BTreeMap::from([
         ("berth.v1.Jobs/Submit", Some(Invalid)),
         ("berth.v1.Jobs/Validate", Some(Invalid)),
+        ("berth.v1.Jobs/Parse", None),
         ("berth.v1.Jobs/Stop", Some(UnknownTenant)),
         ("berth.v1.Jobs/Pause", Some(UnknownTenant)),
         ("berth.v1.Jobs/Delete", Some(UnknownTenant)),

@@ -1,0 +1,68 @@
+//! Reads the text of a spec for clients in other languages, so that there is one parser (`docs/adr/0037`).
+
+use std::sync::Arc;
+
+use berth_proto::convert::job_spec;
+use berth_proto::v1::{self, ErrorCode};
+use berth_spec::{Diagnostic, Severity};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tonic::Status;
+
+use super::{invalid, unknown};
+
+/// The report repeats the name for each mistake.
+const NAME_BYTES_MAX: usize = 4_096;
+
+/// Reads one text at a time, because the largest ones take much memory. Other requests wait until their callers give up.
+#[derive(Debug)]
+pub(super) struct Parser(Arc<Semaphore>);
+
+impl Parser {
+    pub(super) fn new() -> Parser {
+        Parser(Arc::new(Semaphore::new(1)))
+    }
+
+    pub(super) async fn parse(&self, request: v1::ParseRequest) -> Result<v1::ParseReply, Status> {
+        if request.name.len() > NAME_BYTES_MAX {
+            return Err(invalid("name", "is too long: write at most 4,096 bytes"));
+        }
+        let turn = Arc::clone(&self.0).acquire_owned().await;
+        let parsed = spawn_blocking(move || {
+            let _turn = turn;
+            reply(request)
+        });
+        parsed.await.map_err(|error| unknown(ErrorCode::Internal, error.to_string()))
+    }
+}
+
+fn reply(request: v1::ParseRequest) -> v1::ParseReply {
+    let (spec, report) = match berth_spec::parse(request.text.as_bytes(), &request.name) {
+        Ok(mut parsed) => {
+            if !parsed.says("tenant") && !request.tenant.is_empty() {
+                parsed.job.tenant = request.tenant;
+            }
+            (Some(job_spec::to_proto(&parsed.job)), parsed.report([]))
+        }
+        Err(report) => (None, report),
+    };
+    v1::ParseReply {
+        spec,
+        report: if report.diagnostics.is_empty() { String::new() } else { report.render(false) },
+        violations: report.diagnostics.into_iter().map(violation).collect(),
+    }
+}
+
+fn violation(found: Diagnostic) -> v1::FieldViolation {
+    let severity = match found.severity {
+        Severity::Error => v1::Severity::Error,
+        Severity::Warning => v1::Severity::Warning,
+    };
+    v1::FieldViolation {
+        path: found.path,
+        code: found.code.to_string(),
+        message: found.message,
+        help: found.help.unwrap_or_default(),
+        severity: severity.into(),
+    }
+}

@@ -1,0 +1,121 @@
+"""Specs, as text or built in Python. The servers check them; `docs/reference.md` explains the fields."""
+
+import json
+import os
+import re
+from collections.abc import Mapping, Sequence
+from datetime import date, timedelta
+from pathlib import Path
+from typing import Any, TypedDict, Unpack
+
+from ._errors import Invalid
+from ._later import Later
+
+Table = Mapping[str, Any]
+Span = str | timedelta
+
+
+class JobFields(TypedDict, total=False):
+    tenant: str
+    priority: int
+    schedule: Table
+    notify: str | Table | Sequence[str | Table]
+    timeout: Span
+    queue_timeout: Span
+    deadline: Span | Table
+    after: Sequence[str] | Table
+    params: Table
+
+
+class SharedFields(TypedDict, total=False):
+    """The fields that the task of a function can have, too."""
+
+    after: Sequence[object]
+    when: str
+    exec: Table
+    docker: Table
+    resources: Table
+    env: Table
+    retry: Table
+    timeout: Span
+    stop_grace: Span
+    network: str
+    on_disconnect: str | Table
+    constraints: str | Sequence[str]
+    volumes: Sequence[str]
+    files: Table
+    distinct: str
+    rights: Table
+    preconditions: str | Table | Sequence[str | Table]
+    postconditions: str | Table | Sequence[str | Table]
+
+
+class TaskFields(SharedFields, total=False):
+    count: int | str | Sequence[str]
+    transfer: Table
+    wait: str | Table | Sequence[str | Table]
+    remote: Table
+    fake: Table
+
+
+class Spec:
+    """The text of a spec, in YAML or JSON. Messages call it `name`."""
+
+    def __init__(self, text: str, name: str = "spec") -> None:
+        self.text, self.name = text, name
+
+    def __repr__(self) -> str:
+        return f"<Spec {self.name}>"
+
+    @staticmethod
+    def read(path: str | os.PathLike[str]) -> "Spec":
+        """Reads a file. `${spec.dir}` becomes its directory, which the nodes must see at the same path."""
+        directory = str(Path(path).resolve().parent)
+        parts = re.split(r"(?<!\$)\$\{spec\.dir\}", Path(path).read_text("utf-8"))
+        if len(parts) > 1 and not re.fullmatch(r"[\w ./+=@~-]+", directory):
+            raise Invalid(
+                f"{directory!r} cannot stand in a spec: use only letters, digits, spaces and ./_-+=@~"
+            )
+        return Spec(directory.join(parts), os.fspath(path))
+
+
+class Job:
+    """A spec that a program builds. Its fields have the same names and forms as in YAML."""
+
+    def __init__(self, name: str, **fields: Unpack[JobFields]) -> None:
+        self.name = name
+        self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
+
+    def __repr__(self) -> str:
+        return f"<Job {self.name}>"
+
+    def add(self, name: str, **fields: Unpack[TaskFields]) -> str:
+        """Adds a task. Returns its name, for the `after` of others."""
+        self._document.setdefault("tasks", []).append({"name": name, **fields})
+        return name
+
+    @property
+    def text(self) -> str:
+        """The spec as JSON, which `berth job apply` takes, too."""
+        return json.dumps(self._document, indent=2, ensure_ascii=False, default=_plain)
+
+
+def as_text(value: object) -> str:
+    """A value as specs and parameters write it."""
+    match value:
+        case bool():
+            return str(value).lower()
+        case timedelta():
+            return f"{value // timedelta(milliseconds=1)}ms"
+        case date():
+            return value.isoformat()
+        case _:
+            return str(value)
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, timedelta | date | Path | Later):
+        return as_text(value)
+    raise Invalid(f"a spec cannot hold {type(value).__name__}: use text, numbers, lists and dicts")

@@ -1,0 +1,122 @@
+"""Three real servers with keys, and an agent, in a temporary directory."""
+
+import itertools
+import json
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import berth
+
+ROOT = Path(__file__).parents[3]
+WITHIN_S = 60
+# An agent without privileges leaves no control groups and no networks behind.
+NOBODY = 65534 if os.geteuid() == 0 else None
+# Below the ports that the kernel gives away, so that a port stays free while its server is down.
+_ports = itertools.count(10_000 + os.getpid() % 9_000)
+
+
+def until(what: str, probe: Callable[[], object]) -> None:
+    end = time.monotonic() + WITHIN_S
+    while not probe():
+        assert time.monotonic() < end, f"waited in vain for {what}"
+        time.sleep(0.05)
+
+
+def free_address() -> str:
+    while True:
+        with suppress(OSError), socket.create_server(("127.0.0.1", port := next(_ports))):
+            return f"127.0.0.1:{port}"
+
+
+def shell(name: str, script: str, **fields: Any) -> berth.Job:
+    """A job with one task, `work`."""
+    job = berth.Job(name)
+    job.add("work", exec={"command": ["sh", "-c", script]}, **fields)
+    return job
+
+
+class Cluster:
+    def __init__(self) -> None:
+        self.dir = Path(tempfile.mkdtemp(prefix="berth-python-"))
+        self.dir.chmod(0o777)
+        # The target folder may be closed to other users.
+        self.program = shutil.copy(Path(os.environ["BERTH_TEST_PROGRAMS"], "berth"), self.dir)
+        self.servers = [free_address() for _ in range(3)]
+        self.socket = f"unix:{self.dir}/0.sock"
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._peers = [free_address() for _ in self.servers]
+        self._env = {"PATH": os.environ["PATH"], "HOME": str(self.dir)}
+
+    def start(self) -> None:
+        self.start_server(self.servers[0])
+        for address in self.servers[1:]:
+            self.start_server(address, BERTH_SERVER_JOIN=self.berth("operator join-token server")["join"])
+        settings = {
+            "BERTH_AGENT_JOIN": self.berth("operator join-token agent")["join"],
+            "BERTH_AGENT_EXECUTORS": "exec,fake",
+            "BERTH_AGENT_CPU": "16",
+            "BERTH_AGENT_MEMORY": "64Gi",
+            "BERTH_POLICY_NO_SANDBOX": "true",
+            "BERTH_POLICY_HOST_NETWORK": "true",
+            "BERTH_POLICY_WRITABLE_PATHS": str(self.dir),
+        }
+        self._start("agent", f"agent --name node --data-dir {self.dir}/node", settings, NOBODY)
+        until("the node", lambda: self.berth("node list")["nodes"])
+        self.berth("tenant apply acme")
+        self.token: str = self.berth("token create acme/ann --role submitter")["token"]
+
+    def start_server(self, address: str, **env: str) -> None:
+        number = self.servers.index(address)
+        ports = f"--listen {address} --peer-listen {self._peers[number]} --page-listen 127.0.0.1:0"
+        self._start(address, f"server {ports} --data-dir {number} --socket {self.dir}/{number}.sock", env)
+
+    def _start(self, name: str, line: str, env: dict[str, str], user: int | None = None) -> None:
+        command, log = [self.program, *line.split(), "--metrics-listen=127.0.0.1:0"], self.dir / f"{name}.log"
+        with log.open("w") as file:
+            self.processes[name] = process = subprocess.Popen(
+                command, cwd=self.dir, env=self._env | env, stdout=file, stderr=file, user=user, group=user
+            )
+        until(name, lambda: " is up" in log.read_text() or process.poll() is not None)
+        assert process.poll() is None, log.read_text()
+
+    def berth(self, line: str) -> Any:
+        """Runs a command as the operator of the first server, and returns its JSON."""
+        command = [self.program, *line.split(), "--server", self.socket, "-o", "json"]
+        return json.loads(subprocess.check_output(command, env=self._env))
+
+    def leader_first(self) -> list[str]:
+        """The addresses of the servers, as soon as the cluster can lose one."""
+        members: list[dict[str, Any]] = []
+
+        def all_vote() -> bool:
+            members[:] = sorted(
+                self.berth("operator members")["members"], key=lambda member: member["role"] != "leader"
+            )
+            return [member["role"] for member in members] == ["leader", "voter", "voter"]
+
+        until("three members", all_vote)
+        return [member["client_address"].removeprefix("http://") for member in members]
+
+    def gate(self, name: str) -> str:
+        """A command for tasks: it waits until the test opens the gate, or is over."""
+        return f"while [ -d {self.dir} -a ! -e {self.dir / name} ]; do sleep 0.1; done"
+
+    def open(self, name: str) -> None:
+        (self.dir / name).touch()
+
+    def kill(self, name: str) -> None:
+        self.processes[name].kill()
+        self.processes.pop(name).wait()
+
+    def stop(self) -> None:
+        for name in list(self.processes):
+            self.kill(name)
+        shutil.rmtree(self.dir, ignore_errors=True)

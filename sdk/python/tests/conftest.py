@@ -1,0 +1,35 @@
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+
+import berth
+
+collect_ignore = [] if "BERTH_TEST_LONG" in os.environ else ["test_airflow.py"]
+
+
+@pytest.fixture(autouse=True)
+def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Keeps the tests away from the clusters of whoever runs them."""
+    for name in ["SERVER", "TOKEN", "CONTEXT", "TENANT"]:
+        monkeypatch.delenv(f"BERTH_{name}", raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+
+
+@pytest.fixture(scope="session")
+def cluster() -> Iterator[Cluster]:
+    cluster = Cluster()
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[berth.Client]:
+    with berth.Client(cluster.servers, token=cluster.token, timeout=60) as client:
+        yield client

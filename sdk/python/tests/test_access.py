@@ -1,0 +1,75 @@
+import asyncio
+import ssl
+import subprocess
+from pathlib import Path
+
+import pytest
+from blake3 import blake3
+from cluster import Cluster, shell
+
+import berth
+from berth._config import Config, find
+
+
+def test_the_context_of_the_command_line_is_used_for_its_own_servers(cluster: Cluster) -> None:
+    login = [cluster.program, "login", "--server", ",".join(cluster.servers)]
+    subprocess.run(login, input=cluster.token, text=True, check=True)
+    assert berth.Client().apply(shell("context", "true")).job == "acme/context"
+    for context in [None, "default"]:
+        assert find("other:1", None, context) == Config(["other:1"], None)
+    with pytest.raises(berth.ConfigError, match="no context `absent`"):
+        berth.Client(context="absent")
+
+
+def test_each_socket_needs_no_token_and_the_port_does(cluster: Cluster) -> None:
+    for socket in cluster.dir.glob("*.sock"):
+        client = berth.Client(f"unix:{socket}")
+        run = client.run(shell("local", "echo here"))
+        assert (run.tenant, [line.text for line in client.logs(run)]) == ("default", ["here"])
+    for token in [None, "berth_guessed." + cluster.token.split(".")[1]]:
+        with pytest.raises(berth.Denied):
+            berth.Client(cluster.servers, token=token).start("local")
+
+
+@pytest.mark.parametrize(
+    ("server", "token", "message"),
+    [
+        ("host", None, "HOST:7070"),
+        ("https://host:1", None, "HOST:7070"),
+        ("host:1", "berth_secret.12", "damaged"),
+        ("host:1", "berth_secret", "encrypt"),
+    ],
+)
+def test_wrong_settings_are_refused_at_once(server: str, token: str | None, message: str) -> None:
+    with pytest.raises(berth.ConfigError, match=message) as raised:
+        berth.Client(server, token=token)
+    assert "secret" not in str(raised.value)
+
+
+def test_a_server_of_another_cluster_is_not_trusted(cluster: Cluster) -> None:
+    token = f"{cluster.token.split('.')[0]}.{'0' * 32}"
+    with pytest.raises(berth.Unavailable, match="no server of the cluster"):
+        berth.Client(cluster.servers, token=token, timeout=2).get("0")
+
+
+def test_a_copy_of_the_authoritys_certificate_makes_no_server(tmp_path: Path) -> None:
+    def certificate(name: str) -> str:
+        line = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -keyout {tmp_path}/key"
+        return subprocess.check_output([*line.split(), "-addext", f"subjectAltName=DNS:{name}"], text=True)
+
+    authority = certificate("authority")
+    (tmp_path / "chain").write_text(certificate("server.berth.internal") + authority)
+    impostor = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    impostor.load_cert_chain(tmp_path / "chain", tmp_path / "key")
+    token = f"berth_secret.{blake3(ssl.PEM_cert_to_DER_cert(authority)).hexdigest(16)}"
+
+    async def ask() -> None:
+        server = await asyncio.get_running_loop().create_server(
+            asyncio.Protocol, "127.0.0.1", 0, ssl=impostor
+        )
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with server, berth.AsyncClient(address, token=token, timeout=2) as client:
+            await client.get("0")
+
+    with pytest.raises(berth.Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        asyncio.run(ask())

@@ -1,0 +1,95 @@
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from datetime import UTC, date, datetime
+from typing import Any
+
+import pytest
+
+import berth
+
+HOSTILE = "a b\n'\"\\ ü 🙂 ${run.id}"
+
+
+@berth.task()
+def same(value: Any) -> Any:
+    return value
+
+
+@berth.task()
+def times(number: int, factor: int = 2) -> int:
+    return number * factor
+
+
+def test_values_keep_their_types_and_never_become_code(client: berth.Client) -> None:
+    @berth.task(exec={"command": ["env", "GREETING=hello", "python3"]})
+    def show(day: date, **others: object) -> list[object]:
+        import os
+
+        berth.progress(42, 100, "showing", unit="rows")
+        return [day.year, others, berth.params["size"], os.environ["GREETING"], "${as written}"]
+
+    @berth.job()
+    def values(text: str, day: date = berth.RUN_DATE, size: int = 3, dry: bool = False) -> None:
+        show(day, nested={"a": [same(text), size, dry, None]}, path=f"/in/{day}/${{job.name}}")
+
+    run = client.wait(client.start(values, {"text": HOSTILE}, as_of=datetime(2025, 3, 1, tzinfo=UTC)))
+    others = {"nested": {"a": [HOSTILE, 3, False, None]}, "path": "/in/2025-03-01/values"}
+    assert client.result(run, "show") == [2025, others, "3", "hello", "${as written}"]
+    said = client.tasks(run, "show")[0].view.attempts[0].progress
+    assert (said.done, said.total, said.note, said.unit) == (42, 100, "showing", "rows")
+    assert list(client.logs(run)) == []
+
+
+@pytest.mark.parametrize("values", [[], [1], ["a b", [2]]])
+def test_map_makes_one_task_for_each_value(client: berth.Client, values: list[Any]) -> None:
+    @berth.job()
+    def fan() -> None:
+        same([times.map(times.map(same(values)), factor=3), times.map(range(2))])
+
+    run, expected = client.run(fan), [value * 6 for value in values]
+    assert client.result(run, "times-2") == expected
+    assert client.result(run, "same-2") == [expected, [0, 2]]
+
+
+def test_a_result_that_cannot_travel_fails_its_task(client: berth.Client) -> None:
+    @berth.task()
+    def odd() -> set[int]:
+        return {1}
+
+    run = client.start(berth.job("odd")(lambda: [odd(), same.map(same("text"))]))
+    log = "\n".join(map(str, client.logs(run, follow=True)))
+    assert "odd | results travel as JSON" in log and "same | `map` needs a list" in log
+    with pytest.raises(berth.NotFound):
+        client.result(run, "odd")
+
+
+@pytest.mark.parametrize("use", [bool, list, str, lambda x: x == 1, lambda x: x["a"], lambda x: x.upper()])
+def test_a_job_cannot_look_at_a_result(use: Callable[[Any], object]) -> None:
+    with pytest.raises(berth.GraphError, match="the result of `same` is known only when the job runs"):
+        berth.job()(lambda: use(same(1)))
+
+
+def test_a_task_cannot_use_what_stays_here() -> None:
+    max = 3
+
+    @berth.task()
+    def leaky(text: str = HOSTILE) -> list[str]:
+        return [json.dumps(max) for _ in text]
+
+    with pytest.raises(berth.GraphError, match="uses HOSTILE, json, max from outside"):
+        berth.job()(lambda: leaky())
+    with pytest.raises(berth.GraphError, match="cannot take set"):
+        berth.job()(lambda: same({1}))
+
+
+def test_outside_of_a_job_a_task_is_a_function() -> None:
+    assert (times(2), times.map([1, 2], factor=3)) == (4, [3, 6])
+
+
+def test_the_helpers_of_tasks_load_nothing_heavy() -> None:
+    code = "import berth, sys; berth.output(a=[1, 2]); print({'asyncio', 'grpclib'} & set(sys.modules))"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "a=1\na=2\nset()\n"
+    with pytest.raises(ValueError, match="line break"):
+        berth.output(a="1\nb=2")

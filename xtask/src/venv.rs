@@ -1,0 +1,44 @@
+//! Virtual environments of Python, below the target folder.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::command::{command, quiet};
+use crate::machine::{Machine, Missing};
+use crate::workspace;
+
+#[derive(Debug)]
+pub(crate) struct Venv(PathBuf);
+
+impl Venv {
+    pub(crate) fn ready(machine: Machine) -> Result<Result<(), Missing>> {
+        match quiet(&mut command("python3", &["-c", "import ensurepip, tomllib"])) {
+            Ok(_) => Ok(Ok(())),
+            Err(_) => machine.lacks("Python 3.11 or later with venv", &["python3", "python3-venv"]),
+        }
+    }
+
+    /// Makes the environment unless it is there.
+    pub(crate) fn named(name: &str) -> Result<Venv> {
+        let venv = Venv(workspace::target().join("python").join(name));
+        if quiet(&mut venv.command("pip", &["--version"])).is_err() {
+            quiet(command("python3", &["-m", "venv", "--clear"]).arg(&venv.0))?;
+        }
+        Ok(venv)
+    }
+
+    /// The folder of its programs.
+    pub(crate) fn programs(&self) -> PathBuf {
+        self.0.join("bin")
+    }
+
+    pub(crate) fn command(&self, program: &str, arguments: &[&str]) -> Command {
+        command(&self.programs().join(program).to_string_lossy(), arguments)
+    }
+
+    pub(crate) fn install(&self, arguments: &[&str]) -> Result<()> {
+        quiet(self.command("pip", &["install", "--no-compile"]).args(arguments)).map(drop)
+    }
+}
