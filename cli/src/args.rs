@@ -55,7 +55,7 @@ pub(crate) enum Command {
     /// Preview schedules
     #[command(subcommand)]
     Schedule(schedule::Schedule),
-    /// Make specs from a crontab
+    /// Make specs from a crontab, or from jobs of Chronos, Slurm or Nomad
     #[command(subcommand)]
     Import(import::Import),
     /// Copy files between this machine and stores, without a server
@@ -129,6 +129,19 @@ mod tests {
             let command = command.replace(" RUN", " 1z");
             if let Err(error) = Cli::try_parse_from(words(&command)) {
                 panic!("{command}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_commands_and_fields_for_those_who_come_from_others_exist() {
+        let rows = include_str!("../../docs/coming-from.md").lines().filter(|line| line.starts_with("| "));
+        let ours = rows.filter_map(|row| row.split(" | ").nth(1));
+        for code in ours.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
+            if code.starts_with("berth ") {
+                assert!(Cli::try_parse_from(words(&code.replace(" RUN", " 1z"))).is_ok(), "{code}");
+            } else if !code.contains([' ', '$']) {
+                assert!(berth_spec::field_paths().iter().any(|path| path == code), "{code}");
             }
         }
     }

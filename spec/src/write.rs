@@ -14,7 +14,7 @@ use berth_core::resources::{CPU, MEMORY};
 use berth_core::template::Template;
 use berth_core::time::Millis;
 
-use crate::quote::quoted;
+use crate::quote::{escape, quoted};
 use crate::shape::document::API_VERSION;
 
 pub use schedule::schedule_fields;
@@ -69,6 +69,8 @@ pub fn to_yaml(job: &JobSpec) -> String {
     for task in &job.tasks {
         for (place, (field, value)) in task_fields(job, task).into_iter().enumerate() {
             let mark = if place == 0 { "-" } else { " " };
+            let value =
+                if field == "files" { task.files.iter().map(file_for_people).collect() } else { value };
             // The variables of `env` have lines of their own.
             let space = if value.starts_with('\n') { "" } else { " " };
             line(2, &format!("{mark} {field}:{space}{value}"));
@@ -142,6 +144,21 @@ fn file(file: &TaskFile) -> String {
         }
     };
     format!("\n      {}: {{ {content}, executable: {} }}", quoted(&file.path), file.executable)
+}
+
+/// A script keeps its lines, if a block of YAML gives the same text back.
+fn file_for_people(task_file: &TaskFile) -> String {
+    let TaskFile { path, executable, content: FileContent::Text(text) } = task_file else {
+        return file(task_file);
+    };
+    let text = text.to_string();
+    let is_plain = text.split(['\n', '\t']).all(|part| escape(part) == part);
+    if !is_plain || text.strip_suffix('\n') != Some(text.trim()) || !text.trim().contains('\n') {
+        return file(task_file);
+    }
+    let indented = |line: &str| if line.is_empty() { "\n".to_owned() } else { format!("\n          {line}") };
+    let lines: String = text.lines().map(indented).collect();
+    format!("\n      {}:\n        executable: {executable}\n        text: |{lines}", quoted(path))
 }
 
 fn rights(rights: &Rights) -> String {

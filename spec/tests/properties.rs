@@ -590,3 +590,16 @@ fn what_a_cluster_finds_stands_at_its_place_in_the_text() {
     assert_eq!(parsed.task_path("nobody", ""), None);
     insta::assert_snapshot!("added_by_the_cluster", parsed.report([found]).render(false));
 }
+
+#[test]
+fn the_lines_of_a_file_read_back() {
+    let lines = ["a: 'ü'", "", " ", "\tb ", "  # c", "---"];
+    for place in 0..lines.len().pow(3) {
+        let line = |digit| lines[place / lines.len().pow(digit) % lines.len()];
+        let text = format!("{}\n{}\n{}\n", line(0), line(1), line(2));
+        let task = serde_json::json!({ "name": "a", "exec": { "command": ["a"] }, "files": { "a": text } });
+        let spec = format!("apiVersion: berth/v1\nkind: Job\nname: a\ntasks: [{task}]");
+        let job = parse(spec.as_bytes(), "first").unwrap().job;
+        assert_eq!(parse(to_yaml(&job).as_bytes(), "written").unwrap().job, job);
+    }
+}

@@ -1,287 +1,76 @@
-//! `berth import crontab`
+//! `berth import`: makes specs of the jobs of other schedulers, and lists what could not be carried over.
 
-mod crontab;
+mod draft;
+mod fields;
+mod files;
 mod job_name;
+mod outcome;
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+mod chronos;
+mod crontab;
+mod nomad;
+mod slurm;
+#[cfg(test)]
+mod tests;
 
-use berth_client::JobSpec;
-use berth_spec::{Report, escape};
-use clap::{Args, Subcommand};
-use jiff::tz::TimeZone;
-use serde_json::{Value, json};
+use std::path::Path;
 
-use crate::contexts::DEFAULT_TENANT;
+use clap::Subcommand;
+
+use self::crontab::Crontab;
+use self::draft::Draft;
+use self::files::Files;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::spec_file::{STDIN, cannot_read};
-use crate::table::Table;
-use crate::verb::schedule::refused;
-
-use crontab::{Contents, Entry, LeftOut};
-
-/// The longest crontab, in bytes.
-const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Import {
     /// Write a spec for each job of a crontab, and list what could not be carried over
     Crontab(Crontab),
+    #[command(flatten)]
+    Jobs(Jobs),
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Crontab {
-    /// The crontab; - reads standard input
-    file: String,
-    /// The owner of the jobs
-    #[arg(long, env = "BERTH_TENANT", default_value = DEFAULT_TENANT)]
-    tenant: String,
-    /// The directory for the specs
-    #[arg(long, default_value = ".", value_name = "DIR")]
-    dir: PathBuf,
-    /// The time zone of the crontab, such as Europe/Berlin [default: that of this machine]
-    #[arg(long, value_name = "ZONE")]
-    timezone: Option<String>,
-    /// Begin the name of each job with this, such as cron-, so that none replaces a job that is there
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
-    prefix: String,
-    /// A user stands before each command; usually this is detected
-    #[arg(long)]
-    user_column: bool,
-}
-
-/// The spec of a line.
-#[derive(Debug)]
-struct Spec {
-    entry: Entry,
-    job: JobSpec,
+/// Files whose jobs have names and settings of their own.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Jobs {
+    /// Write a spec for each job in a JSON file of Chronos, and list what could not be carried over
+    Chronos(Files),
+    /// Write a spec for a batch script of Slurm, and list what could not be carried over
+    Slurm(Files),
+    /// Write a spec for a batch job of Nomad in JSON, and list what could not be carried over
+    Nomad(Files),
 }
 
 impl Import {
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let Import::Crontab(crontab) = self;
-        let text = read(&crontab.file)?;
-        let (specs, left_out) = crontab.specs(&text, &crontab.zone()?);
-        crontab.write(&specs)?;
-        session.output.data(|| crontab.table(&specs, &left_out), || crontab.json(&specs, &left_out))?;
-        session.output.say(match specs.as_slice() {
-            [] => "no spec was written",
-            _ => "`berth job apply FILE` registers a job; remove its line from the crontab then",
-        });
-        Ok(Exit::Ok)
-    }
-}
-
-impl Crontab {
-    /// The time zone of lines for which the crontab names none.
-    fn zone(&self) -> Result<String, Failure> {
-        let of_machine = || TimeZone::try_system().ok()?.iana_name().map(str::to_owned);
-        let name = self.timezone.clone().or_else(of_machine).ok_or_else(|| {
-            Failure::usage("the time zone of this machine is not known")
-                .help("give that of the crontab, such as --timezone Europe/Berlin")
-        })?;
-        berth_calendar::time_zone(&name).map_err(|mistake| refused(vec![mistake]))?;
-        Ok(name)
-    }
-
-    /// Makes a spec of each line for which that is possible.
-    fn specs(&self, text: &str, zone: &str) -> (Vec<Spec>, Vec<LeftOut>) {
-        let path = Path::new(&self.file);
-        let is_of_system =
-            path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
-        let has_users = self.user_column || is_of_system || crontab::names_root(text);
-        let Contents { entries, mut left_out } = crontab::read(text, has_users);
-        let mut specs = Vec::new();
-        let mut names = BTreeSet::new();
-        for entry in entries {
-            let name = self.prefix.clone() + &job_name::choose(&entry.command, entry.line, &names);
-            match job(&entry, &name, &self.tenant, zone) {
-                Ok(job) => {
-                    names.insert(name[self.prefix.len()..].to_owned());
-                    specs.push(Spec { entry, job });
-                }
-                Err(report) => {
-                    left_out.push(LeftOut { line: entry.line, what: entry.text, why: reason(&report) });
-                }
+        match self {
+            Import::Crontab(crontab) => crontab.run(session),
+            Import::Jobs(jobs) => {
+                let files = jobs.files();
+                outcome::write(&outcome::check(jobs.drafts(&files.read()?)?, files), files, session)
             }
         }
-        left_out.sort_by_key(|left| left.line);
-        (specs, left_out)
+    }
+}
+
+impl Jobs {
+    fn files(&self) -> &Files {
+        let (Jobs::Chronos(files) | Jobs::Slurm(files) | Jobs::Nomad(files)) = self;
+        files
     }
 
-    fn path(&self, spec: &Spec) -> PathBuf {
-        self.dir.join(format!("{}.yaml", spec.job.name))
-    }
-
-    /// Writes the specs to new files.
-    fn write(&self, specs: &[Spec]) -> Result<(), Failure> {
-        if let Some(path) = specs.iter().map(|spec| self.path(spec)).find(|path| path.exists()) {
-            let message = format!("`{}` exists; nothing was written", path.display());
-            return Err(Failure::new(Exit::Other, None, message).help("choose another directory with --dir"));
-        }
-        let cannot = |path: &Path, error: io::Error| {
-            Failure::new(Exit::Other, None, format!("cannot write `{}`: {error}", path.display()))
+    fn drafts(&self, text: &str) -> Result<Vec<Draft>, Failure> {
+        let Files { file, prefix, .. } = self.files();
+        let stem = Path::new(file).file_stem().unwrap_or_default().to_string_lossy();
+        let (drafts, help) = match self {
+            Jobs::Chronos(_) => (chronos::read(text, prefix), "give one job, or the list at /scheduler/jobs"),
+            Jobs::Slurm(_) => (slurm::read(text, &stem), "give a script of one job that `sbatch` takes"),
+            Jobs::Nomad(_) => (nomad::read(text), "nomad job run -output JOB.hcl | berth import nomad -"),
         };
-        std::fs::create_dir_all(&self.dir).map_err(|error| cannot(&self.dir, error))?;
-        for spec in specs {
-            let path = self.path(spec);
-            let written = File::create_new(&path).and_then(|mut file| file.write_all(spec.text().as_bytes()));
-            written.map_err(|error| cannot(&path, error))?;
-        }
-        Ok(())
-    }
-
-    fn table(&self, specs: &[Spec], left_out: &[LeftOut]) -> String {
-        let mut table = Table::new(["LINE", "SPEC", "STARTS"]).right([0]);
-        for spec in specs {
-            let when = spec.job.schedule.as_ref().map(|schedule| schedule.when.to_string());
-            let path = self.path(spec).display().to_string();
-            table.row([spec.entry.line.to_string(), path, when.unwrap_or_default()]);
-        }
-        let mut text = if specs.is_empty() { String::new() } else { table.render() };
-        if !left_out.is_empty() {
-            text.push_str("not carried over:\n");
-        }
-        for LeftOut { line, what, why } in left_out {
-            text.push_str(&format!("  line {line}: {}\n    {}\n", escape(what), escape(why)));
-        }
-        text
-    }
-
-    fn json(&self, specs: &[Spec], left_out: &[LeftOut]) -> Value {
-        let spec = |spec: &Spec| {
-            json!({
-                "line": spec.entry.line,
-                "tenant": spec.job.tenant,
-                "job": spec.job.name,
-                "file": self.path(spec).display().to_string(),
-            })
-        };
-        let left = |left: &LeftOut| json!({ "line": left.line, "what": left.what, "why": left.why });
-        json!({
-            "specs": specs.iter().map(spec).collect::<Vec<Value>>(),
-            "not_carried_over": left_out.iter().map(left).collect::<Vec<Value>>(),
+        drafts.map_err(|why| {
+            Failure::new(Exit::InvalidSpec, None, format!("cannot import `{file}`: {why}")).help(help)
         })
-    }
-}
-
-impl Spec {
-    fn text(&self) -> String {
-        let Entry { line, text, .. } = &self.entry;
-        format!("# Line {line} of a crontab: {}\n{}", escape(text), berth_spec::to_yaml(&self.job))
-    }
-}
-
-fn read(file: &str) -> Result<String, Failure> {
-    let cannot = |error: io::Error| cannot_read(file, &error);
-    let source: Box<dyn Read> =
-        if file == STDIN { Box::new(io::stdin()) } else { Box::new(File::open(file).map_err(cannot)?) };
-    let mut bytes = Vec::new();
-    source.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(cannot)?;
-    if bytes.len() > BYTES_MAX {
-        let message = format!("`{file}` has more than {BYTES_MAX} bytes");
-        return Err(Failure::new(Exit::Other, None, message).help("split it into several files"));
-    }
-    String::from_utf8(bytes).map_err(|_| {
-        let message = format!("`{file}` is not a text in UTF-8");
-        Failure::new(Exit::Other, None, message).help("convert it: `iconv -f latin1 -t utf-8`")
-    })
-}
-
-/// Makes a job that does what cron does: runs can overlap, and instants that passed while no server was up are
-/// skipped.
-fn job(entry: &Entry, name: &str, tenant: &str, zone: &str) -> Result<JobSpec, Report> {
-    let Entry { cron, timezone, shell, command, .. } = entry;
-    let timezone = timezone.as_deref().unwrap_or(zone);
-    // In a spec, `${` begins a variable of Berth.
-    let [shell, command] = [shell, command].map(|text| text.replace("${", "$${"));
-    let spec = json!({
-        "apiVersion": berth_spec::API_VERSION,
-        "kind": "Job",
-        "name": name,
-        "tenant": tenant,
-        "schedule": { "cron": cron, "timezone": timezone, "overlap": "allow_all", "catch_up": "skip" },
-        "tasks": [{ "name": name, "exec": { "command": [shell, "-c", command] } }],
-    });
-    berth_spec::parse(spec.to_string().as_bytes(), name).map(|parsed| parsed.job)
-}
-
-/// The first mistake of a spec, and a way out.
-fn reason(report: &Report) -> String {
-    let first = report.diagnostics.first();
-    let parts = first.map(|first| [Some(first.message.clone()), first.help.clone()]);
-    parts.into_iter().flatten().flatten().collect::<Vec<String>>().join("; ")
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::args::{Cli, Command};
-
-    const TEXT: &str = "\
-MAILTO=ops
-0 2 * * * /usr/local/bin/backup.sh \"${HOME}\" $(date +\\%F)
-0 3 */2 * 1 sweep
-0 25 * * * sweep
-";
-
-    fn importer(dir: &Path) -> Crontab {
-        let arguments = ["berth", "import", "crontab", "-", "--tenant", "acme", "--dir"].map(Into::into);
-        match Cli::parse_from(arguments.into_iter().chain([dir.as_os_str().to_owned()])).command {
-            Command::Import(Import::Crontab(crontab)) => crontab,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn a_line_becomes_a_spec_or_is_listed_with_the_reason() {
-        let importer = importer(Path::new("jobs"));
-        let (specs, left_out) = importer.specs(TEXT, "Europe/Berlin");
-        insta::assert_snapshot!(specs[0].text(), @r#"
-        # Line 2 of a crontab: 0 2 * * * /usr/local/bin/backup.sh "${HOME}" $(date +\%F)
-        apiVersion: berth/v1
-        kind: Job
-        name: "backup"
-        tenant: "acme"
-        priority: 50
-        schedule: { cron: "0 2 * * *", timezone: "Europe/Berlin", overlap: allow_all, catch_up: skip }
-        tasks:
-          - name: "backup"
-            exec: { command: ["/bin/sh", "-c", "/usr/local/bin/backup.sh \"$${HOME}\" $(date +%F)"] }
-            resources: { cpu: 100m, memory: 256Mi }
-            stop_grace: 10s
-        "#);
-        insta::assert_snapshot!(importer.table(&specs, &left_out), @r"
-        LINE  SPEC              STARTS
-           2  jobs/backup.yaml  cron 0 2 * * * in Europe/Berlin
-           3  jobs/sweep.yaml   cron 0 3 */2 * +1 in Europe/Berlin
-        not carried over:
-          line 1: MAILTO
-            messages about jobs go to channels: write `notify: CHANNEL` in the specs
-          line 4: 0 25 * * * sweep
-            the hour `25` cannot be understood; it can be 0 to 23; also `*`, lists such as `1,2`, ranges such as `1-5`, and steps such as `*/5`
-        ");
-    }
-
-    #[test]
-    fn an_import_writes_specs_that_read_back_and_replaces_no_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let importer = importer(&dir.path().join("new"));
-        let (specs, _) = importer.specs(TEXT, "UTC");
-        importer.write(&specs).unwrap();
-        for spec in &specs {
-            let text = std::fs::read(importer.path(spec)).unwrap();
-            assert_eq!(berth_spec::parse(&text, "written").unwrap().job, spec.job);
-        }
-        std::fs::remove_file(importer.path(&specs[0])).unwrap();
-        let text = importer.write(&specs).unwrap_err().render(false);
-        assert!(text.contains("sweep.yaml` exists; nothing was written"), "{text}");
-        assert!(!importer.path(&specs[0]).exists());
     }
 }

@@ -90,7 +90,7 @@ fn metrics(greeting: &str) -> Result<Vec<SocketAddr>> {
 }
 
 /// `berth dev` for a user without rights, who can read nothing of the repository.
-fn dev_of_nobody(cluster: &mut Cluster, name: &str) -> Result<(PathBuf, Command)> {
+pub(crate) fn dev_of_nobody(cluster: &mut Cluster, name: &str) -> Result<(PathBuf, Command)> {
     let place = cluster.directory(name)?;
     for path in [cluster.path(), &place] {
         fs::set_permissions(path, Permissions::from_mode(0o777))?;

@@ -1,207 +1,213 @@
-//! Reads a crontab as cron does.
+//! `berth import crontab`
+
+mod lines;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-/// What a crontab says.
-#[derive(Debug, Default)]
-pub(super) struct Contents {
-    pub(super) entries: Vec<Entry>,
-    pub(super) left_out: Vec<LeftOut>,
+use berth_client::JobSpec;
+use berth_spec::escape;
+use clap::Args;
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+
+use self::lines::{Contents, Entry, LeftOut};
+use super::draft::literal;
+use super::files::Files;
+use super::job_name;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::table::Table;
+use crate::verb::schedule::refused;
+
+#[derive(Debug, Args)]
+pub(crate) struct Crontab {
+    #[command(flatten)]
+    files: Files,
+    /// The time zone of the crontab, such as Europe/Berlin [default: that of this machine]
+    #[arg(long, value_name = "ZONE")]
+    timezone: Option<String>,
+    /// A user stands before each command; usually this is detected
+    #[arg(long)]
+    user_column: bool,
 }
 
-/// A line with a command.
+/// The spec of a line.
 #[derive(Debug)]
-pub(super) struct Entry {
-    /// The number of the line, from 1.
-    pub(super) line: usize,
-    /// The line as it is written.
-    pub(super) text: String,
-    /// The time, as a cron expression that means the same in a spec.
-    pub(super) cron: String,
-    /// The time zone that the crontab names for this line.
-    pub(super) timezone: Option<String>,
-    pub(super) shell: String,
-    pub(super) command: String,
+struct Spec {
+    entry: Entry,
+    job: JobSpec,
 }
 
-/// Something in a crontab that specs do not have.
-#[derive(Debug)]
-pub(super) struct LeftOut {
-    /// The number of the line, from 1.
-    pub(super) line: usize,
-    pub(super) what: String,
-    /// The reason, and a way out.
-    pub(super) why: String,
-}
+impl Crontab {
+    pub(super) fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let (specs, left_out) = self.specs(&self.files.read()?, &self.zone()?);
+        self.write(&specs)?;
+        session.output.data(|| self.table(&specs, &left_out), || self.json(&specs, &left_out))?;
+        session.output.say(match specs.as_slice() {
+            [] => "no spec was written",
+            _ => "`berth job apply FILE` registers a job; remove its line from the crontab then",
+        });
+        Ok(Exit::Ok)
+    }
 
-const MAIL: &str = "messages about jobs go to channels: write `notify: CHANNEL` in the specs";
-const VARIABLE: &str =
-    "the value may be a secret, and many people can read a spec: write what a task needs in its `env`";
-const USER: &str = "tasks run as the user of their agent: check that this user can and may run the commands";
-const REBOOT: &str = "no schedule follows the start of a machine: use a service of its init system";
-const INPUT: &str = "cron passes the text after `%` to the command as input, and tasks have no input: write \
-`printf '%s\\n' TEXT | COMMAND` in a spec, or `\\%` in the crontab if a plain `%` is meant";
-const UNCLEAR: &str = "a line needs five fields or a word such as `@daily` for the time, and then a command";
+    /// The time zone of lines for which the crontab names none.
+    fn zone(&self) -> Result<String, Failure> {
+        let of_machine = || TimeZone::try_system().ok()?.iana_name().map(str::to_owned);
+        let name = self.timezone.clone().or_else(of_machine).ok_or_else(|| {
+            Failure::usage("the time zone of this machine is not known")
+                .help("give that of the crontab, such as --timezone Europe/Berlin")
+        })?;
+        berth_calendar::time_zone(&name).map_err(|mistake| refused(vec![mistake]))?;
+        Ok(name)
+    }
 
-/// Reads the lines. With `has_users`, a user stands before each command.
-pub(super) fn read(text: &str, has_users: bool) -> Contents {
-    let mut contents = Contents::default();
-    let mut shell = "/bin/sh";
-    let mut timezone = None;
-    let mut users = BTreeSet::new();
-    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
-        if text.is_empty() || text.starts_with('#') {
-            continue;
-        }
-        let mut leave_out = |what: &str, why: &str| {
-            contents.left_out.push(LeftOut { line, what: what.to_owned(), why: why.to_owned() });
-        };
-        match variable(text) {
-            Some(("SHELL", value)) => shell = value,
-            Some(("CRON_TZ", value)) => timezone = Some(value).filter(|value| !value.is_empty()),
-            Some((name @ "MAILTO", _)) => leave_out(name, MAIL),
-            Some((name, _)) => leave_out(name, VARIABLE),
-            None => {
-                let Some((cron, user, command)) = split(text, has_users) else {
-                    leave_out(text, UNCLEAR);
-                    continue;
-                };
-                if cron == "@reboot" {
-                    leave_out(text, REBOOT);
-                    continue;
+    /// Makes a spec of each line for which that is possible.
+    fn specs(&self, text: &str, zone: &str) -> (Vec<Spec>, Vec<LeftOut>) {
+        let path = Path::new(&self.files.file);
+        let is_of_system =
+            path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
+        let has_users = self.user_column || is_of_system || lines::names_root(text);
+        let Contents { entries, mut left_out } = lines::read(text, has_users);
+        let mut specs = Vec::new();
+        let mut names = BTreeSet::new();
+        for entry in entries {
+            let name = job_name::choose(&entry.command, entry.line, &names);
+            match self.files.spec(&name, fields(&entry, &format!("{}{name}", self.files.prefix), zone)) {
+                Ok(parsed) => {
+                    names.insert(name);
+                    specs.push(Spec { entry, job: parsed.job });
                 }
-                let Some(command) = without_input(command) else {
-                    leave_out(text, INPUT);
-                    continue;
-                };
-                if let Some(user) = user.filter(|user| users.insert(*user)) {
-                    leave_out(&format!("user {user}"), USER);
-                }
-                contents.entries.push(Entry {
-                    line,
-                    text: text.to_owned(),
-                    cron,
-                    timezone: timezone.map(str::to_owned),
-                    shell: shell.to_owned(),
-                    command,
-                });
+                Err(why) => left_out.push(LeftOut { line: entry.line, what: entry.text, why }),
             }
         }
+        left_out.sort_by_key(|left| left.line);
+        (specs, left_out)
     }
-    contents
-}
 
-/// True if a user stands before the commands. Crontabs of the system name `root`, which is no command.
-pub(super) fn names_root(text: &str) -> bool {
-    text.lines().filter_map(|line| split(line.trim(), true)).any(|(_, user, _)| user == Some("root"))
-}
+    fn write(&self, specs: &[Spec]) -> Result<(), Failure> {
+        self.files.write(specs.iter().map(|spec| (&spec.job, spec.text())))
+    }
 
-/// The name and value of a line that sets a variable.
-fn variable(text: &str) -> Option<(&str, &str)> {
-    let (name, value) = text.split_once('=')?;
-    let name = unquoted(name.trim());
-    (!name.contains(char::is_whitespace)).then(|| (name, unquoted(value.trim())))
-}
-
-fn unquoted(text: &str) -> &str {
-    let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or_else(|| inside('\'')).unwrap_or(text)
-}
-
-/// Splits a line into time, user and command.
-fn split(text: &str, has_user: bool) -> Option<(String, Option<&str>, &str)> {
-    let (cron, rest) = if text.starts_with('@') {
-        let (word, rest) = split_word(text)?;
-        (word.to_owned(), rest)
-    } else {
-        let mut fields = [""; 5];
-        let mut rest = text;
-        for field in &mut fields {
-            (*field, rest) = split_word(rest)?;
+    fn table(&self, specs: &[Spec], left_out: &[LeftOut]) -> String {
+        let mut table = Table::new(["LINE", "SPEC", "STARTS"]).right([0]);
+        for spec in specs {
+            let when = spec.job.schedule.as_ref().map(|schedule| schedule.when.to_string());
+            let path = self.files.path(&spec.job).display().to_string();
+            table.row([spec.entry.line.to_string(), path, when.unwrap_or_default()]);
         }
-        (expression(fields), rest)
-    };
-    if !has_user {
-        return Some((cron, None, rest));
+        let mut text = if specs.is_empty() { String::new() } else { table.render() };
+        if !left_out.is_empty() {
+            text.push_str("not carried over:\n");
+        }
+        for LeftOut { line, what, why } in left_out {
+            text.push_str(&format!("  line {line}: {}\n    {}\n", escape(what), escape(why)));
+        }
+        text
     }
-    let (user, command) = split_word(rest)?;
-    Some((cron, Some(user), command))
+
+    fn json(&self, specs: &[Spec], left_out: &[LeftOut]) -> Value {
+        let spec = |spec: &Spec| {
+            json!({
+                "line": spec.entry.line,
+                "tenant": spec.job.tenant,
+                "job": spec.job.name,
+                "file": self.files.path(&spec.job).display().to_string(),
+            })
+        };
+        let left = |left: &LeftOut| json!({ "line": left.line, "what": left.what, "why": left.why });
+        json!({
+            "specs": specs.iter().map(spec).collect::<Vec<Value>>(),
+            "not_carried_over": left_out.iter().map(left).collect::<Vec<Value>>(),
+        })
+    }
 }
 
-/// Splits off the first word. `None` if nothing follows it.
-fn split_word(text: &str) -> Option<(&str, &str)> {
-    let (word, rest) = text.split_once(char::is_whitespace)?;
-    Some((word, rest.trim_start()))
+impl Spec {
+    fn text(&self) -> String {
+        let Entry { line, text, .. } = &self.entry;
+        format!("# Line {line} of a crontab: {}\n{}", escape(text), berth_spec::to_yaml(&self.job))
+    }
 }
 
-/// Cron wants both day fields to match if one of them begins with `*`. A spec says this with a plus.
-fn expression([minute, hour, day, month, weekday]: [&str; 5]) -> String {
-    let is_restricted = day != "*" && weekday != "*";
-    let plus = if is_restricted && (day.starts_with('*') || weekday.starts_with('*')) { "+" } else { "" };
-    format!("{minute} {hour} {day} {month} {plus}{weekday}")
-}
-
-/// The command as the shell gets it. `None` if the line also has input for it.
-fn without_input(command: &str) -> Option<String> {
-    let has_input = command.replace("\\%", "").contains('%');
-    (!has_input).then(|| command.replace("\\%", "%"))
+/// Makes a job that does what cron does: runs can overlap, and instants that passed while no server was up are
+/// skipped.
+fn fields(entry: &Entry, task: &str, zone: &str) -> Value {
+    let Entry { cron, timezone, shell, command, .. } = entry;
+    let timezone = timezone.as_deref().unwrap_or(zone);
+    json!({
+        "schedule": { "cron": cron, "timezone": timezone, "overlap": "allow_all", "catch_up": "skip" },
+        "tasks": [{ "name": task, "exec": { "command": [literal(shell), "-c", literal(command)] } }],
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
+    use crate::args::{Cli, Command};
+    use crate::verb::import::Import;
 
-    #[test]
-    fn a_line_keeps_its_time_and_its_command() {
-        for (line, cron, command) in [
-            ("0 2 * * * backup --all", "0 2 * * *", "backup --all"),
-            (" 5\t4 * *  sun \techo  'a  b'", "5 4 * * sun", "echo  'a  b'"),
-            ("@daily date +\\%F >> days", "@daily", "date +%F >> days"),
-            ("* * * * * A=b run", "* * * * *", "A=b run"),
-            ("0 3 1,15 * 5 either", "0 3 1,15 * 5", "either"),
-            ("0 3 */2 * 5 both", "0 3 */2 * +5", "both"),
-        ] {
-            let contents = read(line, false);
-            let [entry] = &contents.entries[..] else { panic!("{line}: {contents:?}") };
-            assert_eq!((entry.cron.as_str(), entry.command.as_str()), (cron, command), "{line}");
-            assert!(contents.left_out.is_empty(), "{line}");
+    const TEXT: &str = "\
+MAILTO=ops
+0 2 * * * /usr/local/bin/backup.sh \"${HOME}\" $(date +\\%F)
+0 3 */2 * 1 sweep
+0 25 * * * sweep
+";
+
+    fn importer(dir: &Path) -> Crontab {
+        let arguments = ["berth", "import", "crontab", "-", "--tenant", "acme", "--dir"].map(Into::into);
+        match Cli::parse_from(arguments.into_iter().chain([dir.as_os_str().to_owned()])).command {
+            Command::Import(Import::Crontab(crontab)) => crontab,
+            other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn shell_and_time_zone_hold_for_the_lines_after_them() {
-        let text = "@daily a\nSHELL = \"/bin/bash\"\nCRON_TZ=Asia/Tokyo\n@daily b\nCRON_TZ=\n@daily c\n";
-        let entries = read(text, false).entries;
-        let found: Vec<_> =
-            entries.iter().map(|entry| (entry.shell.as_str(), entry.timezone.as_deref())).collect();
-        assert_eq!(found, [("/bin/sh", None), ("/bin/bash", Some("Asia/Tokyo")), ("/bin/bash", None)]);
+    fn a_line_becomes_a_spec_or_is_listed_with_the_reason() {
+        let importer = importer(Path::new("jobs"));
+        let (specs, left_out) = importer.specs(TEXT, "Europe/Berlin");
+        insta::assert_snapshot!(specs[0].text(), @r#"
+        # Line 2 of a crontab: 0 2 * * * /usr/local/bin/backup.sh "${HOME}" $(date +\%F)
+        apiVersion: berth/v1
+        kind: Job
+        name: "backup"
+        tenant: "acme"
+        priority: 50
+        schedule: { cron: "0 2 * * *", timezone: "Europe/Berlin", overlap: allow_all, catch_up: skip }
+        tasks:
+          - name: "backup"
+            exec: { command: ["/bin/sh", "-c", "/usr/local/bin/backup.sh \"$${HOME}\" $(date +%F)"] }
+            resources: { cpu: 100m, memory: 256Mi }
+            stop_grace: 10s
+        "#);
+        insta::assert_snapshot!(importer.table(&specs, &left_out), @r"
+        LINE  SPEC              STARTS
+           2  jobs/backup.yaml  cron 0 2 * * * in Europe/Berlin
+           3  jobs/sweep.yaml   cron 0 3 */2 * +1 in Europe/Berlin
+        not carried over:
+          line 1: MAILTO
+            messages about jobs go to channels: write `notify: CHANNEL` in the specs
+          line 4: 0 25 * * * sweep
+            the hour `25` cannot be understood; it can be 0 to 23; also `*`, lists such as `1,2`, ranges such as `1-5`, and steps such as `*/5`
+        ");
     }
 
     #[test]
-    fn what_specs_do_not_have_is_left_out_with_the_reason() {
-        for (line, what, why) in [
-            ("MAILTO=ops@example.com", "MAILTO", MAIL),
-            ("DB_PASSWORD='hunter2'", "DB_PASSWORD", VARIABLE),
-            ("@reboot start", "@reboot start", REBOOT),
-            ("@daily mail -s a ops%Hello", "@daily mail -s a ops%Hello", INPUT),
-            ("0 2 * * *", "0 2 * * *", UNCLEAR),
-        ] {
-            let Contents { entries, left_out } = read(&format!("# a comment\n\n{line}\n"), false);
-            let found: Vec<_> =
-                left_out.iter().map(|left| (left.line, left.what.as_str(), left.why.as_str())).collect();
-            assert_eq!(found, [(3, what, why)]);
-            assert!(entries.is_empty(), "{line}");
+    fn an_import_writes_specs_that_read_back_and_replaces_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let importer = importer(&dir.path().join("new"));
+        let (specs, _) = importer.specs(TEXT, "UTC");
+        importer.write(&specs).unwrap();
+        for spec in &specs {
+            let text = std::fs::read(importer.files.path(&spec.job)).unwrap();
+            assert_eq!(berth_spec::parse(&text, "written").unwrap().job, spec.job);
         }
-    }
-
-    #[test]
-    fn a_user_before_the_command_is_listed_once() {
-        let text = "17 * * * * root\tcd / && tidy\n@daily www-data sweep\n@weekly root wash\n";
-        assert!(names_root(text) && !names_root("@daily sweep root\n"));
-        let Contents { entries, left_out } = read(text, true);
-        let commands: Vec<&str> = entries.iter().map(|entry| entry.command.as_str()).collect();
-        assert_eq!(commands, ["cd / && tidy", "sweep", "wash"]);
-        let left_out: Vec<&str> = left_out.iter().map(|left| left.what.as_str()).collect();
-        assert_eq!(left_out, ["user root", "user www-data"]);
+        std::fs::remove_file(importer.files.path(&specs[0].job)).unwrap();
+        let text = importer.write(&specs).unwrap_err().render(false);
+        assert!(text.contains("sweep.yaml` exists; nothing was written"), "{text}");
+        assert!(!importer.files.path(&specs[0].job).exists());
     }
 }

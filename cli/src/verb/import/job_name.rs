@@ -1,4 +1,4 @@
-//! Makes names for jobs from their commands.
+//! Makes names for jobs from their commands, or from the names that they had.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ const NUMBER_MAX: usize = 10;
 pub(super) fn choose(command: &str, mut number: usize, taken: &BTreeSet<String>) -> String {
     let commands = command.split(['&', '|', ';', '(', ')', '{', '}']);
     let program = commands.filter_map(program).find(|program| !PREPARATIONS.contains(program));
-    let base = program.and_then(legal).unwrap_or_else(|| UNKNOWN.to_owned());
+    let base =
+        legal(program.and_then(|file| file.split('.').next()).unwrap_or_default(), NAME_MAX - NUMBER_MAX);
     let mut name = base.clone();
     while taken.contains(&name) {
         name = format!("{base}-{number}");
@@ -36,12 +37,16 @@ fn program(command: &str) -> Option<&str> {
     files.find(is_program)
 }
 
-fn legal(program: &str) -> Option<String> {
-    let stem = program.split('.').next()?.to_lowercase();
+/// The nearest name that a spec allows.
+pub(super) fn adapt(name: &str) -> String {
+    legal(name, NAME_MAX)
+}
+
+fn legal(text: &str, length_max: usize) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
-    let name: String = stem.chars().map(plain).take(NAME_MAX - NUMBER_MAX).collect();
+    let name: String = text.to_lowercase().chars().map(plain).take(length_max).collect();
     let name = name.trim_matches(['-', '_']);
-    Named::Ours.fits(name).then(|| name.to_owned())
+    if Named::Ours.fits(name) { name } else { UNKNOWN }.to_owned()
 }
 
 #[cfg(test)]

@@ -1,0 +1,128 @@
+//! Reads jobs of Chronos: one, or the list that its API gives.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::draft::{DOWNLOAD, Draft, Lost, NETWORK, NODES, NOTIFY, USER, VOLUMES, literal, variables};
+use super::fields::{Reasons, forget, is, rest, take, text, translate};
+use super::job_name::adapt;
+
+const STATISTICS: [&str; 5] =
+    ["successCount", "errorCount", "lastSuccess", "lastError", "errorsSinceLastSuccess"];
+const REASONS: &Reasons = &[
+    (&["owner", "ownerName"], NOTIFY),
+    (&["uris", "fetch"], DOWNLOAD),
+    (&["runAsUser"], USER),
+    (&["volumes"], VOLUMES),
+    (&["network"], NETWORK),
+    (&["constraints"], NODES),
+    (&["description"], "write it as a comment"),
+    (&["disk"], "space is not reserved; `resources.disk_max` sets a limit"),
+    (&["epsilon"], "an instant runs if it is at most five minutes late; `catch_up` decides about older ones"),
+    (&["softError"], "write `after: { jobs: [NAME], on: ended }` in the jobs that follow this one"),
+    (
+        &["schedule", "scheduleTimeZone", "parents"],
+        "the job is disabled, so its spec starts nothing by itself",
+    ),
+];
+
+/// `prefix` begins the names of the jobs that others follow.
+pub(super) fn read(source: &str, prefix: &str) -> Result<Vec<Draft>, String> {
+    let jobs = match serde_json::from_str(source).map_err(|error| format!("it is no JSON: {error}"))? {
+        Value::Array(jobs) => jobs,
+        job => vec![job],
+    };
+    let draft = |mut job: Value| {
+        let name = text(&mut job, "/name").ok_or("a job has no `name`")?;
+        let command = job["command"].as_str().unwrap_or_default();
+        let unset = ["CHRONOS_", "MESOS_"].into_iter().flat_map(|prefix| variables(command, prefix));
+        let mut lost: Vec<Lost> =
+            unset.map(|name| Lost::new(name, "it is not set: write it in `env`")).collect();
+        let fields = fields(&mut job, &name, prefix);
+        lost.extend(rest(&job, "", REASONS));
+        Ok(Draft { name, fields, lost })
+    };
+    jobs.into_iter().map(draft).collect()
+}
+
+fn fields(job: &mut Value, name: &str, prefix: &str) -> Result<Value, String> {
+    forget(job, &STATISTICS);
+    let priority = (take(job, "/highPriority") == Some(true)).then_some(75);
+    let mut fields = json!({ "priority": priority, "tasks": [task(job, name)?] });
+    if take(job, "/disabled") != Some(true) {
+        fields["schedule"] = json!(schedule(job));
+        let parents =
+            translate(job, "parents", |parent| Some(format!("{prefix}{}", adapt(parent.as_str()?))));
+        if !parents.is_empty() {
+            fields["after"] = json!({ "jobs": parents, "join": "latest" });
+        }
+    }
+    Ok(fields)
+}
+
+fn schedule(job: &mut Value) -> Option<Value> {
+    let (mut iso, timezone) = (text(job, "/schedule")?, text(job, "/scheduleTimeZone"));
+    if let [repeats, start, period] = iso.split('/').collect::<Vec<_>>()[..] {
+        let start = match start.split_once('T') {
+            // In Chronos, the time zone replaces the offset of the start.
+            Some((day, time)) if timezone.is_some() => {
+                format!("{day}T{}", time.split(['Z', '+', '-']).next()?)
+            }
+            None if start.is_empty() => format!("{:.0}", jiff::Timestamp::now()),
+            _ => start.to_owned(),
+        };
+        iso = format!("{repeats}/{start}/{period}");
+    }
+    let overlap = (take(job, "/concurrent") == Some(true)).then_some("allow_all");
+    Some(json!({ "iso": iso, "timezone": timezone, "overlap": overlap, "catch_up": "skip" }))
+}
+
+/// What a job does not say has the default of Chronos.
+fn task(job: &mut Value, name: &str) -> Result<Value, String> {
+    let variable = |pair: &Value| Some((pair["name"].as_str()?.to_owned(), literal(pair["value"].as_str()?)));
+    let (cores, mebibytes) = (amount(job, "/cpus").unwrap_or(0.1), amount(job, "/mem").unwrap_or(128.0));
+    let mut task = json!({
+        "name": adapt(name),
+        "resources": { "cpu": format!("{:.0}m", cores * 1000.0), "memory": format!("{mebibytes:.0}Mi") },
+        "env": BTreeMap::from_iter(translate(job, "environmentVariables", variable)),
+        "constraints": Some(translate(job, "constraints", constraint)).filter(|all| !all.is_empty()),
+        "retry": {
+            "max_attempts": take(job, "/retries").unwrap_or(2u32).saturating_add(1),
+            "backoff": { "initial": "1m", "factor": 1 },
+        },
+    });
+    let mut words: Vec<String> = text(job, "/command").iter().map(|command| literal(command)).collect();
+    let has_program = !words.is_empty();
+    words.extend(translate(job, "arguments", |word| word.as_str().map(literal)));
+    let has_shell = take(job, "/shell").unwrap_or(true) && has_program;
+    if has_shell {
+        words = vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")];
+    }
+    match text(job, "/container/image") {
+        Some(image) => {
+            is(job, "/container/type", "docker");
+            is(job, "/container/network", "bridge");
+            let entrypoint = has_shell.then(|| [words.remove(0)]);
+            let command = (!words.is_empty()).then_some(words);
+            task["docker"] =
+                json!({ "image": image, "entrypoint": entrypoint, "command": command, "writable": true });
+        }
+        None if has_program => task["exec"] = json!({ "command": words }),
+        None => return Err("it has neither a `command` nor a `container`".to_owned()),
+    }
+    Ok(task)
+}
+
+/// Chronos also takes numbers in quotes.
+fn amount(job: &mut Value, pointer: &str) -> Option<f64> {
+    let place = job.pointer_mut(pointer)?;
+    let amount = place.as_f64().or_else(|| place.as_str()?.parse().ok())?;
+    place.take();
+    (amount > 0.0).then_some(amount)
+}
+
+fn constraint(parts: &Value) -> Option<String> {
+    let attribute = if parts[0] == "hostname" { "name" } else { parts[0].as_str()? };
+    (parts[1] == "EQUALS").then_some(format!("{attribute} == {}", parts[2].as_str()?))
+}

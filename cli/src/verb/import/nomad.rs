@@ -1,0 +1,135 @@
+//! Reads a batch job of Nomad as JSON. Nomad's own program makes that of HCL, and puts the variables in.
+
+mod task;
+
+use serde_json::{Map, Value, json};
+
+use self::task::{Scope, task};
+use super::draft::{DOWNLOAD, Draft, Lost, NETWORK, NODES, USER, VOLUMES};
+use super::fields::{Reasons, forget, is, items, rest, take, text};
+use super::job_name::adapt;
+
+/// What the servers of Nomad note about a job.
+const STATE: [&str; 8] =
+    ["Name", "Status", "Stable", "Version", "SubmitTime", "CreateIndex", "ModifyIndex", "JobModifyIndex"];
+const REASONS: &Reasons = &[
+    (&["Datacenters", "NodePool", "Region", "Constraints", "Affinities", "Spreads"], NODES),
+    (&["Artifacts"], DOWNLOAD),
+    (&["User"], USER),
+    (&["Volumes", "VolumeMounts", "volumes", "mount"], VOLUMES),
+    (&["Networks", "Services", "network_mode", "ports"], NETWORK),
+    (&["Namespace"], "a job belongs to a tenant: give --tenant"),
+    (
+        &["Templates"],
+        "only files of plain text come along: use `files` and `env` with the variables of specs",
+    ),
+    (&["Vault"], "keep the values with `berth secret set`"),
+    (&["Payload", "DispatchPayload"], "pass a parameter, and write it to a file with `files`"),
+    (&["RestartPolicy", "ReschedulePolicy"], "`retry` has only the attempts and the delay of `restart`"),
+    (&["EphemeralDisk"], "space is not reserved; `resources.disk_max` sets a limit"),
+    (&["LogConfig"], "the agent decides how long logs stay"),
+    (&["Periodic"], "it is not enabled, so the spec has no schedule"),
+];
+
+/// When a task runs within its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Before,
+    Main,
+    After,
+}
+
+pub(super) fn read(source: &str) -> Result<Vec<Draft>, String> {
+    let mut document: Value =
+        serde_json::from_str(source).map_err(|error| format!("it is no JSON: {error}"))?;
+    let mut job = take(&mut document, "/Job").unwrap_or(document);
+    let name = text(&mut job, "/ID").ok_or("the job has no `ID`")?;
+    let mut lost = Vec::new();
+    let fields = fields(&mut job, &name, &mut lost);
+    lost.extend(rest(&job, "", REASONS));
+    Ok(vec![Draft { name, fields, lost }])
+}
+
+fn fields(job: &mut Value, name: &str, lost: &mut Vec<Lost>) -> Result<Value, String> {
+    if !is(job, "/Type", "batch") {
+        return Err("its type is not `batch`, and the runs of Berth must end by themselves".to_owned());
+    }
+    forget(job, &STATE);
+    let usual =
+        [("/Region", "global"), ("/Namespace", "default"), ("/NodePool", "default"), ("/Datacenters/0", "*")];
+    for (pointer, value) in usual {
+        is(job, pointer, value);
+    }
+    let mut scope = Scope::of_job(name).within(job);
+    let params = params(job, &mut scope);
+    let has_groups = items(job, "TaskGroups").count() > 1;
+    let mut tasks = Vec::new();
+    for one in items(job, "TaskGroups") {
+        let name = text(one, "/Name").unwrap_or_default();
+        let prefix = if has_groups { format!("{name}-") } else { String::new() };
+        tasks.extend(group(one, &prefix, &scope, lost)?);
+    }
+    let priority = take::<u32>(job, "/Priority");
+    Ok(json!({ "priority": priority, "schedule": schedule(job), "params": params, "tasks": tasks }))
+}
+
+fn params(job: &mut Value, scope: &mut Scope) -> Map<String, Value> {
+    is(job, "/ParameterizedJob/Payload", "forbidden");
+    let mut params = Map::new();
+    for (list, is_optional) in [("MetaRequired", false), ("MetaOptional", true)] {
+        for key in take::<Vec<String>>(job, &format!("/ParameterizedJob/{list}")).unwrap_or_default() {
+            let default = scope.set_meta(&key, format!("${{params.{}}}", adapt(&key)));
+            params
+                .insert(adapt(&key), json!({ "default": is_optional.then(|| default.unwrap_or_default()) }));
+        }
+    }
+    params
+}
+
+fn schedule(job: &mut Value) -> Option<Value> {
+    let periodic =
+        job.get_mut("Periodic").filter(|periodic| periodic.is_object() && periodic["Enabled"] != false)?;
+    forget(periodic, &["Enabled", "SpecType"]);
+    let crons = take::<Vec<String>>(periodic, "/Specs").into_iter().flatten().chain(text(periodic, "/Spec"));
+    // Of six fields, Nomad takes the last as the year, and a spec takes the first as the second.
+    let crons =
+        crons.map(|cron| if cron.split_whitespace().count() == 6 { format!("0 {cron}") } else { cron });
+    let overlap = if take(periodic, "/ProhibitOverlap") == Some(true) { "skip" } else { "allow_all" };
+    Some(
+        json!({ "cron": crons.collect::<Vec<_>>(), "timezone": text(periodic, "/TimeZone"), "overlap": overlap }),
+    )
+}
+
+/// Each task of a group becomes an array, which comes after those of earlier phases.
+fn group(group: &mut Value, prefix: &str, scope: &Scope, lost: &mut Vec<Lost>) -> Result<Vec<Value>, String> {
+    let (scope, count) = (scope.within(group), take::<u32>(group, "/Count").filter(|count| *count != 1));
+    let mut tasks = Vec::new();
+    for source in items(group, "Tasks") {
+        let name = adapt(&format!("{prefix}{}", text(source, "/Name").unwrap_or_default()));
+        if source["Lifecycle"]["Sidecar"] == true || count == Some(0) {
+            lost.push(Lost::new(
+                format!("task {name}"),
+                "it is a sidecar that never ends, or its count is 0",
+            ));
+            source.take();
+            continue;
+        }
+        let hooks = [("prestart", Phase::Before), ("poststop", Phase::After)];
+        let hook = hooks.into_iter().find(|(hook, _)| is(source, "/Lifecycle/Hook", hook));
+        tasks.push((hook.map_or(Phase::Main, |(_, phase)| phase), task(source, &name, &scope, lost)?, name));
+    }
+    if tasks.len() > 1 {
+        let names: Vec<&str> = tasks.iter().map(|(_, _, name)| name.as_str()).collect();
+        let why = "its tasks are placed one by one, and share nothing but `${run.dir}`";
+        lost.push(Lost::new(format!("the group of {}", names.join(", ")), why));
+    }
+    let ordered = tasks.iter().map(|(phase, task, _)| {
+        let mut task = task.clone();
+        task["count"] = json!(count);
+        task["after"] =
+            tasks.iter().filter(|(other, ..)| other < phase).map(|(.., name)| json!(name)).collect();
+        task["when"] = json!((*phase == Phase::After).then_some("all_done"));
+        task
+    });
+    Ok(ordered.collect())
+}
