@@ -1,5 +1,7 @@
 //! The command line: the options for every verb, and the verbs.
 
+use std::path::PathBuf;
+
 use clap::{Parser, Subcommand};
 
 use crate::global::Global;
@@ -100,6 +102,9 @@ pub(crate) enum Command {
     /// Show the configuration of the daemons
     #[command(subcommand)]
     Config(config::Config),
+    /// Write man pages into a directory
+    #[command(hide = true)]
+    Manual { dir: PathBuf },
 }
 
 /// The words of a command as a shell sees them.

@@ -46,6 +46,7 @@ mod largest_node;
 mod verb;
 mod args;
 mod examples;
+mod manual;
 mod perform;
 
 use std::ffi::OsString;

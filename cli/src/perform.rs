@@ -6,6 +6,7 @@ use std::pin::pin;
 use crate::args::{Cli, Command};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::manual;
 use crate::session::Session;
 use crate::verb::{explain, login};
 
@@ -63,5 +64,6 @@ async fn perform(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Connection(connection) => Box::pin(connection.run(session)).await,
         Command::Import(import) => import.run(session),
         Command::Config(config) => config.run(session),
+        Command::Manual { dir } => manual::write(&dir),
     }
 }

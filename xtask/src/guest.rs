@@ -38,9 +38,7 @@ enum Ending {
 
 /// `cargo xtask guest [--test NAME | PROGRAM] [ARG..]`.
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
-    if let Err(missing) = ready(Machine::here())? {
-        bail!("this machine lacks {}; to have it: {}", missing.what, missing.install);
-    }
+    ready(Machine::here())??;
     let (first, rest) =
         arguments.split_first().map_or((None, arguments), |(first, rest)| (Some(first.as_str()), rest));
     match (first, rest.split_first()) {

@@ -14,6 +14,12 @@ pub(crate) struct Missing {
     pub(crate) install: String,
 }
 
+impl From<Missing> for anyhow::Error {
+    fn from(Missing { what, install }: Missing) -> Self {
+        anyhow::anyhow!("this machine lacks {what}; to have it: {install}")
+    }
+}
+
 /// The machine, as far as it decides what can be installed and started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Machine {

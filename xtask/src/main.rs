@@ -1,4 +1,4 @@
-//! `cargo xtask`: sets up the machine, tests, simulates and measures.
+//! `cargo xtask`: sets up the machine, tests, simulates, measures and packs.
 //!
 //! ```text
 //!   test --> setup (packages, Docker engine, test image) --> fmt, layers, clippy, tests, page, python, guest --> summary
@@ -23,6 +23,7 @@ mod stores;
 mod page;
 mod venv;
 mod python;
+mod dist;
 mod summary;
 mod test;
 mod workspace;
@@ -40,6 +41,9 @@ usage: cargo xtask <verb>
                              --stop ends that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              the cgroup v2 tests, another test program, or PROGRAM, in a QEMU guest
+  dist [--profile NAME | --programs DIR] [--test]
+                             all packages, in target/packages: of a build (profile dist), or of ready programs;
+                             --test installs and uses each of them, which needs root
   keep-release NAME          adds small data directories of this source to tests/releases; needs root
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
                              the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
@@ -71,6 +75,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "test" => test::run(rest),
         "setup" => setup::run(rest),
         "guest" => guest::run(rest),
+        "dist" => dist::run(rest),
         "keep-release" => release::keep(rest),
         "sim" => bench::simulate(rest),
         "bench" => bench::run(rest),

@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 
 use crate::command::{cargo, run as run_command};
+use crate::dist;
 use crate::docker::{Engine, Life};
 use crate::durations;
 use crate::guest;
@@ -58,6 +59,9 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
     }
     if wanted("guest") {
         guest(machine, &mut summary);
+    }
+    if wanted(LONG) {
+        summary.step_if("packages", dist::ready(machine, true), || dist::run(&["--test".to_owned()]));
     }
     summary.close(machine.ci)
 }

@@ -1,0 +1,51 @@
+//! The files of an installation, as they lie below `/usr` or `/usr/local`.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::archive::{copy, write};
+use super::programs::{PROGRAMS, libraries};
+use crate::command::{command, quiet};
+
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(super) const UNITS: &str = "lib/systemd/system";
+
+/// Files of the repository, and their places.
+const FILES: [(&str, &str); 4] = [
+    ("dist/systemd", UNITS),
+    ("dist/sysusers.conf", "lib/sysusers.d/berth.conf"),
+    ("dist/berth.toml", "share/berth/berth.toml"),
+    ("LICENSE", "share/doc/berth/copyright"),
+];
+const DOCUMENTS: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs", "examples"];
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/berth"),
+    ("fish", "share/fish/vendor_completions.d/berth.fish"),
+    ("zsh", "share/zsh/site-functions/_berth"),
+];
+
+pub(super) fn make(programs: &Path, tree: &Path) -> Result<()> {
+    let (bin, documents, manual) =
+        (tree.join("bin"), tree.join("share/doc/berth"), tree.join("share/man/man1"));
+    fs::create_dir_all(&bin)?;
+    for (name, _) in PROGRAMS {
+        // The names of functions stay, for backtraces.
+        quiet(command("objcopy", &["--strip-debug"]).args([programs.join(name), bin.join(name)]))?;
+    }
+    FILES.into_iter().try_for_each(|(from, to)| copy(from, &tree.join(to)))?;
+    DOCUMENTS.into_iter().try_for_each(|name| copy(name, &documents.join(name)))?;
+    write(&documents.join("LIBRARIES"), libraries()?)?;
+    for (shell, place) in COMPLETIONS {
+        // The script calls the program by the name with which it was started.
+        write(
+            &tree.join(place),
+            quiet(Command::new(bin.join("berth")).arg0("berth").env("COMPLETE", shell))?,
+        )?;
+    }
+    quiet(Command::new(bin.join("berth")).env_clear().arg("manual").arg(&manual))?;
+    quiet(command("gzip", &["-9nr"]).arg(manual)).map(drop)
+}
