@@ -17,17 +17,17 @@ fn nothing_on_the_wire_is_removed_or_renumbered() {
     compare(GOLDEN, &listing());
 }
 
-/// Compares with a list that is kept. `UPDATE_GOLDEN=1` writes it anew.
+/// Compares with a list that is kept. `UPDATE_GOLDEN=1` adds what is new, and removes nothing.
 fn compare(path: &str, now: &BTreeSet<String>) {
+    let golden = std::fs::read_to_string(Path::new(path)).expect("there is a list");
+    let golden: BTreeSet<String> = golden.lines().map(str::to_owned).collect();
+    let gone: Vec<&String> = golden.difference(now).collect();
+    assert!(gone.is_empty(), "removed or renumbered, which breaks old logs and clients: {gone:#?}");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         let text: String = now.iter().map(|line| format!("{line}\n")).collect();
         std::fs::write(path, text).expect("the list can be written");
         return;
     }
-    let golden = std::fs::read_to_string(Path::new(path)).expect("there is a list");
-    let golden: BTreeSet<String> = golden.lines().map(str::to_owned).collect();
-    let gone: Vec<&String> = golden.difference(now).collect();
-    assert!(gone.is_empty(), "removed or renumbered, which breaks old logs and clients: {gone:#?}");
     let new: Vec<&String> = now.difference(&golden).collect();
     assert!(new.is_empty(), "new; if they are meant, run with UPDATE_GOLDEN=1: {new:#?}");
 }

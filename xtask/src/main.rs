@@ -23,6 +23,7 @@ mod stores;
 mod page;
 mod venv;
 mod python;
+mod languages;
 mod dist;
 mod summary;
 mod test;

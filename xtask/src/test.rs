@@ -11,6 +11,7 @@ use crate::docker::{Engine, Life};
 use crate::durations;
 use crate::guest;
 use crate::image;
+use crate::languages;
 use crate::layers;
 use crate::machine::Machine;
 use crate::page;
@@ -61,6 +62,7 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
         guest(machine, &mut summary);
     }
     if wanted(LONG) {
+        summary.step_if("Go and TypeScript", languages::ready(machine), languages::test);
         summary.step_if("packages", dist::ready(machine, true), || dist::run(&["--test".to_owned()]));
     }
     summary.close(machine.ci)
