@@ -9,9 +9,12 @@
 //!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
 //!   fires      1,000 jobs that start each second, through a cluster of processes
 //!   copies     1 GiB in one file, and small files, beside `cp`
+//!   search     5 GB of logs into the index, and searches in them, beside reading all of them
 //!   footprint  the size of the binary, and the memory of an idle server and agent
 //!   all        all of them in a short form: one table, beside the ratios in docs/benchmarks.md
 //! ```
+//!
+//! `berth-bench nodes COUNT SERVER` measures nothing: it gives a cluster that many nodes from one process.
 //!
 //! The benchmarks measure only production code, leave nothing behind, and run for a bounded time.
 
@@ -32,6 +35,8 @@ mod time;
 
 mod log;
 
+mod nodes;
+
 mod cluster;
 mod launch;
 
@@ -40,6 +45,8 @@ mod array;
 mod fires;
 
 mod copies;
+
+mod search;
 
 mod footprint;
 
@@ -57,7 +64,7 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 8] = [
+const BENCHMARKS: [(&str, Benchmark); 9] = [
     ("state", state::run),
     ("time", time::run),
     ("log", log::run),
@@ -65,6 +72,7 @@ const BENCHMARKS: [(&str, Benchmark); 8] = [
     ("array", array::run),
     ("fires", fires::run),
     ("copies", copies::run),
+    ("search", search::run),
     ("footprint", footprint::run),
 ];
 
@@ -74,11 +82,14 @@ fn main() -> Result<ExitCode> {
     match arguments.as_slice() {
         ["all", options @ ..] => all::run(options),
         ["log-member", member] => log::member::run(member),
+        ["nodes", count, servers] => nodes::run(count, servers),
         [name] => run(name, Size::Full, Form::People),
         // For trials. Small states give better figures than large ones.
         [name, "--short"] => run(name, Size::Short, Form::People),
         [name, "--rows"] => run(name, Size::Short, Form::Rows),
-        _ => bail!("usage: berth-bench NAME [--short], or berth-bench all [--keep]"),
+        _ => bail!(
+            "usage: berth-bench NAME [--short], berth-bench nodes COUNT SERVER, or berth-bench all [--keep]"
+        ),
     }
 }
 

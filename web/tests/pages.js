@@ -52,9 +52,40 @@ describe("a cluster with three nodes", () => {
     assert.deepEqual(await fires("firing_next=true&page_size=3"), (await fires("")).filter(Boolean).sort().slice(0, 3));
   });
 
+  it("finds an error, its group, its context and its run", async () => {
+    const query = `level:error "connection reset" job:ord* since:2h`;
+    const found = () => cluster.rest("GET", `search?query=${encodeURIComponent(query)}`);
+    await until("both attempts", async () => (await found()).lines === 2);
+    const page = await suite.visit("search");
+    const search = (text) => page.getByLabel("Query").fill(text).then(() => press(page, "Search"));
+    await search("levl:error");
+    await sees(page.getByRole("alert"), "no field");
+    await search(query);
+    await page.getByRole("heading", { name: "2 lines", exact: true }).waitFor();
+    await page.getByRole("link", { name: "ERROR: COPY orders, part * connection reset by peer" }).click();
+    await page.getByRole("link", { name: "Context" }).first().click();
+    await page.reload();
+    assert.match(await page.getByLabel("Query").inputValue(), /group:\w{8}$/);
+    await inspect(page, "search", BOTH);
+    await page.locator(".histogram a").first().click();
+    await page.getByRole("heading", { name: "1 line", exact: true }).waitFor();
+    await page.getByRole("link", { name: /load$/ }).click();
+    assert.match(page.url(), new RegExp(`runs/${runs.failed}\\?task=load&attempt=1`));
+    await page.goto(`${cluster.url}/search?q="part 3 of 8"`);
+    await page.getByRole("link", { name: "Context" }).first().click();
+    await Promise.all([sees(page, "warehouse.internal"), sees(page, "part 6 of 8")]);
+  });
+
   it("leads from a message to the cause, and repeats what failed with one click", async () => {
     const { data } = await until("a message", () => messages[0]);
-    const page = await suite.open(data.link, cluster.token);
+    const first = await suite.open(data.link, cluster.token);
+    await hasState(first, "failed");
+    // A link in a chat comes from another site, so the browser sends no cookie with it. The session must count all the same.
+    await first.route("https://chat.example/", (route) =>
+      route.fulfill({ contentType: "text/html", body: `<a target="_blank" href="${data.link}">failed</a>` }),
+    );
+    await first.goto("https://chat.example/");
+    const [page] = await Promise.all([first.context().waitForEvent("page"), first.getByRole("link").click()]);
     const cause = page.getByRole("region", { name: "Cause" }).getByText("connection reset by peer");
     assert.ok((await cause.boundingBox()).y < 400);
     await sees(page.getByRole("log"), "part 6 of 8");
@@ -89,6 +120,16 @@ describe("a cluster with three nodes", () => {
     await Promise.all([sees(log, "8765"), sees(page, /^1 line/)]);
     const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
     assert.match(fs.readFileSync(await download.path(), "utf8"), /^1\n2\n[^]*\n9000\nlast\n$/);
+  });
+
+  it("shows the colours of a log, all of them readable", async () => {
+    const script = String.raw`for n in 0 1 2 3 4 5 6 7; do printf '\033[3%smcolour %s\033[0m ends\n' $n $n; done`;
+    const page = await suite.visit(`runs/${await cluster.submit("billing/paint", { tasks: [shell("all", script)] })}`);
+    const colour = (n) => page.getByText(`colour ${n}`).evaluate((part) => getComputedStyle(part).color);
+    assert.equal(new Set(await Promise.all([0, 1, 2, 3, 4, 5, 6, 7].map(colour))).size, 8);
+    await inspect(page, "colours");
+    await page.getByLabel("Filter lines").fill("3 ends");
+    await sees(page, /^1 line/);
   });
 
   it("says why a run waits, and cancels it", async () => {

@@ -2,17 +2,15 @@
 
 use anyhow::Result;
 
-use crate::command::{cargo, command, run};
+use crate::command::{build_programs, command, run};
 use crate::machine::{Machine, Missing};
-use crate::workspace;
 
 pub(crate) fn ready(machine: Machine) -> Result<Result<(), Missing>> {
     machine.provide(&[("go", "golang-go"), ("protoc", "protobuf-compiler"), ("npm", "npm")])
 }
 
 pub(crate) fn test() -> Result<()> {
-    // As the cluster tests build it, so that nothing is compiled again.
-    run(&mut cargo(&["build", "--workspace", "--bin", "berth"]))?;
+    let programs = build_programs()?;
     run(command("node", &["--test-reporter=spec", "sdk/tests/examples.mjs"])
-        .env("BERTH_TEST_PROGRAMS", workspace::target().join("debug")))
+        .env("BERTH_TEST_PROGRAMS", programs))
 }

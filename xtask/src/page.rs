@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use crate::command::{cargo, command, find, quiet, run};
+use crate::command::{build_programs, command, find, quiet, run};
 use crate::machine::{Machine, Missing};
 use crate::workspace;
 
@@ -31,11 +31,10 @@ pub(crate) fn test(browser: &Path, long: bool) -> Result<()> {
     fs::create_dir_all(&folder)?;
     let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefer-offline", "--prefix"];
     quiet(command("npm", &install).arg(&folder).args(MODULES))?;
-    // As the cluster tests build it, so that nothing is compiled again.
-    run(&mut cargo(&["build", "--workspace", "--bin", "berth"]))?;
+    let programs = build_programs()?;
     run(command("node", &["--test-reporter=spec", "web/tests/all.js"])
         .env("NODE_PATH", folder.join("node_modules"))
-        .env("BERTH_TEST_PROGRAMS", workspace::target().join("debug"))
+        .env("BERTH_TEST_PROGRAMS", programs)
         .env("BERTH_TEST_CHROMIUM", browser)
         .env("BERTH_TEST_SCREENSHOTS", folder.join("screenshots"))
         .envs(long.then_some(("BERTH_TEST_LONG", "1"))))

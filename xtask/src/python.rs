@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use crate::command::{cargo, quiet, run};
+use crate::command::{build_programs, quiet, run};
 use crate::machine::{Machine, Missing};
 use crate::venv::Venv;
 use crate::workspace;
@@ -28,13 +28,12 @@ pub(crate) fn test(long: bool) -> Result<()> {
     let group = if long { "long" } else { "test" };
     let venv = Venv::named(group)?;
     install(&venv, &wheel(&venv)?, group)?;
-    // As the cluster tests build it, so that nothing is compiled again.
-    run(&mut cargo(&["build", "--workspace", "--bin", "berth"]))?;
+    let programs = build_programs()?;
     let check = |program: &str, arguments: &[&str]| {
         run(venv
             .command(program, arguments)
             .current_dir(workspace::root().join(SOURCE))
-            .env("BERTH_TEST_PROGRAMS", workspace::target().join("debug"))
+            .env("BERTH_TEST_PROGRAMS", &programs)
             .envs(long.then_some(("BERTH_TEST_LONG", "1"))))
     };
     check("ruff", &["format", "--check"])?;

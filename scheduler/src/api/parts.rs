@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_tls::Keys;
 
 use crate::known_agents::KnownAgents;
 use crate::log::Log;
 use crate::log_hub::LogHub;
+use crate::log_store::LogStore;
 use crate::vault::Vault;
 use crate::visits::Visits;
 
@@ -22,6 +24,7 @@ pub struct Parts {
     pub address: String,
     /// The start of the member's process.
     pub started: Instant,
+    pub metrics: Registry,
     /// The file that says where messages to people go.
     pub channels: Option<PathBuf>,
     /// Everybody may do everything.
@@ -33,6 +36,7 @@ pub struct Parts {
     /// Agents that have shown who they are.
     pub known_agents: KnownAgents,
     pub hub: LogHub,
+    pub log_store: LogStore,
     pub visits: Visits,
     pub tasks: Tasks,
 }

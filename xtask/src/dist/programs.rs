@@ -11,7 +11,8 @@ use crate::venv::Venv;
 use crate::workspace;
 
 /// Each program with its crate. `berth` finds the others beside itself.
-pub(super) const PROGRAMS: &[(&str, &str)] = &[("berth", "berth-cli"), ("berth-transfer", "berth-transfer")];
+pub(super) const PROGRAMS: &[(&str, &str)] =
+    &[("berth", "berth-cli"), ("berth-transfer", "berth-transfer"), ("berth-search", "berth-search")];
 /// The programs run on glibc 2 from this minor version on.
 const GLIBC_MINOR: u32 = 28;
 const ZIG: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];

@@ -15,10 +15,11 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const UNITS: &str = "lib/systemd/system";
 
 /// Files of the repository, and their places.
-const FILES: [(&str, &str); 4] = [
+const FILES: [(&str, &str); 5] = [
     ("dist/systemd", UNITS),
     ("dist/sysusers.conf", "lib/sysusers.d/berth.conf"),
     ("dist/berth.toml", "share/berth/berth.toml"),
+    ("dist/monitoring", "share/berth/monitoring"),
     ("LICENSE", "share/doc/berth/copyright"),
 ];
 const DOCUMENTS: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs", "examples"];
