@@ -53,6 +53,17 @@ def test_map_makes_one_task_for_each_value(client: berth.Client, values: list[An
     assert client.result(run, "same-2") == [expected, [0, 2]]
 
 
+def test_the_directory_of_the_run_follows_the_results(client: berth.Client) -> None:
+    @berth.task()
+    def sees(_: str) -> bool:
+        import os
+
+        return "BERTH_RUN_DIR" in os.environ
+
+    run = client.run(berth.job("paths")(lambda: [sees(same(same("${run.dir}/a"))), sees(same("a"))]))
+    assert [client.result(run, name) for name in ["sees", "sees-2"]] == [True, False]
+
+
 def test_a_result_that_cannot_travel_fails_its_task(client: berth.Client) -> None:
     @berth.task()
     def odd() -> set[int]:

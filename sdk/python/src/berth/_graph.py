@@ -44,7 +44,9 @@ class _Graph:
         after = [one._task if isinstance(one, Result) else str(one) for one in earlier]
         if script:
             self.scripts[name] = script
-            after += script.needs
+            for needed in script.needs:
+                after.append(needed)
+                script.follow(self.scripts[needed])
         self.tasks[name] = {**fields, "after": list(dict.fromkeys(after))} if after else fields
         return name
 

@@ -13,6 +13,7 @@ from ._errors import GraphError
 from ._later import Later, Result
 
 COMMAND = ["python3", "-u", "berth_task.py"]
+_RUN_DIR = "${run.dir}"
 _HEADER = "from __future__ import annotations\nimport berth\nimport berth_passing\n\n"
 
 
@@ -55,6 +56,11 @@ class Script:
         raise GraphError(
             f"`{self._name}` cannot take {type(value).__name__} along: pass text, numbers, lists and dicts"
         )
+
+    def follow(self, earlier: "Script") -> None:
+        """A result may be a path in the run's directory, and only tasks that name that directory see it."""
+        if any(_RUN_DIR in template for template in earlier._inputs):
+            self._input(_RUN_DIR, "text")
 
     def files(self) -> dict[str, str]:
         call = (
