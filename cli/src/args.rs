@@ -1,5 +1,7 @@
 //! The command line: the options for every verb, and the verbs.
 
+use std::path::PathBuf;
+
 use clap::{Parser, Subcommand};
 
 use crate::global::Global;
@@ -58,7 +60,7 @@ pub(crate) enum Command {
     /// Preview schedules
     #[command(subcommand)]
     Schedule(schedule::Schedule),
-    /// Make specs from a crontab
+    /// Make specs from a crontab, or from jobs of Chronos, Slurm or Nomad
     #[command(subcommand)]
     Import(import::Import),
     /// Copy files between this machine and stores, without a server
@@ -103,6 +105,9 @@ pub(crate) enum Command {
     /// Show the configuration of the daemons
     #[command(subcommand)]
     Config(config::Config),
+    /// Write man pages into a directory
+    #[command(hide = true)]
+    Manual { dir: PathBuf },
 }
 
 /// The words of a command as a shell sees them.
@@ -132,6 +137,19 @@ mod tests {
             let command = command.replace(" RUN", " 1z");
             if let Err(error) = Cli::try_parse_from(words(&command)) {
                 panic!("{command}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_commands_and_fields_for_those_who_come_from_others_exist() {
+        let rows = include_str!("../../docs/coming-from.md").lines().filter(|line| line.starts_with("| "));
+        let ours = rows.filter_map(|row| row.split(" | ").nth(1));
+        for code in ours.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
+            if code.starts_with("berth ") {
+                assert!(Cli::try_parse_from(words(&code.replace(" RUN", " 1z"))).is_ok(), "{code}");
+            } else if !code.contains([' ', '$']) {
+                assert!(berth_spec::field_paths().iter().any(|path| path == code), "{code}");
             }
         }
     }

@@ -47,6 +47,7 @@ mod checkup;
 mod verb;
 mod args;
 mod examples;
+mod manual;
 mod perform;
 
 use std::ffi::OsString;

@@ -28,6 +28,12 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
     cargo
 }
 
+/// Builds the programs as the cluster tests do, so that nothing is compiled again. Returns their folder.
+pub(crate) fn build_programs() -> Result<PathBuf> {
+    run(&mut cargo(&["build", "--workspace", "--bins", "--examples"]))?;
+    Ok(workspace::target().join("debug"))
+}
+
 /// Shows the command and runs it on this terminal. Fails when the command fails.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     println!("$ {}", shown(command));

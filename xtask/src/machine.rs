@@ -14,6 +14,12 @@ pub(crate) struct Missing {
     pub(crate) install: String,
 }
 
+impl From<Missing> for anyhow::Error {
+    fn from(Missing { what, install }: Missing) -> Self {
+        anyhow::anyhow!("this machine lacks {what}; to have it: {install}")
+    }
+}
+
 /// The machine, as far as it decides what can be installed and started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Machine {
@@ -40,6 +46,21 @@ impl Machine {
             format!("{sudo}apt-get update && {sudo}apt-get install -y --no-install-recommends {packages}")
         } else {
             format!("install what Debian calls {packages}, with this system's own package manager")
+        }
+    }
+
+    /// Looks for programs, each given with its Debian package. With `CI=true` it installs those that are not there.
+    pub(crate) fn provide(self, programs: &[(&str, &str)]) -> Result<Result<(), Missing>> {
+        let lacking = programs.iter().copied().filter(|(program, _)| find(program).is_none());
+        let (programs, packages): (Vec<&str>, Vec<&str>) = lacking.unzip();
+        if programs.is_empty() { Ok(Ok(())) } else { self.lacks(&programs.join(", "), &packages) }
+    }
+
+    /// Installs what is missing with `CI=true`. Otherwise says how a person does that.
+    pub(crate) fn lacks(self, what: &str, packages: &[&str]) -> Result<Result<(), Missing>> {
+        match self.ci {
+            true => self.install(packages).map(Ok),
+            false => Ok(Err(Missing { what: what.to_owned(), install: self.install_command(packages) })),
         }
     }
 

@@ -1,7 +1,7 @@
-//! `cargo xtask`: sets up the machine, tests, simulates and measures.
+//! `cargo xtask`: sets up the machine, tests, simulates, measures and packs.
 //!
 //! ```text
-//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, alerts, clippy, tests, page, guest --> summary
+//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, alerts, clippy, tests, page, python, guest --> summary
 //! ```
 //!
 //! This program only calls others. What is tested and measured is in the crates themselves.
@@ -22,6 +22,10 @@ mod release;
 mod setup;
 mod stores;
 mod page;
+mod venv;
+mod python;
+mod languages;
+mod dist;
 mod summary;
 mod test;
 mod workspace;
@@ -33,12 +37,15 @@ use anyhow::{Result, bail};
 const USAGE: &str = "\
 usage: cargo xtask <verb>
 
-  test [STEP..]              everything, or only the named steps: fmt layers alerts clippy tests page guest
+  test [STEP..]              everything, or only the named steps: fmt layers alerts clippy tests page python guest
   test long                  the tests with larger numbers, for an hour or more; before an issue is closed
   setup [--stop]             prepare the machine as `test` does, and leave the Docker engine running;
                              --stop ends that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              the cgroup v2 tests, another test program, or PROGRAM, in a QEMU guest
+  dist [--profile NAME | --programs DIR] [--test]
+                             all packages, in target/packages: of a build (profile dist), or of ready programs;
+                             --test installs and uses each of them, which needs root
   keep-release NAME          adds small data directories of this source to tests/releases; needs root
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
                              the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
@@ -70,6 +77,7 @@ fn run(arguments: &[String]) -> Result<()> {
         "test" => test::run(rest),
         "setup" => setup::run(rest),
         "guest" => guest::run(rest),
+        "dist" => dist::run(rest),
         "keep-release" => release::keep(rest),
         "sim" => bench::simulate(rest),
         "bench" => bench::run(rest),

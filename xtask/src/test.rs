@@ -7,18 +7,21 @@ use anyhow::{Result, ensure};
 
 use crate::alerts;
 use crate::command::{cargo, run as run_command};
+use crate::dist;
 use crate::docker::{Engine, Life};
 use crate::durations;
 use crate::guest;
 use crate::image;
+use crate::languages;
 use crate::layers;
 use crate::machine::Machine;
 use crate::page;
+use crate::python;
 use crate::setup;
 use crate::stores;
 use crate::summary::Summary;
 
-const STEPS: [&str; 8] = ["fmt", "layers", "alerts", "clippy", "tests", "page", "guest", LONG];
+const STEPS: [&str; 9] = ["fmt", "layers", "alerts", "clippy", "tests", "page", "python", "guest", LONG];
 /// This step runs only when it is named. It sets the variable `BERTH_TEST_LONG` for the tests.
 const LONG: &str = "long";
 
@@ -60,8 +63,15 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
             Err(error) => summary.step("page", || Err(error)),
         }
     }
+    if wanted("python") || wanted(LONG) {
+        summary.step_if("python", python::ready(machine), || python::test(wanted(LONG)));
+    }
     if wanted("guest") {
         guest(machine, &mut summary);
+    }
+    if wanted(LONG) {
+        summary.step_if("Go and TypeScript", languages::ready(machine), languages::test);
+        summary.step_if("packages", dist::ready(machine, true), || dist::run(&["--test".to_owned()]));
     }
     summary.close(machine.ci)
 }
