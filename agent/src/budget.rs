@@ -16,9 +16,18 @@ use crate::disk::space::Space;
 
 /// A task that has left fewer bytes is not why the disk is full.
 pub(crate) const LARGE: u64 = 1 << 20;
-/// The directories of runs that the servers do not know count together under this name. No budget applies to them: they
-/// may be all that is left of the runs after a backup.
-pub(crate) const UNKNOWN_RUNS: &str = "";
+/// A disk is short when less than one of so many parts is free.
+const SHORT_PARTS: u64 = 10;
+/// A disk that was short has room again when one of so many parts is free.
+const ROOMY_PARTS: u64 = 5;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Owner {
+    Tenant(String),
+    /// The runs that the servers do not know. No budget applies: their directories may be all that is left of them after
+    /// a restore.
+    UnknownRuns,
+}
 
 /// How the tenants share the disk of the data directory, as far as the operator sets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -29,13 +38,64 @@ pub struct Settings {
     pub reserve: Option<u64>,
 }
 
+/// How the disk is now.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pressure {
+    pub(crate) space: Space,
+    /// The bytes that a full disk lacks; 0 if it is not full.
+    pub(crate) missing: u64,
+    pub(crate) has_bars: bool,
+}
+
+/// What a tenant may have now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Budget {
+    pub(crate) bytes: u64,
+    /// With a shortage, a tenant above the budget gives up only what the disk lacks.
+    shortage: Option<Shortage>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Shortage {
+    /// The bytes that end it.
+    needed: u64,
+    /// The bytes that give the disk room again.
+    wanted: u64,
+}
+
 impl Settings {
-    /// The most bytes that a tenant may have now; `None` for any amount.
-    pub(crate) fn budget(self, space: Space, is_full: bool, has_bars: bool) -> Option<u64> {
+    /// `None` if a tenant may have any amount.
+    pub(crate) fn budget(self, pressure: Pressure) -> Option<Budget> {
+        if let Some(bytes) = self.tenant {
+            return Some(Budget { bytes, shortage: None });
+        }
+        let wanted = pressure.lack(ROOMY_PARTS);
         // Bars end later than they begin, so that tasks are not started and killed by turns.
-        let part = if has_bars { 5 } else { 10 };
-        let is_short = is_full || space.free < space.bytes / part || space.free_inodes < space.inodes / part;
-        self.tenant.or(is_short.then_some(space.bytes / 2))
+        let needed = if pressure.has_bars { wanted } else { pressure.lack(SHORT_PARTS) };
+        (needed > 0).then_some(Budget {
+            bytes: pressure.space.bytes / 2,
+            shortage: Some(Shortage { needed, wanted }),
+        })
+    }
+}
+
+impl Pressure {
+    /// The bytes that must go until one of so many parts is free. An inode counts as its share of the disk.
+    fn lack(self, parts: u64) -> u64 {
+        let Space { bytes, free, inodes, free_inodes } = self.space;
+        let of_inodes = (inodes / parts).saturating_sub(free_inodes) * bytes.div_ceil(inodes.max(1));
+        (bytes / parts).saturating_sub(free).max(of_inodes).max(self.missing)
+    }
+}
+
+impl Budget {
+    /// The bytes that a tenant keeps.
+    fn limit(self, holding: &Holding) -> u64 {
+        let Some(Shortage { needed, wanted }) = self.shortage else { return self.bytes };
+        let finished = sum(&holding.finished);
+        // No task is stopped if the runs that are over can end the shortage.
+        let cut = if finished >= needed { wanted.min(finished) } else { wanted };
+        holding.bytes().saturating_sub(cut).max(self.bytes)
     }
 }
 
@@ -64,31 +124,28 @@ pub(crate) struct Verdict {
 }
 
 /// Holds each tenant to the budget.
-pub(crate) fn judge(tenants: &BTreeMap<String, Holding>, budget: u64) -> Verdict {
+pub(crate) fn judge(tenants: &BTreeMap<Owner, Holding>, budget: Budget) -> Verdict {
     let mut verdict = Verdict::default();
-    let over = format!("is over its disk budget of {}", resources::display(MEMORY, budget));
-    for (tenant, holding) in tenants.iter().filter(|(tenant, _)| *tenant != UNKNOWN_RUNS) {
-        verdict.add(holding.cut_to(budget, tenant, &over));
+    let over = format!("is over its disk budget of {}", resources::display(MEMORY, budget.bytes));
+    for (owner, holding) in tenants.iter().filter(|(owner, _)| **owner != Owner::UnknownRuns) {
+        verdict.add(holding.cut_to(budget.limit(holding), owner, &over));
     }
     verdict
 }
 
 /// Frees `missing` bytes of a disk that is full although all keep their budgets.
 ///
-/// The largest tenant is cut first. A bar frees nothing, and the next one could take the reserve, so that one is cut too.
-/// Those with less than half of the largest are spared until the reserve is used up.
-pub(crate) fn relieve(
-    tenants: &BTreeMap<String, Holding>,
-    missing: u64,
-    reserve_is_used_up: bool,
-) -> Verdict {
+/// This cuts the tenants from the largest down, and the unknown runs last. It ends with the first cut that needs no bar,
+/// because a bar frees no space. It spares owners with less than half of the largest until the reserve is used up.
+pub(crate) fn relieve(tenants: &BTreeMap<Owner, Holding>, missing: u64, reserve_is_used_up: bool) -> Verdict {
     let most = tenants.values().map(Holding::bytes).max().unwrap_or(0);
     let least = if reserve_is_used_up { missing } else { missing.max(most / 2) };
     let mut large: Vec<_> = tenants.iter().filter(|(_, holding)| holding.bytes() >= least).collect();
-    large.sort_by_key(|(_, holding)| Reverse(holding.bytes()));
+    large.sort_by_key(|(owner, holding)| (**owner == Owner::UnknownRuns, Reverse(holding.bytes())));
     let mut verdict = Verdict::default();
-    for (tenant, holding) in large {
-        let cut = holding.cut_to(holding.bytes() - missing, tenant, "has much on a disk that is full");
+    for (owner, holding) in large {
+        let cut =
+            holding.cut_to(holding.bytes() - missing, owner, "is among the largest users of a full disk");
         let is_enough = cut.barred.is_empty() && !cut.is_empty();
         verdict.add(cut);
         if is_enough {
@@ -124,11 +181,12 @@ impl Holding {
         sum(&self.volumes).saturating_add(sum(&self.unknown_volumes)).saturating_add(sum(&self.active))
     }
 
-    fn cut_to(&self, limit: u64, tenant: &str, problem: &str) -> Verdict {
+    fn cut_to(&self, limit: u64, owner: &Owner, problem: &str) -> Verdict {
         if let Some(room) = limit.checked_sub(self.in_use()) {
             let delete = beyond(&self.finished, room).map(|(_, dir)| dir).collect();
             return Verdict { delete, ..Verdict::default() };
         }
+        let Owner::Tenant(tenant) = owner else { return Verdict::default() };
         let stop = beyond(&self.attempts, limit.saturating_sub(self.lasting()));
         let stop = stop.filter(|(bytes, _)| *bytes >= LARGE).map(|(_, attempt)| attempt).collect();
         // The text has no present amounts: whenever it changes, the node is registered again.

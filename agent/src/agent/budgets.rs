@@ -10,7 +10,7 @@ use berth_daemon::metrics::{Gauge, Registry};
 use tokio::task::spawn_blocking;
 
 use super::run_dirs::RunDirs;
-use crate::budget::{self, Holding, Settings, UNKNOWN_RUNS, Verdict};
+use crate::budget::{self, Holding, Owner, Pressure, Settings, Verdict};
 use crate::disk::reserve::Reserve;
 use crate::disk::space::Space;
 use crate::disk::{TRASH, measure, trash};
@@ -38,6 +38,8 @@ pub(super) struct Budgets {
     was_crowded: bool,
     barred: Gauge,
     held: Gauge,
+    size: Gauge,
+    free: Gauge,
 }
 
 impl Budgets {
@@ -59,6 +61,8 @@ impl Budgets {
             was_crowded: false,
             reserve,
             barred: metrics.gauge("barred_tenants", "Tenants that may leave no more files on this node"),
+            size: metrics.gauge("disk_bytes", "The size of the disk of the data directory"),
+            free: metrics.gauge("disk_free_bytes", "What is free of that disk"),
             held: metrics
                 .gauge("reserve_bytes", "Disk space that is held back; 0 while other tenants live on it"),
         };
@@ -87,14 +91,17 @@ impl Budgets {
     pub(super) fn look(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Verdict {
         self.hold_reserve();
         let Some(space) = Space::of(&self.data_dir) else { return Verdict::default() };
+        self.size.set(space.bytes.try_into().unwrap_or(i64::MAX));
+        self.free.set(space.free.try_into().unwrap_or(i64::MAX));
         let was_crowded = std::mem::take(&mut self.was_crowded);
-        let Some(budget) = self.settings.budget(space, self.missing() > 0, !users.barred.is_empty()) else {
+        let pressure = Pressure { space, missing: self.missing(), has_bars: !users.barred.is_empty() };
+        let Some(budget) = self.settings.budget(pressure) else {
             return Verdict::default();
         };
         // Half of the inodes weigh as much as the budget.
-        let per_file = budget.min(space.bytes).checked_div(space.inodes / 2).unwrap_or(0);
+        let per_file = budget.bytes.min(space.bytes).checked_div(space.inodes / 2).unwrap_or(0);
         if self.missing() == 0
-            && space.bytes.saturating_sub(space.free) <= budget
+            && space.bytes.saturating_sub(space.free) <= budget.bytes
             && space.free_inodes >= space.inodes / 2
         {
             // All together are within the budget of one, so nobody needs to walk through their files.
@@ -149,23 +156,23 @@ impl Budgets {
         users: &DiskUsers,
         per_file: u64,
         stop: &impl Fn() -> bool,
-    ) -> BTreeMap<String, Holding> {
-        let mut tenants: BTreeMap<String, Holding> = BTreeMap::new();
+    ) -> BTreeMap<Owner, Holding> {
+        let mut tenants: BTreeMap<Owner, Holding> = BTreeMap::new();
         let volumes = self.data_dir.join(VOLUMES);
         for dir in names_in(&volumes) {
             let Some((tenant, ..)) = Volume::of_dir(&dir) else { continue };
             let bytes = measure::weigh(&volumes.join(&dir), per_file, stop);
-            tenants.entry(tenant.to_owned()).or_default().unknown_volumes.push((bytes, dir));
+            tenants.entry(Owner::Tenant(tenant.to_owned())).or_default().unknown_volumes.push((bytes, dir));
         }
         for (attempt, bytes) in measure::of_live(&users.attempts, per_file, stop) {
             let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
-            tenants.entry(tenant.clone()).or_default().attempts.push((bytes, attempt));
+            tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
         }
         tenants
     }
 
     /// Asks the servers which directories are their volumes. Returns false if they do not answer.
-    fn confirm_volumes(&self, tenants: &mut BTreeMap<String, Holding>) -> bool {
+    fn confirm_volumes(&self, tenants: &mut BTreeMap<Owner, Holding>) -> bool {
         let dirs = tenants.values().flat_map(|holding| &holding.unknown_volumes).map(|(_, dir)| dir.clone());
         let Some(owners) = self.run_dirs.owners(&dirs.collect::<Vec<_>>()) else { return false };
         for holding in tenants.values_mut() {
@@ -180,7 +187,7 @@ impl Budgets {
     /// Returns false if the servers do not answer. Then only the directories count that attempts use.
     fn add_run_dirs(
         &self,
-        tenants: &mut BTreeMap<String, Holding>,
+        tenants: &mut BTreeMap<Owner, Holding>,
         users: &DiskUsers,
         per_file: u64,
         stop: &impl Fn() -> bool,
@@ -198,15 +205,15 @@ impl Budgets {
         let used: BTreeMap<_, _> =
             users.owners.values().filter_map(|(tenant, dir)| Some((dir.as_ref()?, tenant))).collect();
         for (name, bytes) in names.into_iter().zip(sizes) {
-            let (tenant, in_use) = match (used.get(&run_dirs.path().join(&name)), &owners) {
-                (Some(&tenant), _) => (tenant.clone(), true),
+            let (owner, in_use) = match (used.get(&run_dirs.path().join(&name)), &owners) {
+                (Some(&tenant), _) => (Owner::Tenant(tenant.clone()), true),
                 (None, Some(owners)) => match owners.get(&name) {
-                    Some(owner) => (owner.tenant.clone(), owner.in_use),
-                    None => (UNKNOWN_RUNS.to_owned(), false),
+                    Some(owner) => (Owner::Tenant(owner.tenant.clone()), owner.in_use),
+                    None => (Owner::UnknownRuns, false),
                 },
                 (None, None) => continue,
             };
-            let holding = tenants.entry(tenant).or_default();
+            let holding = tenants.entry(owner).or_default();
             if in_use { &mut holding.active } else { &mut holding.finished }.push((bytes, name));
         }
         owners.is_some()

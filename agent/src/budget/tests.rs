@@ -1,5 +1,7 @@
 use super::*;
 
+const SET: Budget = Budget { bytes: 100 << 20, shortage: None };
+
 /// Things of these sizes in MiB, each named by its size.
 fn named(sizes: &[u64]) -> Vec<(u64, String)> {
     sizes.iter().map(|size| (size << 20, size.to_string())).collect()
@@ -14,13 +16,13 @@ fn volume(size: u64) -> Holding {
 }
 
 /// The tenants `a`, `b` and so on.
-fn tenants<const N: usize>(holdings: [Holding; N]) -> BTreeMap<String, Holding> {
-    ('a'..).map(String::from).zip(holdings).collect()
+fn tenants<const N: usize>(holdings: [Holding; N]) -> BTreeMap<Owner, Holding> {
+    ('a'..).map(|name| Owner::Tenant(name.into())).zip(holdings).collect()
 }
 
 /// Judges with a budget of 100 MiB.
 fn of<const N: usize>(holdings: [Holding; N]) -> Verdict {
-    judge(&tenants(holdings), 100 << 20)
+    judge(&tenants(holdings), SET)
 }
 
 #[test]
@@ -55,19 +57,41 @@ fn what_cannot_be_measured_is_over_every_budget() {
 
 #[test]
 fn only_a_budget_that_an_operator_has_set_holds_while_the_disk_has_room() {
-    let disk = |free, free_inodes| Space { bytes: 100, free, inodes: 100, free_inodes };
-    let default = Settings::default();
-    assert_eq!(default.budget(disk(10, 10), false, false), None);
-    assert_eq!(default.budget(disk(20, 20), false, true), None);
-    for (space, is_full, has_bars) in [
-        (disk(9, 90), false, false),
-        (disk(90, 9), false, false),
-        (disk(19, 90), false, true),
-        (disk(30, 90), true, false),
+    let disk = |free, free_inodes| Pressure {
+        space: Space { bytes: 100, free, inodes: 100, free_inodes },
+        missing: 0,
+        has_bars: false,
+    };
+    let budget =
+        |tenant, pressure| Settings { tenant, reserve: None }.budget(pressure).map(|budget| budget.bytes);
+    assert_eq!(budget(None, disk(10, 10)), None);
+    assert_eq!(budget(None, Pressure { has_bars: true, ..disk(20, 20) }), None);
+    for short in [
+        disk(9, 90),
+        disk(90, 9),
+        Pressure { has_bars: true, ..disk(19, 90) },
+        Pressure { missing: 1, ..disk(30, 90) },
     ] {
-        assert_eq!(default.budget(space, is_full, has_bars), Some(50), "{space:?}");
+        assert_eq!(budget(None, short), Some(50), "{short:?}");
     }
-    assert_eq!(Settings { tenant: Some(5), ..default }.budget(disk(90, 90), false, false), Some(5));
+    assert_eq!(budget(Some(5), disk(90, 90)), Some(5));
+}
+
+#[test]
+fn the_default_budget_takes_only_what_the_disk_lacks_and_finished_runs_first() {
+    // On 1,000 MiB, a tenant has a volume, finished runs of 5 MiB each, and a task with 5 MiB.
+    let deleted_stopped_barred = |size, runs| {
+        let holding = Holding { finished: named(&vec![5; runs]), attempts: attempts(&[5]), ..volume(size) };
+        let space =
+            Space { bytes: 1000 << 20, free: (1000 << 20) - holding.bytes(), inodes: 0, free_inodes: 0 };
+        let budget = Settings::default().budget(Pressure { space, missing: 0, has_bars: false }).unwrap();
+        let verdict = judge(&tenants([holding]), budget);
+        (verdict.delete.len(), verdict.stop.len(), verdict.barred.len())
+    };
+    assert_eq!(deleted_stopped_barred(550, 72), (23, 0, 0));
+    assert_eq!(deleted_stopped_barred(0, 180), (21, 0, 0));
+    assert_eq!(deleted_stopped_barred(850, 12), (12, 0, 0));
+    assert_eq!(deleted_stopped_barred(920, 2), (0, 1, 1));
 }
 
 #[test]
@@ -97,10 +121,10 @@ fn a_small_tenant_loses_nothing_until_the_reserve_is_used_up() {
 fn directories_of_unknown_runs_stay_unless_they_fill_the_disk() {
     let beside = |tenant: &[u64]| {
         let mut all = tenants([Holding { finished: named(tenant), ..Holding::default() }]);
-        all.insert(UNKNOWN_RUNS.into(), Holding { finished: named(&[70, 80]), ..Holding::default() });
+        all.insert(Owner::UnknownRuns, Holding { finished: named(&[70, 80]), ..Holding::default() });
         all
     };
-    assert!(judge(&beside(&[20]), 100 << 20).is_empty());
-    assert_eq!(relieve(&beside(&[200]), 10 << 20, false).delete, ["200"]);
+    assert!(judge(&beside(&[20]), SET).is_empty());
+    assert_eq!(relieve(&beside(&[90]), 10 << 20, false).delete, ["90"]);
     assert_eq!(relieve(&beside(&[20]), 10 << 20, false).delete, ["80"]);
 }
