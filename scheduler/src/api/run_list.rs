@@ -63,6 +63,12 @@ impl Place {
         };
         Some(place)
     }
+
+    /// Leaves out the summaries of newer runs, so that a run that was listed with its steps does not come again when it
+    /// loses them. Only a run of this very millisecond still can: a summary has no handle to compare.
+    fn not_after(self, created: Timestamp) -> Place {
+        Place { summaries: self.summaries.min((created, RunId(u128::MAX))), ..self }
+    }
 }
 
 impl fmt::Display for Place {
@@ -82,17 +88,18 @@ pub(super) fn runs<'a>(
     let mut summaries = summaries(state, wanted, from.summaries).peekable();
     let mut place = from;
     std::iter::from_fn(move || {
-        let here = place;
         let newest_is_kept = match (kept.peek(), summaries.peek()) {
             (Some((_, created)), Some((older, _))) => created >= older,
             (newest, _) => newest.is_some(),
         };
         if newest_is_kept {
-            let (handle, _) = kept.next()?;
+            let (handle, created) = kept.next()?;
+            let here = place.not_after(created);
             place.kept = handle;
             return Some((FoundRun::Kept(handle), here));
         }
         let (created, id) = summaries.next()?;
+        let here = place.not_after(created);
         place.summaries = (created, id);
         Some((FoundRun::Summary(id), here))
     })

@@ -119,3 +119,17 @@ fn a_list_can_end_at_an_instant() {
     let wanted = Wanted { scope, job: None, statuses, since: Timestamp(0), until: Timestamp(40) };
     assert_eq!(runs(&state, &wanted, Place::START).count(), 4);
 }
+
+#[test]
+fn runs_that_lose_their_steps_between_two_pages_are_listed_once() {
+    let (scope, statuses) = (&Scope::Everything, Vec::new());
+    let wanted = Wanted { scope, job: None, statuses, since: Timestamp(0), until: Timestamp::FAR };
+    let (before, all, mut tables) = (a_state(), [60, 50, 40, 30, 20, 10], Tables::new());
+    for at in all {
+        tables.summaries.insert(RunId(at.into()), a_summary(JOB, at, at, EndReason::Succeeded));
+    }
+    let (after, all) = (State::from_tables(tables), all.map(|at| FoundRun::Summary(RunId(at.into()))));
+    for (listed, (_, place)) in runs(&before, &wanted, Place::START).enumerate() {
+        assert_eq!(runs(&after, &wanted, place).map(|(run, _)| run).collect::<Vec<_>>(), all[listed..]);
+    }
+}
