@@ -69,7 +69,7 @@ impl ServerPage<'_> {
         }
         let client = Client::connect(Config::new([local::address(&socket)]))?;
         let listener = Listener::bind(self.page.clone()).await.map_err(|error| cannot(&error))?;
-        Ok(listener.serve(Entrance { by_link: None, by_token: Some(client) }, tasks))
+        Ok(listener.serve(Entrance { by_link: None, by_token: Some(client) }, tasks).link(""))
     }
 }
 

@@ -157,6 +157,7 @@ impl Client {
         let request = UsageRequest {
             run: run.map(|run| run.run.clone()).unwrap_or_default(),
             tenant: run.map(|run| run.tenant.clone()).unwrap_or_default(),
+            ..UsageRequest::default()
         };
         self.read(call!(VisitsClient::usage, request)).await
     }

@@ -206,3 +206,40 @@ tests:
       - expr: count by (cluster) (ALERTS{alertname="BerthSearchBehind",alertstate="firing"})
         eval_time: 1h
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_scheduler_leading_servers{cluster="well"}', values: 1+0x60 }
+      - { series: 'berth_scheduler_waiting_tasks{cluster="well"}', values: 5+0x60 }
+      - { series: 'berth_scheduler_live_attempts{cluster="well"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_lost_nodes{cluster="well"}', values: 2+0x60 }
+      - { series: 'berth_scheduler_usable_nodes{cluster="well"}', values: 1+0x60 }
+      - { series: 'berth_scheduler_leading_servers{cluster="ill"}', values: 1+0x60 }
+      - { series: 'berth_scheduler_waiting_tasks{cluster="ill"}', values: 5+0x60 }
+      - { series: 'berth_scheduler_live_attempts{cluster="ill"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_lost_nodes{cluster="ill"}', values: 2+0x60 }
+      - { series: 'berth_scheduler_usable_nodes{cluster="ill"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthNoNodes",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="berth-agent",cluster="well"}', values: 1+0x60 }
+      - { series: 'up{job="berth-agent",cluster="ill"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthAgentDown",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_agent_disk_bytes{cluster="well"}', values: 100+0x60 }
+      - { series: 'berth_agent_disk_free_bytes{cluster="well"}', values: 20+0x60 }
+      - { series: 'berth_agent_disk_bytes{cluster="ill"}', values: 100+0x60 }
+      - { series: 'berth_agent_disk_free_bytes{cluster="ill"}', values: 12+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthNodeDiskLow",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]

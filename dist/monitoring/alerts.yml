@@ -122,6 +122,24 @@ groups:
 
   - name: berth-nodes
     rules:
+      - alert: BerthNoNodes
+        expr: >-
+          max by (cluster) ((berth_scheduler_waiting_tasks + berth_scheduler_live_attempts * (berth_scheduler_lost_nodes > bool 0))
+          and berth_scheduler_leading_servers == 1 and berth_scheduler_usable_nodes == 0) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Tasks wait, and no node takes work.
+          runbook: docs/alerts/BerthNoNodes.md
+
+      - alert: BerthAgentDown
+        expr: up{job="berth-agent"} == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The agent {{ $labels.instance }} does not answer.
+          runbook: docs/alerts/BerthAgentDown.md
+
       - alert: BerthNodeLost
         expr: max by (cluster) (berth_scheduler_lost_nodes and berth_scheduler_leading_servers == 1) > 0
         for: 5m
@@ -137,6 +155,14 @@ groups:
         annotations:
           summary: A node is set aside and takes no work.
           runbook: docs/alerts/BerthNodeTroubled.md
+
+      - alert: BerthNodeDiskLow
+        expr: berth_agent_disk_free_bytes / berth_agent_disk_bytes < 0.15
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Less than 15 % of the disk of {{ $labels.instance }} is free.
+          runbook: docs/alerts/BerthNodeDiskLow.md
 
       - alert: BerthTenantBarred
         expr: berth_agent_barred_tenants > 0

@@ -1,4 +1,4 @@
-# A Prometheus for one cluster. The alerts need the job `berth-server`. The label `cluster` tells several clusters apart.
+# A Prometheus for one cluster. The alerts need these names of jobs. The label `cluster` tells several clusters apart.
 global:
   scrape_interval: 15s
 rule_files: [alerts.yml]

@@ -86,7 +86,18 @@ impl Collector for Scheduling {
             count(aside),
         )?;
         let lost = tables.nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
-        gauge(e, "lost_nodes", "Nodes whose agents are silent", count(lost.count()))?;
+        let lost =
+            lost.filter(|(handle, node)| node.drain.is_none() || index.attempts_on(*handle).next().is_some());
+        gauge(
+            e,
+            "lost_nodes",
+            "Nodes whose agents are silent, unless a drain has emptied them",
+            count(lost.count()),
+        )?;
+        let usable = tables.nodes.iter().filter(|(_, node)| {
+            node.state == NodeState::Ready && node.drain.is_none() && node.trouble.is_none()
+        });
+        gauge(e, "usable_nodes", "Nodes that take work", count(usable.count()))?;
         gauge(e, "silent_nodes", "Lost nodes that may still run tasks", count(index.silent.len()))?;
         gauge(e, "cluster_level", "The feature level of the cluster", tables.header.feature_level.into())?;
         gauge(e, "known_level", "The highest feature level that this server knows", level::KNOWN.into())?;

@@ -1,7 +1,7 @@
 // Requests, and the session that they show.
 
 /** Where all tabs find the secret that goes with the cookie. */
-export const PROOF = "berth.proof";
+export const CSRF_KEY = "berth.csrf";
 /** The event of the window after which nothing can be read without signing in. */
 export const SIGNED_OUT = "berth:signed-out";
 
@@ -15,7 +15,7 @@ let unanswered = null;
 /** The time of the server. The clock of this machine may be wrong. */
 export const now = () => Date.now() + clockOffset;
 
-export const proof = () => localStorage.getItem(PROOF) ?? "";
+export const csrfToken = () => localStorage.getItem(CSRF_KEY) ?? "";
 
 /** A path of these parts, with those values of `query` that are not empty. */
 export function path(parts, query = {}) {
@@ -32,6 +32,12 @@ function keyOf(change) {
   return unanswered.key;
 }
 
+/** The person has given up the last change. If the same one comes again, it is meant anew. */
+export const forgetUnanswered = () => void (unanswered = null);
+
+/** Whether a request may work later. An error without a status means that no answer came. */
+export const mayPass = (error) => Boolean(error) && (error.status === undefined || error.status >= 429);
+
 async function fetchPatiently(target, options) {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const response = await fetch(target, options).catch(() => null);
@@ -43,7 +49,7 @@ async function fetchPatiently(target, options) {
 
 /** Returns the response, or throws the error of the API. */
 export async function send(method, target, body) {
-  const headers = { "berth-csrf": proof(), "content-type": "application/json" };
+  const headers = { "berth-csrf": csrfToken(), "content-type": "application/json" };
   if (method !== "GET") headers["idempotency-key"] = keyOf(JSON.stringify([target, body]));
   const response = await fetchPatiently(target, { method, headers, body: JSON.stringify(body) });
   if (method !== "GET" && response.status < 500) unanswered = null;
@@ -60,14 +66,14 @@ export const request = async (method, target, body) => (await send(method, targe
 
 /** Begins a session with `{ code }` or `{ token }`. */
 export async function signIn(shown) {
-  localStorage.setItem(PROOF, (await request("POST", "/v1/session", shown)).proof);
+  localStorage.setItem(CSRF_KEY, (await request("POST", "/v1/session", shown)).csrf_token);
 }
 
 export async function signOut() {
   try {
     await request("DELETE", "/v1/session");
   } finally {
-    localStorage.removeItem(PROOF);
+    localStorage.removeItem(CSRF_KEY);
     location.reload();
   }
 }

@@ -1,7 +1,7 @@
 // Signs in, and then shows the frame. The address stays as it is, so a link still leads to its place afterwards.
 
 import { useEvent } from "./address.js";
-import { PROOF, SIGNED_OUT, proof, request, signIn } from "./api.js";
+import { CSRF_KEY, SIGNED_OUT, csrfToken, request, signIn } from "./api.js";
 import { Caller } from "./caller.js";
 import { Frame } from "./frame.js";
 import { SignIn } from "./pages/sign-in.js";
@@ -19,7 +19,7 @@ function takeCode() {
 /** Returns `{ caller }`, or else `{ error }`. A link that was used before does no harm to its session. */
 async function identify(shown) {
   const refused = shown && (await signIn(shown).catch((error) => error));
-  if (!proof()) return { error: refused };
+  if (!csrfToken()) return { error: refused };
   try {
     return { caller: await request("GET", "/v1/whoami") };
   } catch (error) {
@@ -32,7 +32,7 @@ function App() {
   const enter = (shown) => void identify(shown).then(setState);
   useLayoutEffect(() => enter(takeCode()), []);
   useEvent("hashchange", () => enter(takeCode()));
-  useEvent("storage", (event) => event.key === PROOF && enter());
+  useEvent("storage", (event) => event.key === CSRF_KEY && enter());
   useEvent(SIGNED_OUT, () => state?.caller && setState({ error: ENDED }));
   if (!state) return null;
   if (!state.caller) return html`<${SignIn} error=${state.error} enter=${enter} />`;

@@ -11,15 +11,17 @@ use http::{HeaderMap, StatusCode};
 use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::origins::Origin;
 use crate::problem::Problem;
 use crate::response::{self, Response};
-use crate::sessions::{LIFETIME, Rights, Secrets, Session, Sessions};
+use crate::sessions::{LIFETIME, LinkState, Rights, Secrets, Session, Sessions};
 
 /// The header with the second secret of a session.
-pub(crate) const PROOF_HEADER: &str = "berth-csrf";
+pub(crate) const CSRF_HEADER: &str = "berth-csrf";
+/// Links and sessions end by the wall clock, which goes on while a laptop sleeps. So no single timer can wait for that.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The ways in which callers come in.
 #[derive(Debug)]
@@ -88,6 +90,19 @@ impl Callers {
         (Callers { entrance, sessions: Mutex::new(sessions) }, code)
     }
 
+    /// The code of a new link, once the session of the last one is over; `None` if the last one expires unused.
+    pub(crate) async fn next_code(&self) -> Option<String> {
+        loop {
+            sleep(LOOK_EVERY).await;
+            let (mut sessions, now) = (self.sessions(), SystemTime::now());
+            match sessions.link_state(now) {
+                LinkState::Alive => {}
+                LinkState::Expired => return None,
+                LinkState::SessionOver => return Some(sessions.make_link(now)),
+            }
+        }
+    }
+
     pub(crate) fn takes_tokens(&self) -> bool {
         self.entrance.by_token.is_some()
     }
@@ -105,22 +120,18 @@ impl Callers {
     }
 
     pub(crate) async fn sign_in(&self, shown: SignIn, sender: &Sender<'_>) -> Result<Response, Problem> {
-        let (rights, tenant) = match shown {
-            SignIn::Code(code) if self.sessions().use_link(&code, SystemTime::now()) => {
-                (Rights::Own, String::new())
-            }
-            SignIn::Code(_) => {
+        let Secrets { cookie, csrf_token } = match shown {
+            SignIn::Code(code) => self.sessions().use_link(&code, SystemTime::now()).ok_or_else(|| {
                 let message = "this link was used before or is too old; `berth ui` gives a new one";
-                return Err(Problem::new(StatusCode::UNAUTHORIZED, message));
-            }
+                Problem::new(StatusCode::UNAUTHORIZED, message)
+            })?,
             SignIn::Token(token) => {
                 let rights = Rights::Token(token.trim().to_owned());
                 let tenant = self.client(&rights, sender)?.who_am_i().await?.tenant;
-                (rights, tenant)
+                self.sessions().begin(rights, tenant, SystemTime::now())
             }
         };
-        let Secrets { cookie, proof } = self.sessions().begin(rights, tenant, SystemTime::now());
-        Ok(with_cookie(&json!({ "proof": proof }), sender.origin, &cookie, LIFETIME))
+        Ok(with_cookie(&json!({ "csrf_token": csrf_token }), sender.origin, &cookie, LIFETIME))
     }
 
     pub(crate) fn sign_out(&self, sender: &Sender<'_>) -> Response {
@@ -161,14 +172,14 @@ impl Sender<'_> {
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
     }
 
-    /// The proof with each cookie of our name. A page at another port may have set more of them.
+    /// The CSRF token with each cookie of our name. A page at another port may have set more of them.
     fn secrets(&self) -> impl Iterator<Item = Secrets> {
         let prefix = format!("{}=", self.origin.cookie_name());
-        let proof = self.headers.get(PROOF_HEADER).and_then(|proof| proof.to_str().ok());
+        let csrf_token = self.headers.get(CSRF_HEADER).and_then(|csrf_token| csrf_token.to_str().ok());
         let lines = self.headers.get_all(COOKIE).iter();
         lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).filter_map(move |pair| {
             let cookie = str::from_utf8(pair).ok()?.trim().strip_prefix(&prefix)?;
-            Some(Secrets { cookie: cookie.to_owned(), proof: proof?.to_owned() })
+            Some(Secrets { cookie: cookie.to_owned(), csrf_token: csrf_token?.to_owned() })
         })
     }
 }

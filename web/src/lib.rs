@@ -29,4 +29,4 @@ mod listener;
 
 pub use config::{CertificateFiles, Config, Error};
 pub use entrance::Entrance;
-pub use listener::Listener;
+pub use listener::{Listener, Page};

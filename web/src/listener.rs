@@ -1,9 +1,9 @@
 //! Takes connections, and hands their requests to the gateway.
 
 use std::convert::Infallible;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use berth_daemon::listen;
 use berth_daemon::tasks::{OnFailure, Tasks};
@@ -55,14 +55,43 @@ impl Listener {
         self.origins.first().to_string()
     }
 
-    /// Serves until `tasks` is stopped. Returns the link that signs in, or the address of the page if the entrance has no link.
-    pub fn serve(self, entrance: Entrance, tasks: &Tasks) -> String {
+    /// Serves until `tasks` is stopped.
+    pub fn serve(self, entrance: Entrance, tasks: &Tasks) -> Page {
         let url = self.url();
         let (callers, code) = Callers::new(entrance);
         let gateway = Arc::new(Gateway { origins: self.origins, callers });
-        tasks.spawn("page", OnFailure::StopProcess, self.port.run(gateway, tasks.clone()));
+        tasks.spawn("page", OnFailure::StopProcess, self.port.run(Arc::clone(&gateway), tasks.clone()));
+        Page { url, code, gateway }
+    }
+}
+
+/// A page that is being served.
+pub struct Page {
+    url: String,
+    code: Option<String>,
+    gateway: Arc<Gateway>,
+}
+
+impl Page {
+    /// The address of a path. It signs in if the entrance has a link.
+    pub fn link(&self, path: &str) -> String {
         // Browsers do not send what follows the #, so the code is in no log, and a preview of the link does not use it up.
-        code.map(|code| format!("{url}/#code={code}")).unwrap_or(url)
+        let code = self.code.as_ref().map(|code| format!("#code={code}")).unwrap_or_default();
+        format!("{}{path}{code}", self.url)
+    }
+
+    /// Waits for the end of the link's session, and makes a new link. Returns false if nobody follows the link in time.
+    pub async fn renew_link(&mut self) -> bool {
+        if self.code.is_some() {
+            self.code = self.gateway.callers.next_code().await;
+        }
+        self.code.is_some()
+    }
+}
+
+impl fmt::Debug for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Page").field("url", &self.url).finish_non_exhaustive()
     }
 }
 

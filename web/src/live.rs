@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_client::Client;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use http::Method;
+use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::logs;
 use crate::problem::Problem;
@@ -28,6 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A pause is so many times as long as the read before it, so that a busy server is asked less often.
 const PAUSE_FACTOR: u32 = 10;
+/// After so long the reader hears that an answer is late. The read goes on.
+const LATE_AFTER: Duration = Duration::from_secs(5);
 /// How often an empty line tells the reader that the connection works.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How fast one log is sent. A task that floods its log must not freeze the browser.
@@ -73,7 +76,8 @@ fn answers(
             Reply::One(render) => {
                 let topic = Topic {
                     client: client.clone(),
-                    call,
+                    call: Arc::new(call),
+                    late: None,
                     render,
                     turns: Arc::clone(turns),
                     last: None,
@@ -81,16 +85,20 @@ fn answers(
                 };
                 stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
             }
-            Reply::Log => logs::read(client, &call).then(paced).boxed(),
+            Reply::Log => logs::read_patiently(client.clone(), &call).then(paced).boxed(),
             Reply::Token => unreachable!("GET makes no token"),
         },
     }
 }
 
+/// A read under way. It gives the answer, and how long it took.
+type Read = BoxFuture<'static, (Result<Value, Problem>, Duration)>;
+
 /// A read that is repeated. Each passes the server's door, so a revoked token gets no further answer.
 struct Topic {
     client: Client,
-    call: Call,
+    call: Arc<Call>,
+    late: Option<Read>,
     render: Render,
     turns: Arc<Semaphore>,
     /// The hash of the answer that was sent last.
@@ -102,16 +110,36 @@ impl Topic {
     /// Reads until the answer differs from the one before.
     async fn changed(&mut self) -> Result<Value, Problem> {
         loop {
-            sleep(self.pause).await;
-            let _turn = self.turns.acquire().await;
-            let began = Instant::now();
-            let answer = self.call.send(&self.client, self.render, None).await;
-            self.pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            let answer = self.next().await;
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&answer);
             if self.last.replace(hash) != Some(hash) {
                 return answer;
             }
         }
+    }
+
+    async fn next(&mut self) -> Result<Value, Problem> {
+        let mut read = match self.late.take() {
+            Some(read) => read,
+            None => self.begin().await,
+        };
+        let Ok((answer, took)) = timeout(LATE_AFTER, &mut read).await else {
+            self.late = Some(read);
+            let message = "the cluster does not answer in time; `berth operator doctor` says why";
+            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        };
+        self.pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        answer
+    }
+
+    async fn begin(&mut self) -> Read {
+        sleep(self.pause).await;
+        let turn = Arc::clone(&self.turns).acquire_owned().await;
+        let (client, call, render) = (self.client.clone(), Arc::clone(&self.call), self.render);
+        Box::pin(async move {
+            let (_turn, began) = (turn, Instant::now());
+            (call.send(&client, render, None).await, began.elapsed())
+        })
     }
 }
 

@@ -1,19 +1,53 @@
 //! The output of a task as lines of JSON. The client goes on at the next byte when a server fails.
 
+use std::time::Duration;
+
 use berth_client::{Client, LogDecoder, LogFrom, LogPiece, LogQuery, LogStream, RunRef};
 use berth_proto::v1::{self, read_logs_request};
-use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use http::StatusCode;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use crate::problem::Problem;
 use crate::rest::Call;
 
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+type Lines = BoxStream<'static, Result<Value, Problem>>;
+
 /// The lines that a call of `Logs/Read` asks for. They end after the first problem.
-pub(crate) fn read(client: &Client, call: &Call) -> BoxStream<'static, Result<Value, Problem>> {
-    let request = call.request.transcode_to().expect("the message was made from this type's descriptor");
+pub(crate) fn read(client: &Client, call: &Call) -> Lines {
+    open(client, query(call))
+}
+
+/// Like [`read`], but a call that follows one stream goes on at its next byte after a problem that may pass.
+pub(crate) fn read_patiently(client: Client, call: &Call) -> Lines {
+    resuming(query(call), move |query| open(&client, query))
+}
+
+fn resuming(query: LogQuery, open: impl Fn(LogQuery) -> Lines + Send + 'static) -> Lines {
+    let can_resume = query.follow && query.stream.is_some();
+    let lines =
+        stream::unfold((open(query.clone()), query, open), move |(mut lines, mut query, open)| async move {
+            let line = lines.next().await?;
+            match &line {
+                Ok(line) => query.from = line["next_offset"].as_u64().map_or(query.from, LogFrom::Offset),
+                Err(problem) if can_resume && problem.status >= StatusCode::TOO_MANY_REQUESTS => {
+                    let again = open(query.clone());
+                    lines = sleep(RETRY_AFTER).map(|()| again).flatten_stream().boxed();
+                }
+                Err(_) => {}
+            }
+            Some((line, (lines, query, open)))
+        });
+    lines.boxed()
+}
+
+fn open(client: &Client, query: LogQuery) -> Lines {
     let mut decoder = LogDecoder::default();
-    let lines = client.logs(query(request)).flat_map(move |piece| {
+    let lines = client.logs(query).flat_map(move |piece| {
         stream::iter(match piece {
             Ok(piece) => lines(&piece, &mut decoder).map(Ok).collect(),
             Err(error) => vec![Err(error.into())],
@@ -22,7 +56,9 @@ pub(crate) fn read(client: &Client, call: &Call) -> BoxStream<'static, Result<Va
     lines.boxed()
 }
 
-fn query(request: v1::ReadLogsRequest) -> LogQuery {
+fn query(call: &Call) -> LogQuery {
+    let request: v1::ReadLogsRequest =
+        call.request.transcode_to().expect("the message was made from this type's descriptor");
     LogQuery {
         index: request.index,
         attempt: Some(request.attempt).filter(|attempt| *attempt > 0),
@@ -84,6 +120,20 @@ fn name(stream: LogStream) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_followed_log_goes_on_at_its_next_byte_until_a_problem_is_final() {
+        let query = LogQuery { follow: true, stream: Some(LogStream::Stdout), ..LogQuery::of("run", "task") };
+        let lines = resuming(query, |query| {
+            let (next, status) = match query.from {
+                LogFrom::Offset(7) => (9, StatusCode::NOT_FOUND),
+                _ => (7, StatusCode::SERVICE_UNAVAILABLE),
+            };
+            stream::iter([Ok(json!({ "next_offset": next })), Err(Problem::new(status, ""))]).boxed()
+        });
+        let offsets: Vec<_> = lines.take(5).map(|line| line.ok()?["next_offset"].as_u64()).collect().await;
+        assert_eq!(offsets, [Some(7), None, Some(9), None]);
+    }
 
     #[test]
     fn a_reader_goes_on_before_a_character_that_was_cut() {

@@ -20,6 +20,7 @@ impl Problem {
             StatusCode::UNAUTHORIZED => Code::Token,
             StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Code::NotVisible,
             StatusCode::INTERNAL_SERVER_ERROR => Code::Internal,
+            StatusCode::SERVICE_UNAVAILABLE => Code::Unreachable,
             _ => Code::Invalid,
         };
         Problem { status, error: json!({ "code": code.as_str(), "message": message.into() }) }

@@ -1,7 +1,7 @@
 //! The browsers that have signed in, and the link that signs one in. The time is an argument.
 //!
 //! A session has two secrets, and every request shows both. Scripts cannot read the *cookie*, but browsers send it to all
-//! ports of the host, also to a listener of another user. The *proof* is in a header that only the page's own origin knows.
+//! ports of the host, also to a listener of another user. The *CSRF token* is in a header that only the page's own origin knows.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
@@ -38,13 +38,23 @@ pub(crate) struct Session {
 
 pub(crate) struct Secrets {
     pub(crate) cookie: String,
-    pub(crate) proof: String,
+    pub(crate) csrf_token: String,
 }
 
 impl Secrets {
     fn hash(&self) -> Hash {
-        [hash(&self.cookie), hash(&self.proof)].concat()
+        [hash(&self.cookie), hash(&self.csrf_token)].concat()
     }
+}
+
+/// What has become of the latest link.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LinkState {
+    /// It can sign in, or its session lasts.
+    Alive,
+    /// Nobody has followed it in time.
+    Expired,
+    SessionOver,
 }
 
 #[derive(Default)]
@@ -61,9 +71,20 @@ impl Sessions {
         code
     }
 
-    /// Whether the code is that of the link. This is true only once.
-    pub(crate) fn use_link(&mut self, code: &str, now: SystemTime) -> bool {
-        self.link.take_if(|(known, expires)| *known == hash(code) && now < *expires).is_some()
+    /// Begins a session if the code is that of the link. This works only once.
+    pub(crate) fn use_link(&mut self, code: &str, now: SystemTime) -> Option<Secrets> {
+        self.link.take_if(|(known, expires)| *known == hash(code) && now < *expires)?;
+        Some(self.begin(Rights::Own, String::new(), now))
+    }
+
+    pub(crate) fn link_state(&self, now: SystemTime) -> LinkState {
+        let lasts = |session: &Session| matches!(session.rights, Rights::Own) && now < session.expires;
+        match self.link {
+            Some((_, expires)) if now < expires => LinkState::Alive,
+            Some(_) => LinkState::Expired,
+            None if self.open.values().any(|(session, _)| lasts(session)) => LinkState::Alive,
+            None => LinkState::SessionOver,
+        }
     }
 
     pub(crate) fn begin(&mut self, rights: Rights, tenant: String, now: SystemTime) -> Secrets {
@@ -71,7 +92,8 @@ impl Sessions {
         if self.open.len() >= SESSIONS_MAX {
             self.make_room();
         }
-        let (secrets, removed) = (Secrets { cookie: secret(), proof: secret() }, CancellationToken::new());
+        let (secrets, removed) =
+            (Secrets { cookie: secret(), csrf_token: secret() }, CancellationToken::new());
         let guard = removed.clone().drop_guard();
         self.open
             .insert(secrets.hash(), (Session { rights, expires: now + LIFETIME, removed, tenant }, guard));
@@ -122,19 +144,26 @@ mod tests {
     #[test]
     fn a_link_works_once_and_in_time_and_a_wrong_guess_does_not_spoil_it() {
         let mut sessions = Sessions::default();
-        assert!(!sessions.use_link("", NOW));
+        assert!(sessions.use_link("", NOW).is_none());
         let code = sessions.make_link(NOW);
-        assert!(!sessions.use_link("guess", NOW));
-        assert!(!sessions.use_link(&code, NOW + LINK_LIFETIME));
-        assert!(sessions.use_link(&code, NOW));
-        assert!(!sessions.use_link(&code, NOW));
+        assert!(sessions.use_link("guess", NOW).is_none());
+        assert!(sessions.use_link(&code, NOW + LINK_LIFETIME).is_none());
+        assert_eq!(sessions.link_state(NOW + LINK_LIFETIME), LinkState::Expired);
+        assert!(sessions.use_link(&code, NOW).is_some());
+        assert_eq!(sessions.link_state(NOW + LINK_LIFETIME), LinkState::Alive);
+        assert_eq!(sessions.link_state(NOW + LIFETIME), LinkState::SessionOver);
+        assert!(sessions.use_link(&code, NOW).is_none());
     }
 
     #[test]
     fn a_session_needs_both_of_its_secrets_and_ends() {
         let mut sessions = Sessions::default();
         let [own, other] = [(); 2].map(|()| sessions.begin(Rights::Own, String::new(), NOW));
-        assert!(sessions.find(&Secrets { cookie: own.cookie.clone(), proof: other.proof }, NOW).is_none());
+        assert!(
+            sessions
+                .find(&Secrets { cookie: own.cookie.clone(), csrf_token: other.csrf_token }, NOW)
+                .is_none()
+        );
         assert!(sessions.find(&own, NOW + LIFETIME).is_none());
         let session = sessions.find(&own, NOW).unwrap();
         sessions.end(&own);

@@ -62,5 +62,11 @@ describe("a cluster with three servers", () => {
       assert.deepEqual(await lines(page), ["before", "after"]);
     }
     await sees(orphan, "This may be out of date");
+
+    const [page] = survivors;
+    await page.locator("nav a[href='/']").click();
+    await sees(page, "Servers that the leader cannot reach");
+    follower.child.kill("SIGKILL");
+    await sees(page, /This may be out of date.*in time/);
   });
 });

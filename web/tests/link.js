@@ -5,7 +5,10 @@ import { createServer } from "node:http";
 import { describe, it } from "node:test";
 
 import { inspect, inspectSections, press, sees, setUp } from "./support/browser.js";
-import { WITHIN_MS, ask, until } from "./support/cluster.js";
+import { WITHIN_MS, ask, fake, until } from "./support/cluster.js";
+
+/** The page then loads itself again. A test must not close its profile or leave it in the middle of that. */
+const signOut = (page) => Promise.all([page.waitForEvent("load"), press(page, "Sign out")]);
 
 describe("the link that signs in", () => {
   const suite = setUp((cluster) => cluster.addServer());
@@ -46,15 +49,15 @@ describe("the link that signs in", () => {
     const [{ name, value, httpOnly, sameSite }] = await page.context().cookies();
     assert.deepEqual([httpOnly, sameSite], [true, "Strict"]);
     const cookie = { cookie: `${name}=${value}` };
-    const proof = { "berth-csrf": await page.evaluate(() => localStorage["berth.proof"]) };
-    const both = { ...cookie, ...proof };
+    const csrfToken = { "berth-csrf": await page.evaluate(() => localStorage["berth.csrf"]) };
+    const both = { ...cookie, ...csrfToken };
     const { origin, port } = new URL(page.url());
     const status = async (headers) => (await ask(`${origin}/v1/jobs`, { headers })).status;
     for (const [headers, expected] of [
       [both, 200],
       [{}, 401],
       [cookie, 401],
-      [proof, 401],
+      [csrfToken, 401],
       [{ authorization: `Bearer ${suite.cluster.token}` }, 401],
       [{ ...both, origin: "http://127.0.0.1:1" }, 403],
       [{ ...both, host: `evil.example:${port}` }, 421],
@@ -67,9 +70,21 @@ describe("the link that signs in", () => {
       body: '{"topics":{}}',
       signal: AbortSignal.timeout(30_000),
     });
-    await press(page, "Sign out");
+    await signOut(page);
     await live.text();
     assert.equal(await status(both), 401);
+  });
+
+  it("leads to a run, and is followed by a new one when its session ends", async () => {
+    const { cluster } = suite;
+    const run = await cluster.submit("default/linked", { tasks: [fake("main")] });
+    const args = ["ui", run.slice(0, 6), "--no-open", "--server", `unix:${cluster.servers[0].socket}`];
+    const { output } = await cluster.start(args, /#code=/);
+    for (const at of [0, 1]) {
+      const page = await suite.open(await until("a link", () => output().match(/http\S+/g)[at]));
+      await sees(page, "Log of main");
+      await signOut(page);
+    }
   });
 
   it("is of no use to a page at another port of the machine", async (test) => {

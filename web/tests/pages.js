@@ -71,6 +71,7 @@ describe("a cluster with three nodes", () => {
     await page.getByRole("heading", { name: "1 line", exact: true }).waitFor();
     await page.getByRole("link", { name: /load$/ }).click();
     assert.match(page.url(), new RegExp(`runs/${runs.failed}\\?task=load&attempt=1`));
+    await sees(page.locator(".log [aria-current=true]"), "connection reset");
     await page.goto(`${cluster.url}/search?q="part 3 of 8"`);
     await page.getByRole("link", { name: "Context" }).first().click();
     await Promise.all([sees(page, "warehouse.internal"), sees(page, "part 6 of 8")]);
@@ -122,6 +123,21 @@ describe("a cluster with three nodes", () => {
     assert.match(fs.readFileSync(await download.path(), "utf8"), /^1\n2\n[^]*\n9000\nlast\n$/);
   });
 
+  it("shows an error on stdout as the cause, and opens a long log at a line", async () => {
+    const script = "echo warning >&2; seq -f 'ü%05g' 40000; echo broken; exit 1";
+    const run = await cluster.submit("billing/long", { tasks: [shell("all", script)] });
+    const page = await suite.visit(`runs/${run}?task=all&at=stdout:${8 * 9_000}`);
+    await sees(page.getByRole("region", { name: "Cause" }), "broken");
+    await sees(page.locator(".log [aria-current=true]"), "ü09001");
+    await inspect(page, "excerpt");
+    await page.getByRole("link", { name: "To the end" }).click();
+    await sees(page.getByRole("log"), "broken");
+    await page.getByLabel("Filter lines").fill("ü00007");
+    const search = new URL(await page.getByText("Search the whole log").getAttribute("href"), page.url());
+    const query = new URLSearchParams({ query: search.searchParams.get("q") });
+    await until("the line", async () => (await cluster.rest("GET", `search?${query}`)).lines === 1);
+  });
+
   it("shows the colours of a log, all of them readable", async () => {
     const script = String.raw`for n in 0 1 2 3 4 5 6 7; do printf '\033[3%smcolour %s\033[0m ends\n' $n $n; done`;
     const page = await suite.visit(`runs/${await cluster.submit("billing/paint", { tasks: [shell("all", script)] })}`);
@@ -165,6 +181,48 @@ describe("a cluster with three nodes", () => {
     await press(page, "Run now");
     await hasState(page, "succeeded");
     assert.equal((await cluster.rest("GET", "runs?tenant=billing&job=once")).items.length, 1);
+  });
+
+  it("offers to start a run after trouble, and starts another from a new dialog", async () => {
+    await cluster.submit("billing/twice", { tasks: [fake("main")] }, {});
+    const page = await suite.visit("");
+    await page.route(/with_spec/, (route) => route.fulfill({ status: 503 }), { times: 1 });
+    await page.route("**/v1/jobs/billing/twice", (route) => route.fetch().then(() => route.abort()), { times: 3 });
+    await page.goto(`${cluster.url}/jobs/billing/twice`);
+    await press(page, "Run now…");
+    await press(page, "Run now");
+    await sees(page, "The server does not answer");
+    await press(page, "Close");
+    await act(page, "Run now");
+    assert.equal((await cluster.rest("GET", "runs?tenant=billing&job=twice")).items.length, 2);
+  });
+
+  it("draws a repaired day as good, and days beyond the loaded runs as unknown", async () => {
+    const page = await suite.visit("", { viewport: { width: 1280, height: 720 } });
+    const ms = Date.now();
+    const items = ["succeeded", "failed_exit"].map((word) => ({
+      state: "ended",
+      reason: { word },
+      nominal_ms: ms,
+      created_ms: ms,
+    }));
+    await page.route(/page_size=1000/, (route) => route.fulfill({ json: { items, next_page_token: "more" } }));
+    await page.goto(`${cluster.url}/jobs/billing/invoices`);
+    assert.equal(await page.locator(".calendar a").getAttribute("class"), "good");
+    assert.ok((await page.locator(".calendar .unread").count()) > 170);
+    assert.ok(await page.locator(".calendar").evaluate((box) => box.scrollWidth - box.scrollLeft - box.clientWidth < 2));
+  });
+
+  it("polls nothing for a hidden tab", async () => {
+    const page = await suite.visit("nodes");
+    const topicsWhen = (hidden) =>
+      new Promise((told) => {
+        MessagePort.prototype.postMessage = ({ topics }) => told(topics.length);
+        Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+      });
+    assert.equal(await page.evaluate(topicsWhen, true), 0);
+    assert.ok((await page.evaluate(topicsWhen, false)) > 0);
   });
 
   it("drains a node", async () => {

@@ -112,7 +112,7 @@ describe("REST", () => {
     const begun = await ask(`${cluster.url}/v1/session`, { method: "POST", body: { token: cluster.token } });
     const { content } = operations.find(({ verb, path }) => verb === "post" && path === "session");
     conforms(begun.body, content["application/json"].schema, "session");
-    const headers = { cookie: begun.headers["set-cookie"][0].split(";")[0], "berth-csrf": begun.body.proof };
+    const headers = { cookie: begun.headers["set-cookie"][0].split(";")[0], "berth-csrf": begun.body.csrf_token };
     const { body } = await ask(`${cluster.url}/v1/tokens?name=x&role=viewer`, { method: "POST", headers });
     assert.match(body.error.message, /a session cannot make tokens/);
   });

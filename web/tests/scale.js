@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 
-import { inspectSections, sees, setUp } from "./support/browser.js";
+import { inspect, inspectSections, sees, setUp } from "./support/browser.js";
 import { fake, until } from "./support/cluster.js";
 
 const NODES = 200;
@@ -33,6 +33,18 @@ describe("a large cluster", () => {
     const page = await suite.visit("nodes");
     await sees(page, `${NODES} nodes`);
     await inspectSections(page, "large");
+    for (const [name, path] of Object.entries({ job: "jobs/wide/render", run: `runs/${wide}` })) {
+      await page.goto(`${cluster.url}/${path}`);
+      await inspect(page, `large-${name}`);
+    }
+  });
+
+  it("measures only the tasks that are asked for", async () => {
+    const usage = async (query) => (await cluster.rest("GET", `usage?${query}`)).items;
+    const { node, index } = await until("running tasks", async () => (await usage("unmeasured=true"))[20]);
+    assert.deepEqual(new Set((await usage(`node=${node}`)).map((task) => task.node)), new Set([node]));
+    assert.equal((await usage(`run=${wide}&task=shard&index=${index}`)).length, 1);
+    assert.deepEqual(await usage("task=other"), []);
   });
 
   it("shows a run with 5,000 tasks", async (test) => {

@@ -14,6 +14,12 @@ describe("parts that need no browser", () => {
     assert.deepEqual([log.lines.map((line) => line.text), log.cut], [["early", "one", "", "two"], false]);
   });
 
+  it("puts stderr last among lines of one time, whichever came first", () => {
+    const log = new LogLines();
+    for (const stream of ["stderr", "stdout"]) log.add({ stream, offset: 0, text: "a\n", written_ms: 1 });
+    assert.equal(log.lines[1].stream, "stderr");
+  });
+
   it("bounds the number and the length of lines", () => {
     const log = new LogLines();
     log.add({ stream: "stdout", offset: 0, text: "a\n".repeat(50_000) + "b".repeat(50_000) });

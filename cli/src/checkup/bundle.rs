@@ -61,3 +61,36 @@ fn only(paths: &str, objects: impl Iterator<Item = Value>) -> Value {
     };
     objects.map(cut).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_client::api::{NodeFacts, NodeView, NoticeView};
+
+    use super::*;
+    use crate::checkup::finding::Finding;
+
+    #[test]
+    fn each_listed_field_exists() {
+        let attributes =
+            ["kernel.version", "cgroup.mode"].map(|name| (name.to_owned(), String::new())).into();
+        let facts = Some(NodeFacts { attributes, ..NodeFacts::default() });
+        let node = NodeView {
+            facts,
+            drain: Some(Default::default()),
+            trouble: Some(Default::default()),
+            ..NodeView::default()
+        };
+        for (paths, object) in [
+            (FINDING, json!(Finding::note("", "", ""))),
+            (NODE, form::node(&node)),
+            (TENANT, form::tenant(&TenantView::default())),
+            (JOB, form::job(&JobView { pause: Some(Default::default()), ..JobView::default() })),
+            (RUN, form::run(&RunView { reason: Some(Default::default()), ..RunView::default() })),
+            (NOTICE, form::notice(&NoticeView::default())),
+        ] {
+            for path in paths.split_whitespace() {
+                assert!(object.pointer(&format!("/{path}")).is_some(), "{path} is not in {object}");
+            }
+        }
+    }
+}

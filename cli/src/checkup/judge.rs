@@ -1,16 +1,16 @@
 //! Finds what is wrong with a cluster. Each check is a pure function of the survey.
 
+mod servers;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{MemberRole, NodeState, NodeView, NoticeState, NoticeView, StatusReply};
-use berth_core::explain::WAITS_FOR_RESUME;
 use berth_scheduler::measures::GIVEN_UP_COUNTS_MS;
 
 use super::finding::Finding;
-use super::survey::Survey;
+use super::survey::{Gap, Survey};
 use crate::{units, words};
 
 /// A member lags if it lacks more entries than this.
@@ -19,32 +19,17 @@ const EXPIRES_SOON_MS: u64 = 7 * 24 * 3_600_000;
 /// A finding names so many things, and counts the others.
 const NAMED_MAX: usize = 5;
 
-/// The alarms of servers are sentences. These are a part of each, its check, and its way out.
-const ALARMS: [(&str, &str, &str); 5] = [
-    (WAITS_FOR_RESUME, "waits_for_resume", "read `berth operator resume --dry-run`, and then resume"),
-    (
-        "of the disk are free",
-        "disk_short",
-        "free space on that disk, or enlarge it; delete nothing of the log",
-    ),
-    (
-        "the wall clock",
-        "clock_doubted",
-        "let NTP set the clock; `berth operator transfer-leader ID` lets another server lead",
-    ),
-    ("--insecure", "open_to_all", "give tokens to people and agents before you close it: docs/access.md"),
-    ("channel", "channel_unusable", "mend the file of channels there, and try `berth notify test CHANNEL`"),
-];
-
 /// All findings, the problems first.
 pub(crate) fn judge(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     members(survey, &mut found);
     redundancy(survey, &mut found);
-    alarms(survey, &mut found);
+    servers::alarms(survey, &mut found);
+    servers::metrics(survey, &mut found);
     releases(survey, &mut found);
     if let Some(nodes) = &survey.nodes {
         absent_nodes(nodes, &mut found);
+        bars(nodes, &mut found);
         executors(nodes, &mut found);
     }
     if let Some(status) = survey.newest() {
@@ -52,14 +37,27 @@ pub(crate) fn judge(survey: &Survey) -> Vec<Finding> {
         notices(survey, status.time_ms, &mut found);
         tokens(survey, status.time_ms, &mut found);
     }
-    for (what, why) in &survey.gaps {
-        let way_out = "ask with the token of an operator, on a machine that reaches all servers";
-        found.push(
-            Finding::note("not_examined", format!("{what} could not be examined"), way_out).because(why),
-        );
-    }
+    found.extend(survey.gaps.iter().map(|(what, gap)| not_examined(what, gap)));
     found.sort_by_key(|finding| finding.severity);
     found
+}
+
+fn not_examined(what: &str, gap: &Gap) -> Finding {
+    let (check, text) = ("not_examined", format!("{what} could not be examined"));
+    match gap {
+        Gap::Refused => Finding::note(
+            check,
+            format!("{text} without the token of an operator"),
+            "`berth token create NAME --role operator` makes one; put it into BERTH_TOKEN",
+        ),
+        Gap::OutOfReach(why) => {
+            Finding::note(check, text, "if that server runs, ask on a machine that reaches it").because(why)
+        }
+        Gap::Failed(why) => {
+            Finding::problem(check, text, "ask again; if it stays so, read the log of the leader")
+                .because(why)
+        }
+    }
 }
 
 fn members(survey: &Survey, found: &mut Vec<Finding>) {
@@ -102,22 +100,6 @@ fn redundancy(survey: &Survey, found: &mut Vec<Finding>) {
     found.push(Finding::note("few_servers", text, "run three or five: `berth operator join-token server`"));
 }
 
-fn alarms(survey: &Survey, found: &mut Vec<Finding>) {
-    let all = survey
-        .servers
-        .iter()
-        .flat_map(|server| server.status.alarms.iter().map(|alarm| (alarm, server.status.member_id)));
-    for (alarm, servers) in grouped(all) {
-        let known = ALARMS.into_iter().find(|(part, ..)| alarm.contains(part));
-        let (_, check, way_out) =
-            known.unwrap_or(("", "alarm", "mend that on the machine of the server; its log says more"));
-        found.extend(
-            named("server", servers)
-                .map(|servers| Finding::problem(check, format!("{servers}: {alarm}"), way_out)),
-        );
-    }
-}
-
 fn releases(survey: &Survey, found: &mut Vec<Finding>) {
     let Some(upgrade) = &survey.upgrade else { return };
     let all =
@@ -133,7 +115,7 @@ fn releases(survey: &Survey, found: &mut Vec<Finding>) {
         ));
     }
     if upgrade.possible_level > upgrade.feature_level {
-        let text = "the cluster does not use yet what its release adds";
+        let text = "the upgrade is not finalized, so the new features are off";
         found.push(Finding::note(
             "upgrade_open",
             text,
@@ -172,6 +154,18 @@ fn absent_nodes(nodes: &[NodeView], found: &mut Vec<Finding>) {
             Finding::problem("node_troubled", format!("set aside: {nodes}"), way_out).because(trouble)
         };
         found.extend(named("node", nodes).map(finding));
+    }
+}
+
+fn bars(nodes: &[NodeView], found: &mut Vec<Finding>) {
+    let barring = nodes.iter().filter(|node| is_ready(node) && node.barred_tenants > 0);
+    if let Some(nodes) = named("node", barring.map(|node| &node.name)) {
+        let way_out = "the log of the agent names the tenant, and what frees the most";
+        found.push(Finding::problem(
+            "tenant_barred",
+            format!("a tenant may leave no more files on {nodes}"),
+            way_out,
+        ));
     }
 }
 

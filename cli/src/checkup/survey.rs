@@ -18,14 +18,33 @@ pub(crate) struct Survey {
     /// The servers that have answered, each once.
     pub(crate) servers: Vec<Server>,
     pub(crate) members: Vec<MemberView>,
-    /// A leader has answered.
+    /// False if no leader was found.
     pub(crate) is_led: bool,
     pub(crate) nodes: Option<Vec<NodeView>>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notices: Vec<NoticeView>,
     pub(crate) tokens: Vec<TokenView>,
     /// What could not be read, and why.
-    pub(crate) gaps: BTreeMap<String, String>,
+    pub(crate) gaps: BTreeMap<String, Gap>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Gap {
+    /// The caller lacks the right.
+    Refused,
+    /// One server does not answer this machine. The leader says whether it is well.
+    OutOfReach(String),
+    /// The cluster should have answered.
+    Failed(String),
+}
+
+impl Gap {
+    pub(crate) fn why(&self) -> &str {
+        match self {
+            Gap::Refused => "it asks for a valid token of an operator",
+            Gap::OutOfReach(why) | Gap::Failed(why) => why,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -36,14 +55,25 @@ pub(crate) struct Server {
     pub(crate) metrics: Option<String>,
 }
 
+impl Server {
+    /// The value of a metric that is a whole number and has no labels; 0 if the server has not sent it.
+    pub(crate) fn metric(&self, name: &str) -> u64 {
+        let mut lines = self.metrics.iter().flat_map(|text| text.lines());
+        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0)
+    }
+}
+
 impl Survey {
     /// Fails only if no server answers, or if the caller may not see the cluster.
     pub(crate) async fn take(client: &Client) -> Result<Survey, Error> {
         let (config, known) = (client.config(), client.reading_stale().members().await?);
         let client = Client::connect(config.clone().deadline(config.deadline.min(ANSWER_WITHIN)))?;
-        let of_leader = client.members().await;
-        let mut survey =
-            Survey { is_led: of_leader.is_ok(), members: of_leader.unwrap_or(known), ..Survey::default() };
+        let mut survey = Survey { is_led: true, members: known, ..Survey::default() };
+        match client.members().await {
+            Ok(members) => survey.members = members,
+            Err(Error::NoLeader { .. } | Error::Unreachable { .. }) => survey.is_led = false,
+            Err(error) => survey.note_gap("the members", &error, Gap::Failed),
+        }
         survey.ask(client.config(), config.endpoints.clone()).await;
         let others = survey.members.iter().filter(|member| !survey.has_answer_of(member.id));
         let others = others
@@ -80,20 +110,25 @@ impl Survey {
     }
 
     fn or_gap<T>(&mut self, what: &str, answer: Result<T, Error>) -> Option<T> {
-        // The words of a server about tokens are meant for tenants.
-        let why = |error| match error {
-            Error::Token(_) => "it asks for a valid token".to_owned(),
-            other => other.to_string(),
+        answer.inspect_err(|error| self.note_gap(what, error, Gap::Failed)).ok()
+    }
+
+    fn note_gap(&mut self, what: &str, error: &Error, unless_refused: fn(String) -> Gap) {
+        let gap = match error {
+            Error::Token(_) | Error::Denied(_) => Gap::Refused,
+            other => unless_refused(other.to_string()),
         };
-        answer.map_err(|error| self.gaps.insert(what.to_owned(), why(error))).ok()
+        self.gaps.insert(what.to_owned(), gap);
     }
 
     async fn ask(&mut self, config: &Config, addresses: Vec<String>) {
         let answers = join_all(addresses.iter().map(|address| ask_server(config, address))).await;
         for (address, answer) in addresses.iter().zip(answers) {
-            let server = self.or_gap(&format!("the server at {address}"), answer);
-            let new = server.filter(|server| !self.has_answer_of(server.status.member_id));
-            self.servers.extend(new);
+            match answer {
+                Ok(server) if self.has_answer_of(server.status.member_id) => {}
+                Ok(server) => self.servers.push(server),
+                Err(error) => self.note_gap(&format!("the server at {address}"), &error, Gap::OutOfReach),
+            }
         }
     }
 }

@@ -123,7 +123,7 @@ impl Dev {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
                 let entrance = Entrance { by_link: Some(client.clone()), by_token: Some(client) };
-                let link = page.map(|page| page.serve(entrance, tasks)).unwrap_or_default();
+                let link = page.map(|page| page.serve(entrance, tasks).link("/")).unwrap_or_default();
                 let found =
                     session.config().is_ok_and(|found| found.endpoints == [local::address(&config.socket)]);
                 greet(server, (&config.socket, found), &agent, dir, &link);

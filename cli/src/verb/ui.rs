@@ -19,6 +19,8 @@ use crate::verb::server::until_stopped;
 
 #[derive(Debug, Args)]
 pub(crate) struct Ui {
+    /// The run to show: its id, or the beginning of it
+    run: Option<String>,
     /// The port on 127.0.0.1; by default any free one
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
@@ -31,19 +33,34 @@ impl Ui {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let subject = client.who_am_i().await?.subject;
+        let path = match self.run {
+            Some(run) => format!("/runs/{}", client.run(run).await?.id),
+            None => "/".to_owned(),
+        };
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let listener = page::on_loopback(self.port.unwrap_or(0)).await?;
-        let link = listener.serve(Entrance { by_link: Some(client), by_token: None }, &tasks);
-        match session.output.is_json() {
-            true => session.output.json_line(&json!({ "link": link, "subject": subject }))?,
-            false => session.output.raw(format!("{link}\n").as_bytes())?,
-        }
+        let mut page = listener.serve(Entrance { by_link: Some(client), by_token: None }, &tasks);
+        let print = |link: &str| match session.output.is_json() {
+            true => session.output.json_line(&json!({ "link": link, "subject": subject })),
+            false => session.output.raw(format!("{link}\n").as_bytes()),
+        };
+        let link = page.link(&path);
+        print(&link)?;
         session.output.say(&format!("This link signs in once, as {subject}. Ctrl-C closes the page."));
         // The file stays until the end.
         let opened = (!self.no_open).then(|| open(&link));
         if let Some(Err(error)) = &opened {
             session.output.say(&format!("Open it in a browser: xdg-open did not start ({error})."));
+        }
+        let stop = tasks.token();
+        while let Some(is_renewed) = stop.run_until_cancelled(page.renew_link()).await {
+            if !is_renewed {
+                session.output.say("Nobody has followed the link within an hour, so the page is closed.");
+                return Ok(Exit::Ok);
+            }
+            session.output.say("The session has ended. This link begins a new one:");
+            print(&page.link(&path))?;
         }
         until_stopped(&tasks).await
     }

@@ -8,7 +8,7 @@ use berth_core::state::State;
 use berth_core::time::Millis;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::operator_server::Operator;
-use berth_proto::v1::{self, ErrorCode, MemberRole};
+use berth_proto::v1::{self, AlarmKind, ErrorCode, MemberRole};
 use berth_replica::driver::{self, ChangeError, ChangeRequest};
 use berth_replica::membership::{MemberId, Standing};
 use tonic::{Request, Response, Status};
@@ -239,6 +239,19 @@ impl Operator for Api {
         let open = open(parts, &view.state);
         let (state, file) = (view.state.clone(), parts.channels.clone());
         let channels = tokio::task::spawn_blocking(move || courier::alarms(&state, file.as_deref())).await;
+        let channels =
+            channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
+        let others = [
+            (AlarmKind::WaitsForResume, restored),
+            (AlarmKind::ClockDoubted, clock),
+            (AlarmKind::DiskShort, disk),
+            (AlarmKind::OpenToAll, open),
+        ];
+        let (alarm_kinds, alarms) = others
+            .into_iter()
+            .chain(channels)
+            .filter_map(|(kind, text)| Some((i32::from(kind), text?)))
+            .unzip();
         Ok(Response::new(v1::StatusReply {
             cluster_id: identity.cluster.to_string(),
             member_id: identity.member,
@@ -253,13 +266,8 @@ impl Operator for Api {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: u64::try_from(parts.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             state_hash: view.state.hash().to_be_bytes().to_vec().into(),
-            alarms: restored
-                .into_iter()
-                .chain(clock)
-                .chain(disk)
-                .chain(open)
-                .chain(channels.unwrap_or_default())
-                .collect(),
+            alarms,
+            alarm_kinds,
             nodes_ready: ready as u64,
             active_runs: index.active_runs.len() as u64,
             tasks_waiting: waiting,

@@ -115,9 +115,7 @@ impl VisitsApi for Api {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
         must_lead(&admitted.behind.log).await?;
         let view = admitted.read(false).await?;
-        usage::of(&view.state, &request.run, admitted.scope(), &admitted.behind.visits)
-            .await
-            .map(Response::new)
+        usage::of(&view.state, &request, admitted.scope(), &admitted.behind.visits).await.map(Response::new)
     }
 }
 

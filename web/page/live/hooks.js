@@ -1,33 +1,42 @@
 // Data for components.
 
-import { api, now, request } from "../api.js";
+import { api, mayPass, now, request } from "../api.js";
 import { useEffect, useLayoutEffect, useState } from "../ui.js";
 import { follow } from "./topics.js";
 
 export const PAGE_SIZE = 200;
+const RETRY_MS = 3000;
 
-/** `{ data, error }` of a path, kept up to date. Old data stays while the cluster does not answer. No path, no data. */
+/** The change of a state by an answer. Old data stays while the cluster does not answer. */
+function updated(target, { data, error }) {
+  return (old) => ({ target, error, data: mayPass(error) && old.target === target ? old.data : data });
+}
+
+/** `{ data, error }` of a path, kept up to date. No path, no data. */
 export function useLive(target) {
   const [state, setState] = useState({});
   useLayoutEffect(() => {
     if (!target) return;
-    return follow(target, ({ data, error }) =>
-      setState((old) => ({ target, error, data: error?.status >= 429 && old.target === target ? old.data : data })),
-    );
+    return follow(target, (answer) => setState(updated(target, answer)));
   }, [target]);
   return state.target === target ? state : {};
 }
 
-/** Like `useLive`, for large answers that seldom change: it reads again only when `version` changes. */
+/** Like `useLive`, for large answers that seldom change: it reads again when `version` changes, or after trouble. */
 export function useOnce(target, version) {
   const [state, setState] = useState({});
   useEffect(() => {
     if (!target) return;
     let wanted = true;
-    request("GET", target).then(
-      (data) => wanted && setState({ target, data }),
-      (error) => wanted && setState({ target, error }),
-    );
+    const read = async () => {
+      const answer = await request("GET", target).then(
+        (data) => ({ data }),
+        (error) => ({ error }),
+      );
+      if (wanted) setState(updated(target, answer));
+      if (mayPass(answer.error)) setTimeout(() => wanted && read(), RETRY_MS);
+    };
+    read();
     return () => (wanted = false);
   }, [target, version]);
   return state.target === target ? state : {};

@@ -1,18 +1,17 @@
 // What this tab follows, and the way to the worker.
 
-import { SIGNED_OUT, proof } from "../api.js";
+import { SIGNED_OUT, csrfToken, mayPass } from "../api.js";
 
 /** The event of the window whose `detail` says why the page is not live, or is null. */
 export const TROUBLE = "berth:trouble";
 
 const WORKER = "/page/live/worker.js";
 const RESTART_MS = 1000;
-/** The status of an error while the cluster does not answer. */
-const UNAVAILABLE = 503;
 
 /** By name: `{ target, listeners, last }`. */
 const topics = new Map();
 const uniqueName = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
+const isLog = (name, target) => name !== target;
 const lock = holdLock();
 const policy = self.trustedTypes?.createPolicy("worker", { createScriptURL: () => WORKER });
 let port = startWorker();
@@ -44,18 +43,20 @@ function receive({ data: line }) {
   if ("trouble" in line) connectionTrouble = line.trouble;
   const topic = topics.get(line.topic);
   // A log shows its own trouble.
-  if (topic && topic.target === line.topic) topic.last = line;
+  if (topic && !isLog(line.topic, topic.target)) topic.last = line;
   topic?.listeners.forEach((listener) => listener(line));
-  const unavailable = [...topics.values()].find(({ last }) => last?.error?.status === UNAVAILABLE);
+  const unavailable = [...topics.values()].find(({ last }) => mayPass(last?.error));
   dispatchEvent(new CustomEvent(TROUBLE, { detail: connectionTrouble ?? unavailable?.last.error.message ?? null }));
 }
 
-/** Tells the worker all topics. It reads them again at once. */
+/** Tells the worker all topics. It reads them again at once. A hidden tab keeps only its logs, which are not polled. */
 export async function refresh() {
   port.postMessage({
     lock: await lock,
-    proof: proof(),
-    topics: [...topics].map(([name, { target }]) => [name, target]),
+    csrfToken: csrfToken(),
+    topics: [...topics]
+      .map(([name, { target }]) => [name, target])
+      .filter(([name, target]) => !document.hidden || isLog(name, target)),
   });
 }
 
@@ -79,5 +80,9 @@ export function follow(target, listener, name = target) {
 /** Like `follow`, for one stream of a log. Each reader has its own place in it. */
 export const followLog = (target, listener) => follow(target, listener, uniqueName());
 
-addEventListener("pagehide", () => port.postMessage({ proof: proof(), topics: [] }));
+document.addEventListener("visibilitychange", refresh);
+addEventListener("pagehide", () => {
+  document.removeEventListener("visibilitychange", refresh);
+  port.postMessage({ csrfToken: csrfToken(), topics: [] });
+});
 addEventListener("pageshow", (event) => event.persisted && location.reload());

@@ -11,14 +11,14 @@ const SILENCE_MS = 15_000;
 
 /** By the port of a tab: `{ target, offset, done }` for the name of each of its topics. */
 const tabs = new Map();
-let proof, connection, timer;
+let csrfToken, connection, timer;
 let brokeAt = -Infinity;
 
 function welcome(port) {
   port.onmessage = ({ data }) => {
     const known = tabs.get(port);
     tabs.set(port, new Map(data.topics.map(([name, target]) => [name, known?.get(name) ?? { target }])));
-    proof = data.proof;
+    csrfToken = data.csrfToken;
     // A tab holds its lock until it is closed or has crashed.
     if (!known && data.lock) navigator.locks.request(data.lock, () => forget(port));
     connectIn(GATHER_MS);
@@ -54,8 +54,6 @@ function deliver(line) {
     if (!topic) continue;
     topic.offset = line.data?.next_offset ?? topic.offset;
     topic.done ||= line.data?.complete;
-    // The server reads other topics again by itself. A log ends with its first error.
-    if (line.error?.status >= 429 && topic.target.includes("follow=true")) connectIn(RETRY_MS);
     port.postMessage(line);
   }
 }
@@ -79,7 +77,7 @@ async function connect() {
   let opened = false;
   let trouble = "the server does not answer";
   try {
-    const headers = { "berth-csrf": proof };
+    const headers = { "berth-csrf": csrfToken };
     const response = await fetch("/v1/live", { method: "POST", headers, body, signal: own.signal });
     if (response.status === 401) return tellAll(await response.json());
     if (!response.ok) return void (trouble = (await response.json()).error.message);

@@ -24,7 +24,7 @@ const TASK_COLUMNS = [
   { name: "Task", cell: ({ task, index }) => `${task}[${index}]` },
   { name: "Cores", cell: (task) => amount("cpu", task.cpu_milli) },
   { name: "Memory in use", cell: ({ usage }) => (usage ? bytes(usage.memory_bytes) : "–") },
-  { name: "Began", cell: (task) => html`<${Time} ms=${task.started_ms} />` },
+  { name: "Started", cell: (task) => html`<${Time} ms=${task.started_ms} />` },
 ];
 
 const offer = ({ kind, ready, detail }) => (ready ? kind : `${kind} (${detail})`);
@@ -33,7 +33,7 @@ const attributes = (node) => Object.entries(node.attributes).map((pair) => pair.
 export function Nodes({ query }) {
   const nodes = useAll(["nodes"]);
   const tenants = (useAll(["tenants"]).data ?? []).map(({ name }) => name);
-  const { items: tasks = [], cut } = useLive(api(["usage"])).data ?? {};
+  const { items: tasks = [], cut } = useLive(api(["usage"], { unmeasured: true })).data ?? {};
   const byNode = Map.groupBy(tasks, (task) => task.node);
   const colour = (tenant) => `colour-${tenants.indexOf(tenant) % COLOURS}`;
   const selected = nodes.data?.find((node) => node.name === query.node);
@@ -62,8 +62,8 @@ export function Nodes({ query }) {
       </div>`;
   };
   return html`
-    <${Heading} title="Nodes"><${TextFilter} label="Name, state or attribute" value=${query.q} /><//>
-    ${selected && html`<${Details} key=${selected.name} node=${selected} tasks=${byNode.get(selected.name)} />`}
+    <${Heading} title="Nodes"><${TextFilter} label="Filter nodes" value=${query.q} /><//>
+    ${selected && html`<${Details} key=${selected.name} node=${selected} />`}
     <${Loaded} from=${nodes}>${picture}<//>`;
 }
 
@@ -84,12 +84,17 @@ const Box = ({ node, tasks = [], colour, selected }) => html`<a class="card node
   </span>
 </a>`;
 
-function Details({ node, tasks = [] }) {
+function Details({ node }) {
+  const usage = useLive(api(["usage"], { node: node.name }));
+  const empty = node.attempts ? `The node has ${counted(node.attempts, "task")}, not shown here.` : "Nothing runs here.";
+  const table = ({ items }) =>
+    html`<${Table} label="Tasks of the node" columns=${TASK_COLUMNS} items=${items} empty=${empty} />`;
   useEffect(() => void scrollTo(0, 0), []);
   const { drain } = node;
   const facts = {
     State: html`<${State} of=${nodeState(node)} />`,
     "Lost since": node.lost_ms && instant(node.lost_ms),
+    "If the machine is off for good": node.lost_ms && html`<code>berth node remove --dead ${node.name}</code>`,
     Trouble: node.trouble?.text,
     Drain: drain && `by ${drain.by}, ${counted(node.attempts, "task")} left`,
     "Tasks are stopped at": drain?.deadline_ms && instant(drain.deadline_ms),
@@ -99,7 +104,7 @@ function Details({ node, tasks = [] }) {
   return html`<${Card} title=${node.name} tools=${html`<${Drain} node=${node} /><a
     href=${here({ node: "" })}>Hide</a>`}>
     <${Facts} of=${facts} />
-    <${Table} label="Tasks of the node" columns=${TASK_COLUMNS} items=${tasks} empty="Nothing runs here." />
+    <${Loaded} from=${usage}>${table}<//>
   <//>`;
 }
 

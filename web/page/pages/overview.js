@@ -1,5 +1,5 @@
 import { runLink } from "../address.js";
-import { api, path } from "../api.js";
+import { api, now, path } from "../api.js";
 import { seesCluster, useCaller } from "../caller.js";
 import { useAll, useLive } from "../live/hooks.js";
 import { Card, Heading, Loaded, Problem, State, Time } from "../parts/basics.js";
@@ -10,6 +10,8 @@ import { html } from "../ui.js";
 import { nodeState, number, runState } from "../words.js";
 
 const ROWS_MAX = 6;
+/** A notice that was given up is news for so long. */
+const GIVEN_UP_COUNTS_MS = 24 * 3_600_000;
 
 const sum = (items, count) => items?.reduce((total, item) => total + (count(item) ?? 0), 0);
 const busiestFirst = (items) => items.toSorted((one, other) => (other.used.cpu ?? 0) - (one.used.cpu ?? 0));
@@ -44,10 +46,11 @@ const Figure = ({
   label,
   value,
   more,
+  of,
   href,
   alarming,
 }) => html`<a class="card figure ${alarming ? "bad" : ""}" href=${href}>
-  <span>${label}</span><b>${value === undefined ? "–" : number(value)}${more && "+"}</b>
+  <span>${label}</span><b>${value === undefined ? "–" : number(value)}${more && "+"}${of > value && ` of ${number(of)}`}</b>
 </a>`;
 
 /** The first rows of a list, with a link to the rest. */
@@ -62,6 +65,19 @@ export const Overview = () => (seesCluster(useCaller()) ? html`<${OfCluster} />`
 
 const OfCluster = () => html`<${Board} nodes=${useAll(["nodes"])} status=${useLive(api(["status"])).data} />`;
 
+function Troubles() {
+  const members = useLive(api(["members"])).data?.items ?? [];
+  const notices = useLive(api(["notices"], { failed_only: true })).data?.items ?? [];
+  const lost = members.filter((member) => member.reachable === false).map((member) => member.id);
+  const recent = notices.filter((notice) => notice.job && now() - notice.at_ms < GIVEN_UP_COUNTS_MS);
+  const note = (href, text, names) =>
+    names.length > 0 && html`<p class="note bad"><a href=${href}>${text}: ${names.join(", ")}</a></p>`;
+  return [
+    note("/servers", "Servers that the leader cannot reach", lost),
+    note("/notifications", "Channels with undelivered messages", [...new Set(recent.map(({ channel }) => channel))]),
+  ];
+}
+
 function Board({ nodes, status }) {
   const failing = useLive(api(["jobs"], { failing_only: true, runs: 3 }));
   const firing = useLive(api(["jobs"], { firing_next: true, page_size: ROWS_MAX }));
@@ -73,6 +89,7 @@ function Board({ nodes, status }) {
   return html`
     <${Heading} title="Overview" />
     ${status?.alarms.map((message) => html`<${Problem} error=${{ message }} />`)}
+    ${nodes && html`<${Troubles} />`}
     <div class="figures">
       <${Figure} label="Failing jobs" value=${failures} more=${failing.data?.next_page_token} alarming=${failures}
         href="/jobs?only=failing" />
@@ -83,7 +100,7 @@ function Board({ nodes, status }) {
         html`
           <${Figure} label="Tasks running" value=${status?.tasks_running} href="/nodes" />
           <${Figure} label="Tasks waiting" value=${status?.tasks_waiting} href="/tenants" />
-          <${Figure} label="Nodes ready" value=${status?.nodes_ready} href="/nodes"
+          <${Figure} label="Nodes ready" value=${status?.nodes_ready} of=${nodes.data?.length} href="/nodes"
             alarming=${nodes.data?.some((node) => node.state === "lost")} />`
       }
     </div>

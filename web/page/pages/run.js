@@ -1,13 +1,13 @@
 import { api, request } from "../api.js";
 import { useLive, useOnce } from "../live/hooks.js";
 import { Action } from "../parts/action.js";
-import { Card, Choice, Empty, Facts, Heading, Lasted, Loaded } from "../parts/basics.js";
+import { Card, Choice, Empty, Facts, Heading, Loaded } from "../parts/basics.js";
 import { Graph } from "../parts/graph.js";
-import { JobName, RunId, TaskCounts } from "../parts/runs.js";
+import { JobName, RunId, TaskCounts, Took } from "../parts/runs.js";
 import { Timeline } from "../parts/timeline.js";
 import { html } from "../ui.js";
 import { counted, instant, runState, shortId } from "../words.js";
-import { Cause, Waits } from "./run/notes.js";
+import { Cause, NotStarted, Waits } from "./run/notes.js";
 import { Task } from "./run/task.js";
 
 const FILTERS = { "": "All", running: "Running", failed: "Failed" };
@@ -31,11 +31,11 @@ export function Run({ parts, query }) {
 }
 
 const facts = (run) => ({
-  Began: instant(run.created_ms),
-  Took: html`<${Lasted} from=${run.created_ms} until=${run.ended_ms} />`,
+  Created: instant(run.created_ms),
+  Took: html`<${Took} run=${run} />${run.retries && " since it was repeated"}`,
   Tasks: html`<${TaskCounts} run=${run} />`,
-  Cause: run.cause,
-  For: run.nominal_ms !== run.created_ms && instant(run.nominal_ms),
+  Trigger: run.cause,
+  "Scheduled for": run.nominal_ms !== run.created_ms && instant(run.nominal_ms),
   Version: run.newer_version ? `${run.version} (the job has ${run.newer_version})` : run.version,
   Follows: run.follows && html`<${RunId} id=${run.follows} />`,
   Repeated: run.retries && `${counted(run.retries.count, "time")}, last by ${run.retries.by}`,
@@ -79,7 +79,8 @@ function Details({ run, query }) {
   const selected = select(run, failed, query);
   // Hours may lie between a failure and its repetition. Beside them, no bar could be seen.
   const from = run.retries && query.span !== "whole" ? run.retries.at_ms : run.created_ms;
-  const timeline = html`<${Timeline} run=${run} from=${from} selected=${selected} only=${query.only} />`;
+  const timeline = html`<${Timeline} run=${run} from=${from} selected=${selected} only=${query.only} />
+    ${!query.only && html`<${NotStarted} run=${run} />`}`;
   const tools = html`
     ${!isGraph && run.retries && html`<${Choice} name="span" value=${query.span} choices=${SPANS} />`}
     ${!isGraph && html`<${Choice} name="only" value=${query.only} choices=${FILTERS} />`}

@@ -1,5 +1,6 @@
 // Buttons that change something.
 
+import { forgetUnanswered } from "../api.js";
 import { hasRole, useCaller } from "../caller.js";
 import { refresh } from "../live/topics.js";
 import { html, useLayoutEffect, useRef, useState } from "../ui.js";
@@ -42,10 +43,14 @@ export function Action({ label, title, kind, needs = "submitter", perform, child
       setState({ open: true, error });
     }
   };
+  const begin = () => {
+    forgetUnanswered();
+    return title ? setState({ open: true }) : run({});
+  };
   const submit = html`<button class=${kind ?? "primary"} disabled=${busy}>${label}</button>`;
   return html`
     <button class=${kind} disabled=${!allowed || busy} title=${allowed ? null : `This needs the role ${needs}.`}
-      onClick=${() => (title ? setState({ open: true }) : run({}))}>${label}${title && "…"}</button>
+      onClick=${begin}>${label}${title && "…"}</button>
     ${
       open &&
       html`<${Dialog} title=${title ?? label} submit=${submit} onSubmit=${run} onClose=${() => setState({})}>

@@ -41,7 +41,7 @@ export function Graph({ tasks, steps = [], selected }) {
     const order = after.length ? `after ${after.join(", ")}` : "begins at once";
     if (!step) return html`<div class="step" style=${style}><b>${name}</b><small>${order}</small></div>`;
     return html`<a class="step ${tone(stepState(step))}" style=${style} title=${order} aria-current=${name === selected}
-      href=${here({ task: name, index: "", attempt: "" })}>
+      href=${here({ task: name, index: "", attempt: "", at: "" })}>
       <b>${name}</b>
       <small>
         <${State} of=${stepState(step)} />${step.array && step.size > 0 && ` ${number(step.succeeded)}/${number(step.size)}`}

@@ -10,6 +10,9 @@ export const JobName = ({ tenant, job, href = jobLink(tenant, job) }) =>
 
 export const RunId = ({ id }) => html`<a class="id" href=${runLink(id)}>${shortId(id)}</a>`;
 
+/** A run that was repeated counts from then on, as in `berth run list`. */
+export const Took = ({ run }) => html`<${Lasted} from=${run.retries?.at_ms ?? run.created_ms} until=${run.ended_ms} />`;
+
 export function TaskCounts({ run }) {
   const counts = { good: run.tasks_succeeded, bad: run.tasks_failed, busy: run.tasks_running };
   return html`<span class="use">
@@ -40,8 +43,8 @@ export const RUN_COLUMNS = [
   { name: "Job", width: "24%", cell: (run) => html`<${JobName} tenant=${run.tenant} job=${run.job} />` },
   { name: "State", width: "9rem", cell: (run) => html`<${State} of=${runState(run)} />` },
   { name: "Tasks", cell: (run) => html`<${TaskCounts} run=${run} />` },
-  { name: "Cause", cell: (run) => run.cause },
-  { name: "For", width: "12rem", cell: (run) => instant(run.nominal_ms) },
-  { name: "Began", cell: (run) => html`<${Time} ms=${run.created_ms} />` },
-  { name: "Took", cell: (run) => html`<${Lasted} from=${run.created_ms} until=${run.ended_ms} />` },
+  { name: "Trigger", cell: (run) => run.cause },
+  { name: "Scheduled for", width: "12rem", cell: (run) => instant(run.nominal_ms) },
+  { name: "Created", cell: (run) => html`<${Time} ms=${run.created_ms} />` },
+  { name: "Took", cell: (run) => html`<${Took} run=${run} />` },
 ];

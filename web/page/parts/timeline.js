@@ -34,7 +34,7 @@ export function Timeline({ run, from, selected, only }) {
   const until = run.ended_ms ?? now;
   const took = (attempt) => (attempt?.started_ms ? span((attempt.ended_ms ?? until) - attempt.started_ms) : "–");
   const link = (task) =>
-    html`<a href=${here({ task: task.name, index: task.index || "", attempt: "" })}>${taskName(task)}</a>`;
+    html`<a href=${here({ task: task.name, index: task.index || "", attempt: "", at: "" })}>${taskName(task)}</a>`;
   const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${span(((until - from) * quarter) / 4)}</span>`);
   const columns = [
     { name: "Task", width: "17%", cell: link },

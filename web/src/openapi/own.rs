@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::entrance::PROOF_HEADER;
+use crate::entrance::CSRF_HEADER;
 use crate::live::TOPICS_MAX;
 use crate::response::{JSON, JSON_LINES};
 
@@ -12,8 +12,8 @@ pub(super) fn paths() -> Value {
 
 pub(super) fn session_scheme() -> Value {
     let description =
-        "The `proof` of POST /v1/session. It counts only together with the cookie of the same reply.";
-    json!({ "type": "apiKey", "in": "header", "name": PROOF_HEADER, "description": description })
+        "The `csrf_token` of POST /v1/session. It counts only together with the cookie of the same reply.";
+    json!({ "type": "apiKey", "in": "header", "name": CSRF_HEADER, "description": description })
 }
 
 fn live() -> Value {
@@ -50,7 +50,7 @@ fn session() -> Value {
     let mut post = operation(
         "Begin",
         "Signs a browser in with a token or the code of a link, and sets a cookie.",
-        &text("proof"),
+        &text("csrf_token"),
     );
     post["requestBody"] = body(&json!({ "oneOf": [text("token"), text("code")] }));
     let mut delete =

@@ -39,7 +39,8 @@ export async function freeAddress() {
 
 /** One request with any headers, also those that `fetch` does not send. */
 export async function ask(url, { body, ...options } = {}) {
-  const request = (url.startsWith("https") ? https : http).request(url, { agent: false, ...options });
+  const signal = AbortSignal.timeout(WITHIN_MS);
+  const request = (url.startsWith("https") ? https : http).request(url, { agent: false, signal, ...options });
   const [response] = await once(request.end(JSON.stringify(body)), "response");
   const answer = await text(response);
   const isJson = response.headers["content-type"] === "application/json";
@@ -83,7 +84,7 @@ export class Cluster {
       `berth ${args[0]}`,
       () => output.match(ready) ?? assert.equal(child.exitCode, null, output),
     );
-    return { child, said };
+    return { child, said, output: () => output };
   }
 
   /** Runs a command as the operator of the first server, and returns its JSON. */

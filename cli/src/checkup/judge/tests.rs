@@ -1,11 +1,10 @@
 use berth_client::api::{
-    DrainView, ExecutorOffer, KeepView, MemberView, NodeFacts, NodeRelease, Release, TokenView, TroubleView,
-    UpgradeStatusReply,
+    AlarmKind, DrainView, ExecutorOffer, KeepView, MemberView, NodeFacts, NodeRelease, Release, TokenView,
+    TroubleView, UpgradeStatusReply,
 };
-use berth_core::time::Millis;
-use berth_scheduler::clock::Doubt;
 
 use super::*;
+use crate::checkup::finding::Severity;
 use crate::checkup::survey::Server;
 
 const DAY: u64 = 24 * 3_600_000;
@@ -51,14 +50,27 @@ fn servers_must_be_led_reachable_and_up_to_date() {
 
 #[test]
 fn an_alarm_of_several_servers_is_one_finding() {
-    let clock = Doubt::Ahead { by: Millis(9_000) }.to_string();
-    for (alarm, check) in
-        [(WAITS_FOR_RESUME, "waits_for_resume"), (&clock, "clock_doubted"), ("news", "alarm")]
+    for (kinds, check) in
+        [(vec![AlarmKind::ClockDoubted.into()], "clock_doubted"), (vec![99], "alarm"), (vec![], "alarm")]
     {
-        assert_eq!(
-            checks(|survey| survey.servers.iter_mut().for_each(|one| one.status.alarms.push(alarm.into()))),
-            check
-        );
+        let raise = |one: &mut Server| {
+            (one.status.alarms, one.status.alarm_kinds) = (vec!["news".into()], kinds.clone())
+        };
+        assert_eq!(checks(|survey| survey.servers.iter_mut().for_each(raise)), check);
+    }
+}
+
+#[test]
+fn the_metrics_of_each_server_are_judged() {
+    for (metrics, check) in [
+        ("berth_logs_failing 0\nberth_logs_unindexed_bytes 9000", ""),
+        ("# TYPE berth_logs_failing gauge\nberth_logs_failing 1", "logs_not_stored"),
+        ("berth_logs_unindexed_bytes 90000000", "search_behind"),
+        ("berth_scheduler_timer_lag_seconds 90", ""),
+        ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
+        ("berth_raft_unreadable_snapshots_total 1", "snapshot_unreadable"),
+    ] {
+        assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics.into())), check);
     }
 }
 
@@ -69,6 +81,7 @@ fn a_node_may_be_away_only_when_it_was_emptied() {
     assert_eq!(with(emptied.clone()), "node_drained");
     assert_eq!(with(NodeView { attempts: 1, ..emptied }), "node_lost node_drained");
     assert_eq!(with(NodeView { trouble: Some(TroubleView::default()), ..node("b") }), "node_troubled");
+    assert_eq!(with(NodeView { barred_tenants: 1, ..node("b") }), "tenant_barred");
     let weak = ExecutorOffer { ready: true, missing: vec![1], ..ExecutorOffer::default() };
     let facts = NodeFacts { executors: vec![ExecutorOffer::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");
@@ -82,9 +95,14 @@ fn a_thousand_lost_nodes_take_one_line() {
 }
 
 #[test]
-fn what_could_not_be_read_is_not_judged() {
-    let gaps = [("the nodes".into(), "busy".into())].into();
-    assert_eq!(checks(|survey| (survey.nodes, survey.gaps) = (None, gaps)), "not_examined");
+fn a_list_that_could_not_be_read_is_a_problem_unless_the_caller_lacks_the_right() {
+    for (gap, severity) in [(Gap::Failed("busy".into()), Severity::Problem), (Gap::Refused, Severity::Note)] {
+        let found = after(|survey| (survey.nodes, survey.gaps) = (None, [("the nodes".into(), gap)].into()));
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|one| (one.check, one.severity))),
+            [("not_examined", severity)]
+        );
+    }
 }
 
 #[test]

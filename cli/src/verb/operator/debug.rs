@@ -1,5 +1,6 @@
 //! `berth operator debug`
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -31,7 +32,8 @@ impl DebugBundle {
             jobs: survey.first_of("the jobs", client.jobs(None)).await,
             runs: survey.first_of("the runs", client.runs(RunFilter::default())).await,
         };
-        for (what, why) in &survey.gaps {
+        let gaps: BTreeMap<_, _> = survey.gaps.iter().map(|(what, gap)| (what, gap.why())).collect();
+        for (what, why) in &gaps {
             session.output.warn(&berth_spec::escape(&format!("the bundle lacks {what}: {why}")));
         }
         let now_ms = units::now_ms();
@@ -49,6 +51,6 @@ impl DebugBundle {
         session
             .output
             .say("this file has names, addresses and numbers, and no secrets, specs, parameters or logs:");
-        session.output.data(|| format!("{name}\n"), || json!({ "file": name, "gaps": survey.gaps }))
+        session.output.data(|| format!("{name}\n"), || json!({ "file": name, "gaps": gaps }))
     }
 }

@@ -35,9 +35,5 @@ fn summary(survey: &Survey, problems: usize) -> String {
         1 => "1 problem".to_owned(),
         _ => format!("{problems} problems"),
     };
-    format!(
-        "{found} found; servers that have answered: {} of {}\n",
-        survey.servers.len(),
-        survey.members.len()
-    )
+    format!("{found} found; servers examined: {} of {}\n", survey.servers.len(), survey.members.len())
 }

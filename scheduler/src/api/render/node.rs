@@ -35,6 +35,7 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
             .trouble
             .as_ref()
             .map(|trouble| v1::TroubleView { text: trouble.text.clone(), since_ms: trouble.since.0 }),
+        barred_tenants: node.facts.over_budget.len() as u64,
         attempts_before: before.map(|before| state.index().attempts_on(before).count() as u64).sum(),
     }
 }

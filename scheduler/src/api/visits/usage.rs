@@ -27,16 +27,16 @@ const TASKS_MAX: usize = 5_000;
 /// How long a node may take to measure its tasks. Its engine may not answer.
 const MEASURED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Asks the nodes about the tasks of a run, or of all runs in the scope if `run` is empty.
+/// Asks the nodes about the tasks in the scope that the request means.
 pub(super) async fn of(
     state: &State,
-    run: &str,
+    request: &v1::UsageRequest,
     scope: &Scope,
     visits: &Visits,
 ) -> Result<v1::UsageReply, Status> {
-    let (mut tasks, cut) = running(state, run, scope)?;
+    let (mut tasks, cut) = running(state, request, scope)?;
     let mut by_node: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for (attempt, task) in &tasks {
+    for (attempt, task) in tasks.iter().filter(|_| !request.unmeasured) {
         by_node.entry(task.node.clone()).or_default().push(attempt.0);
     }
     let asked = by_node.into_iter().map(|(node, attempts)| async {
@@ -61,15 +61,15 @@ pub(super) async fn of(
     Ok(v1::UsageReply { tasks: tasks.into_values().collect(), silent_nodes, cut })
 }
 
-/// The running tasks of a run, or of all runs that the caller sees. The flag says that there are more.
+/// The running tasks in the scope that the request means. The flag says that there are more.
 fn running(
     state: &State,
-    run: &str,
+    request: &v1::UsageRequest,
     scope: &Scope,
 ) -> Result<(BTreeMap<AttemptHandle, v1::TaskUsage>, bool), Status> {
-    let only = match run.is_empty() {
+    let only = match request.run.is_empty() {
         true => None,
-        false => match run_with_prefix(state, run, scope)? {
+        false => match run_with_prefix(state, &request.run, scope)? {
             FoundRun::Kept(run) => Some(run),
             FoundRun::Summary(_) => return Ok((BTreeMap::new(), false)),
         },
@@ -79,12 +79,16 @@ fn running(
         let step = state.step(state.step_of(attempt.task)?);
         let record = state.run(step.run);
         let wanted = only.is_none_or(|only| only == step.run) && sees_job(scope, state, record.job);
-        wanted.then(|| (handle, task(state, attempt, attempt.node)))
+        let task = wanted.then(|| task(state, attempt, attempt.node))??;
+        let is_meant = (request.task.is_empty() || request.task == task.task)
+            && request.index.is_none_or(|index| index == task.index)
+            && (request.node.is_empty() || request.node == task.node);
+        is_meant.then_some((handle, task))
     });
     let mut tasks: Vec<_> = seen.take(TASKS_MAX + 1).collect();
     let cut = tasks.len() > TASKS_MAX;
     tasks.truncate(TASKS_MAX);
-    Ok((tasks.into_iter().filter_map(|(handle, task)| Some((handle, task?))).collect(), cut))
+    Ok((tasks.into_iter().collect(), cut))
 }
 
 fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUsage> {

@@ -2,6 +2,7 @@
 
 import { go, here } from "../../address.js";
 import { api } from "../../api.js";
+import { hasRole, useCaller } from "../../caller.js";
 import { useOnce } from "../../live/hooks.js";
 import { Problem } from "../../parts/basics.js";
 import { difference } from "../../parts/difference.js";
@@ -11,6 +12,7 @@ import { instant } from "../../words.js";
 const TAGS = { "+": "ins", "-": "del", " ": "span" };
 
 export function Versions({ job, spec, runs, against = "" }) {
+  const hasAudit = hasRole(useCaller(), "admin");
   const earlier = runs.filter((run) => !run.collapsed && run.version < job.version);
   const runOf = new Map(earlier.map((run) => [String(run.version), run.id]));
   const old = useOnce(runOf.has(against) && api(["runs", runOf.get(against)], { with_spec: true }));
@@ -28,6 +30,7 @@ export function Versions({ job, spec, runs, against = "" }) {
         ${[...runOf.keys()].map((version) => html`<option value=${version}>Changes since version ${version}</option>`)}
       </select>`
       }
+      ${hasAudit && runOf.size < job.version - 1 && html`<a href="/audit">The audit has older changes</a>`}
     </div>
     <${Problem} error=${old.error} />
     <pre class="spec">${lines.map(([sign, line]) => html`<${TAGS[sign]} data-sign=${sign}>${line}<//>`)}</pre>`;

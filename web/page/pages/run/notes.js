@@ -4,16 +4,16 @@ import { Message } from "../../parts/basics.js";
 import { plain } from "../../parts/terminal.js";
 import { useLog } from "../../parts/log.js";
 import { html } from "../../ui.js";
-import { counted, instant, taskName } from "../../words.js";
+import { counted, instant, stepState, taskName } from "../../words.js";
 
 const LAST_LINES = 4;
 const WAITS_MAX = 5;
+const NAMES_MAX = 20;
 
-/** The end of stderr, or of stdout if the task wrote nothing else. */
+/** The ends of both streams, by time. Many programs warn on stderr, and print their error on stdout. */
 function LastLines({ source }) {
-  const { lines } = useLog(source, LAST_LINES);
-  const errors = lines.filter((line) => line.stream === "stderr");
-  const shown = (errors.length ? errors : lines).slice(-LAST_LINES);
+  const { lines } = useLog(source, { tail_lines: LAST_LINES });
+  const shown = lines.slice(-2 * LAST_LINES);
   return shown.length > 0 && html`<pre>${shown.map((line) => plain(line.text).slice(0, 400)).join("\n")}</pre>`;
 }
 
@@ -28,6 +28,15 @@ export function Cause({ run, task }) {
       html`<${LastLines} source=${{ run: run.id, task: task.name, index: task.index, attempt: attempt.number }} />`
     }
   </section>`;
+}
+
+/** The timeline has tasks, and a step has none before it may begin. */
+export function NotStarted({ run }) {
+  const hasTasks = (step) => step.ready || step.live || step.backoff || step.succeeded || step.failed;
+  const steps = run.steps.filter((step) => stepState(step) === "upstream_failed" || !hasTasks(step));
+  const names = steps.slice(0, NAMES_MAX).map((step) => `${step.name} (${stepState(step).replace("_", " ")})`);
+  if (steps.length > NAMES_MAX) names.push(`and ${steps.length - NAMES_MAX} more`);
+  return names.length > 0 && html`<p class="toolbar dim">Not started: ${names.join(", ")}</p>`;
 }
 
 function why({ silence, wait }, run) {

@@ -14,14 +14,14 @@ export function Task({ run, selected, query }) {
   const task = found.data?.items[0];
   const attempts = task?.attempts ?? [];
   const attempt = attempts.find((one) => one.number === Number(query.attempt)) ?? attempts.at(-1);
-  const usage = useLive(attempt && attempt.state !== "ended" && api(["usage"], { run: run.id }));
-  const measured = usage.data?.items.find((one) => one.task === selected.task && one.index === selected.index);
+  const usage = useLive(attempt && attempt.state !== "ended" && api(["usage"], { run: run.id, ...selected }));
+  const measured = usage.data?.items[0];
   const progress = measured?.progress ?? attempt?.progress;
   const memory = measured?.usage?.memory_peak_bytes ?? attempt?.memory_peak_bytes;
   const repeat = () => request("POST", api(["runs", run.id, "retry"]), { from: [selected.task] });
-  const choose = (event) => go(here({ ...selected, attempt: event.target.value }));
+  const choose = (event) => go(here({ ...selected, attempt: event.target.value, at: "" }));
   const tools = html`
-    ${memory > 0 && html`<span class="dim">${bytes(memory)} at most</span>`}
+    ${memory > 0 && html`<span class="dim">Peak memory ${bytes(memory)}</span>`}
     ${
       attempts.length > 1 &&
       html`<select aria-label="Attempt" value=${attempt.number} onChange=${choose}>
@@ -39,7 +39,7 @@ export function Task({ run, selected, query }) {
   const source = { run: run.id, ...selected, attempt: attempt?.number };
   const log = () =>
     attempt
-      ? html`<${Log} key=${JSON.stringify(source)} source=${source} query=${query} />`
+      ? html`<${Log} key=${JSON.stringify([source, query.at])} source=${source} query=${query} />`
       : html`<${Empty} text="This task has not been started." />`;
   return html`<${Card} title="Log of ${task ? taskName(task) : selected.task}" tools=${tools}>
     ${progress && html`<${Progress} ...${progress} />`}

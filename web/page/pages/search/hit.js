@@ -22,12 +22,13 @@ export function Hit({ hit, words, asked, isOpen }) {
   const { before = [], after = [] } = data?.hits.find(({ id }) => id === hit.id) ?? {};
   const around = (lines) => lines.length > 0 && html`<pre class="dim">${lines.join("\n")}</pre>`;
   const { tenant, job, run, task, index, attempt, node } = hit;
+  const at = hit.stream && `${hit.stream}:${hit.offset}`;
   const place = `${shortId(run)} ${taskName({ name: task, index, array: index !== null })}`;
   return html`<li class=${TONES[hit.level]} aria-current=${isOpen}>
     <p class="dim">
       <span>${instant(hit.time_ms)}</span>
       ${job ? html`<a href=${jobLink(tenant, job)}>${tenant}/${job}</a>` : tenant}
-      ${run && html`<a class="id" href=${runLink(run, task ? { task, index, attempt } : {})}>${place}</a>`}
+      ${run && html`<a class="id" href=${runLink(run, task ? { task, index, attempt, at } : {})}>${place}</a>`}
       ${attempt > 1 && html`<span>attempt ${attempt}</span>`}
       ${node && html`<a href=${narrowed(asked.query, { node })} title="Only this node">${node}</a>`}
       <span>${hit.stream || hit.kind}</span>
