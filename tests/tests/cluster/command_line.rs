@@ -232,7 +232,7 @@ fn a_daemon_refuses_what_would_harm_the_cluster() {
         let open = berth(&[&["server", "--data-dir", &new][..], &listen].concat())?;
         says(&open, 3, &["--insecure", "0.0.0.0:0"])?;
         let open = berth(&["agent", "--data-dir", &new, "--metrics-listen", "0.0.0.0:0"])?;
-        says(&open, 3, &["--insecure", "0.0.0.0:0"])?;
+        says(&open, 3, &["metrics_public", "0.0.0.0:0"])?;
 
         let file = cluster.path().join("berth.toml");
         fs::write(&file, "[server]\nlisten = \"127.0.0.1:0\"\ndata_dri = \"/nowhere\"\n")?;

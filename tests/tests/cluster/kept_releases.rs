@@ -163,8 +163,10 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
     // This process may still lock the files, so the program gets copies.
     for entry in fs::read_dir(&stopped.data_dir)?.collect::<Vec<_>>() {
         let (file, copy) = (entry?.path(), cluster.path().join("copy"));
-        fs::copy(&file, &copy)?;
-        fs::rename(copy, file)?;
+        if file.is_file() {
+            fs::copy(&file, &copy)?;
+            fs::rename(copy, file)?;
+        }
     }
     Ok(())
 }
