@@ -77,7 +77,12 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for file in fs::read_dir(from)? {
         let file = file?;
-        fs::copy(file.path(), to.join(file.file_name()))?;
+        let copy = to.join(file.file_name());
+        if file.file_type()?.is_dir() {
+            copy_files(&file.path(), &copy)?;
+        } else {
+            fs::copy(file.path(), copy)?;
+        }
     }
     Ok(())
 }
