@@ -10,12 +10,12 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Self
 
-from . import _config, _runs
+from . import _config, _folder, _runs
 from ._errors import Invalid, NotFound, RunFailed, SpecWarning
 from ._logs import Line, Reading
 from ._passing import RESULT
 from ._pool import Pool, Reply
-from ._spec import Job, Spec, as_text
+from ._spec import Job, Spec, as_text, for_servers
 from ._views import Applied, Run, Task
 from .v1 import jobs_pb2, runs_pb2, tokens_pb2
 from .v1.errors_pb2 import SEVERITY_ERROR
@@ -58,7 +58,8 @@ class AsyncClient:
 
     async def validate(self, spec: Spec | Job) -> None:
         """Raises `Invalid` with every mistake if the cluster would refuse the spec."""
-        await self._checked(spec)
+        checked = await self._checked(spec)
+        await _folder_parts(spec, checked.tenant)
 
     async def apply(self, spec: Spec | Job, *, key: str | None = None) -> Applied:
         """Registers a job, so that its schedule holds. Starts no run."""
@@ -185,10 +186,15 @@ class AsyncClient:
             tenant, name = await self._named(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
         spec = await self._checked(job)
+        for part in await _folder_parts(job, spec.tenant):
+            await self._pool.call("Jobs/Upload", part, jobs_pb2.UploadReply)
+            spec.upload = part.name
         return jobs_pb2.SubmitRequest(tenant=spec.tenant, job=spec.name, spec=spec)
 
     async def _checked(self, spec: Spec | Job) -> JobSpec:
-        text = jobs_pb2.ParseRequest(text=spec.text, name=spec.name, tenant=await self._usual_tenant())
+        text = jobs_pb2.ParseRequest(
+            text=for_servers(spec), name=spec.name, tenant=await self._usual_tenant()
+        )
         parsed = await self._pool.call("Jobs/Parse", text, jobs_pb2.ParseReply)
         if not parsed.HasField("spec"):
             raise Invalid(parsed.report, found=parsed.violations)
@@ -200,6 +206,10 @@ class AsyncClient:
         for warning in filter(None, [parsed.report, report]):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
+
+
+async def _folder_parts(spec: Spec | Job, tenant: str) -> list[jobs_pb2.UploadRequest]:
+    return await asyncio.to_thread(_folder.parts, spec.upload, tenant) if spec.upload else []
 
 
 def _id(run: Run | str) -> str:

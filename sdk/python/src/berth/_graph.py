@@ -15,7 +15,7 @@ from ._errors import GraphError
 from ._later import Later, Result
 from ._passing import ITEM, RESULT
 from ._script import COMMAND, Code, Script
-from ._spec import Job, JobFields, SharedFields, TaskFields, as_text
+from ._spec import Job, JobFields, Location, SharedFields, TaskFields, as_text
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -128,7 +128,9 @@ def step(name: str, **fields: Unpack[TaskFields]) -> str:
     return graph.add(name, fields)
 
 
-def job(name: str | None = None, **fields: Unpack[JobFields]) -> Callable[[Callable[..., object]], Job]:
+def job(
+    name: str | None = None, *, upload: Location | None = None, **fields: Unpack[JobFields]
+) -> Callable[[Callable[..., object]], Job]:
     """Calls a function once, and makes a job of the tasks that it calls. Its arguments are the parameters."""
     _expect_name(name, "job")
 
@@ -136,7 +138,8 @@ def job(name: str | None = None, **fields: Unpack[JobFields]) -> Callable[[Calla
         params, arguments = dict(fields.get("params", {})), {}
         for param in inspect.signature(function, eval_str=True).parameters.values():
             params[param.name], arguments[param.name] = _param(param)
-        made = Job(name or function.__name__, **(fields | {"params": params} if params else fields))
+        all_fields = fields | {"params": params} if params else fields
+        made = Job(name or function.__name__, upload=upload, **all_fields)
         before = _recording.set(graph := _Graph())
         try:
             function(**arguments)

@@ -9,10 +9,14 @@ from pathlib import Path
 from typing import Any, TypedDict, Unpack
 
 from ._errors import Invalid
+from ._folder import SEEN_AT
 from ._later import Later
 
 Table = Mapping[str, Any]
 Span = str | timedelta
+Location = str | os.PathLike[str]
+
+_SPEC_DIR = re.compile(r"(?<!\$)\$\{spec\.dir\}")
 
 
 class JobFields(TypedDict, total=False):
@@ -59,19 +63,26 @@ class TaskFields(SharedFields, total=False):
 
 
 class Spec:
-    """The text of a spec, in YAML or JSON. Messages call it `name`."""
+    """The text of a spec, in YAML or JSON. Messages call it `name`.
 
-    def __init__(self, text: str, name: str = "spec") -> None:
+    The folder `upload` comes along with it, and tasks find that at `${spec.dir}`.
+    """
+
+    def __init__(self, text: str, name: str = "spec", *, upload: Location | None = None) -> None:
         self.text, self.name = text, name
+        self.upload = None if upload is None else Path(upload).absolute()
 
     def __repr__(self) -> str:
         return f"<Spec {self.name}>"
 
     @staticmethod
-    def read(path: str | os.PathLike[str]) -> "Spec":
-        """Reads a file. `${spec.dir}` becomes its directory, which the nodes must see at the same path."""
+    def read(path: Location, *, upload: Location | None = None) -> "Spec":
+        """Reads a file. Without `upload`, `${spec.dir}` becomes its directory, which the nodes must see."""
+        text = Path(path).read_text("utf-8")
+        if upload is not None:
+            return Spec(text, os.fspath(path), upload=upload)
         directory = str(Path(path).resolve().parent)
-        parts = re.split(r"(?<!\$)\$\{spec\.dir\}", Path(path).read_text("utf-8"))
+        parts = _SPEC_DIR.split(text)
         if len(parts) > 1 and not re.fullmatch(r"[\w ./+=@~-]+", directory):
             raise Invalid(
                 f"{directory!r} cannot stand in a spec: use only letters, digits, spaces and ./_-+=@~"
@@ -82,8 +93,9 @@ class Spec:
 class Job:
     """A spec that a program builds. Its fields have the same names and forms as in YAML."""
 
-    def __init__(self, name: str, **fields: Unpack[JobFields]) -> None:
+    def __init__(self, name: str, *, upload: Location | None = None, **fields: Unpack[JobFields]) -> None:
         self.name = name
+        self.upload = None if upload is None else Path(upload).absolute()
         self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
 
     def __repr__(self) -> str:
@@ -98,6 +110,11 @@ class Job:
     def text(self) -> str:
         """The spec as JSON, which `berth job apply` takes, too."""
         return json.dumps(self._document, indent=2, ensure_ascii=False, default=_plain)
+
+
+def for_servers(spec: Spec | Job) -> str:
+    """The text of a spec, with the place at which tasks see its folder."""
+    return _SPEC_DIR.sub(SEEN_AT, spec.text) if spec.upload else spec.text
 
 
 def as_text(value: object) -> str:
