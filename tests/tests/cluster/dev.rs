@@ -99,11 +99,16 @@ pub(crate) fn dev_of_nobody(cluster: &mut Cluster, name: &str) -> Result<(PathBu
     fs::copy(programs::program("berth"), &program)?;
     let mut command = programs::command_of(&program);
     command.arg("dev").current_dir(&place).env("TMPDIR", &place).env("HOME", &place).stdin(Stdio::null());
+    as_nobody(&mut command);
+    Ok((place, command))
+}
+
+/// Takes the rights of root from a command, if the tests have them.
+pub(crate) fn as_nobody(command: &mut Command) {
     if nix::unistd::geteuid().is_root() {
         #[expect(clippy::disallowed_methods, reason = "a test process is small, and forks fast enough")]
         command.uid(NOBODY).gid(NOBODY);
     }
-    Ok((place, command))
 }
 
 #[test]

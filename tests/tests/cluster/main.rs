@@ -37,6 +37,7 @@ mod dev;
 mod disk_budget;
 mod doors;
 mod elsewhere;
+mod shell;
 mod guides;
 mod joining;
 mod machines;
