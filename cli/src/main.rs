@@ -50,6 +50,9 @@ mod examples;
 mod manual;
 mod perform;
 
+#[cfg(test)]
+mod docs;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 

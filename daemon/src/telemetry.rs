@@ -14,6 +14,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 pub struct Config {
     /// A level (`error`, `warn`, `info`, `debug`, `trace`) or a list of `target=level` directives.
     pub filter: String,
+    /// `text` for people, or `json` for programs.
     pub format: Format,
 }
 

@@ -51,6 +51,7 @@ export function Frame() {
         <p><b>${caller.subject}</b><br />${caller.role} of ${caller.tenant ?? "all tenants"}</p>
         <div class="line">
           <${Keys} sections=${sections} />
+          <a href="/docs/" target="_blank">Docs</a>
           <a href="/v1/openapi.json" target="_blank">API</a>
           <button class="link" onClick=${signOut}>Sign out</button>
         </div>

@@ -40,23 +40,27 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 
 /// A file below `/page/`. Every other path is a view, which `index.html` shows. No file has data of the cluster.
 pub(crate) fn get(path: &str, headers: &HeaderMap) -> Result<Response, Problem> {
-    let (content_type, text) = match FILES.iter().find(|(known, _)| *known == path) {
-        Some((_, text)) => (content_type(path), *text),
+    match FILES.iter().find(|(known, _)| *known == path) {
+        Some((_, text)) => Ok(answer(path, text, headers)),
         None if path.starts_with("/page/") => {
-            return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"));
+            Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"))
         }
-        None => ("text/html; charset=utf-8", INDEX.as_str()),
-    };
+        None => Ok(answer("index.html", &INDEX, headers)),
+    }
+}
+
+/// Sends a file, unless the browser has it already.
+pub(crate) fn answer(name: &str, text: &'static str, headers: &HeaderMap) -> Response {
     let tag: HeaderValue = format!("\"{}\"", hash(text)).parse().expect("base64 is ASCII");
     let (status, text) = if headers.get(IF_NONE_MATCH) == Some(&tag) {
         (StatusCode::NOT_MODIFIED, "")
     } else {
         (StatusCode::OK, text)
     };
-    let mut response = response::whole(content_type, text);
+    let mut response = response::whole(content_type(name), text);
     *response.status_mut() = status;
     response.headers_mut().extend([(ETAG, tag), (CACHE_CONTROL, HeaderValue::from_static("no-cache"))]);
-    Ok(response)
+    response
 }
 
 /// Adds the headers that every response has.
@@ -75,6 +79,7 @@ pub(crate) fn protect(headers: &mut HeaderMap) {
 
 fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",

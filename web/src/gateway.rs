@@ -20,7 +20,7 @@ use crate::problem::Problem;
 use crate::response::{self, JSON, Response};
 use crate::rest::routes::Reply;
 use crate::rest::{self, Call};
-use crate::{files, live, logs, openapi};
+use crate::{docs, files, live, logs, openapi};
 
 /// The largest body of a known caller, and that of a request to sign in.
 const BODY_BYTES_MAX: usize = 2 << 20;
@@ -57,6 +57,7 @@ impl Gateway {
             address: connection.from,
         };
         match (head.method.as_str(), head.uri.path()) {
+            ("GET" | "HEAD", path) if docs::has(path) => docs::get(path, &head.headers).await,
             ("GET" | "HEAD", path) if !path.starts_with("/v1/") => files::get(path, &head.headers),
             ("GET", "/v1/openapi.json") => Ok(response::whole(JSON, OPENAPI.as_str())),
             ("GET", "/v1/session") => {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   browser, curl ──> listener ──> gateway ──> origins, sessions: may it ask, and as whom?
-//!                                     ├──> files (page/), openapi
+//!                                     ├──> files (page/), docs, openapi
 //!                                     └──> rest, logs, live ──> berth-client ── gRPC ──> the door of a server
 //! ```
 //! This crate is a client like any other. It never sees the state, and never decides what a role may do.
@@ -17,6 +17,7 @@ mod logs;
 mod live;
 mod openapi;
 mod files;
+mod docs;
 
 mod origins;
 mod sessions;

@@ -2,6 +2,8 @@
 
 mod own;
 mod reply;
+#[cfg(test)]
+mod golden;
 
 use http::Method;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind};

@@ -3,6 +3,7 @@
 import "./units.js";
 import "./link.js";
 import "./rest.js";
+import "./docs.js";
 import "./pages.js";
 import "./scale.js";
 import "./fail-over.js";

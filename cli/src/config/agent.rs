@@ -63,7 +63,7 @@ pub(crate) struct Agent {
     pub(crate) registry_logins: Option<PathBuf>,
     /// How long images that the agent has pulled are kept after their last use.
     pub(crate) keep_images: Span,
-    /// The space that these images may take, such as `50Gi`. Those that were not used for the longest time go first.
+    /// The space that pulled images may take, such as `50Gi`. Those that were not used for the longest time go first.
     pub(crate) image_space: String,
     /// The most that one tenant may have on the disk of `data_dir`, such as `100Gi`; `None` for half of the disk, but
     /// only while the disk is short.

@@ -58,16 +58,17 @@ pub(crate) struct Server {
     /// The address of the page in browsers and in the links of messages, such as `https://berth.example.org`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) page_url: Option<String>,
-    /// The PEM files with a certificate that browsers trust, and with its key.
+    /// The PEM file with a certificate for the page that browsers trust.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) page_certificate: Option<PathBuf>,
+    /// The PEM file with the key of `page_certificate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) page_key: Option<PathBuf>,
     /// How long the server keeps the output of tasks, events and deeds for readers and searches.
     pub(crate) keep_logs: Span,
-    /// How much of that it keeps in all, before compression; never more than a quarter of the disk.
+    /// How much output, events and deeds the server keeps in all, before compression; never more than a quarter of the disk.
     pub(crate) log_space: String,
-    /// How much output it keeps for one tenant. The oldest goes first.
+    /// How much output the server keeps for one tenant. The oldest goes first.
     pub(crate) tenant_log_space: String,
     /// How much output one tenant may add in a second. The rest waits on the nodes.
     pub(crate) tenant_log_rate: String,

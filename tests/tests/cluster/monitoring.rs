@@ -1,7 +1,7 @@
 //! The alerts and the dashboard, the doctor, and the bundle for bug reports.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::{env, fs};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -11,6 +11,11 @@ use crate::command_line::says;
 use crate::guarded::Guarded;
 use crate::waiting::until;
 use crate::{doors, programs};
+
+const METRICS_INTRODUCTION: &str = "# Metrics
+
+The metrics of servers and agents, made from what they show at `/metrics`. [Monitoring](../monitoring.md) has the addresses, alerts and a dashboard.
+";
 
 /// Every value that must stay private has this word.
 const PLANTED: &str = "hunter2";
@@ -59,6 +64,43 @@ fn alerts_dashboard_and_their_pages_name_only_metrics_that_exist() {
         ensure!(checked > 50, "only {checked} names were found");
         Ok(())
     });
+}
+
+/// `UPDATE_GOLDEN=1` writes it anew.
+#[test]
+fn the_reference_has_the_metrics_that_the_daemons_show() {
+    with_cluster(1, async |cluster| {
+        cluster.add_agent("a", "2")?;
+        cluster.node_ready("a").await?;
+        let mut page = METRICS_INTRODUCTION.to_owned();
+        for (title, address) in [("Server", cluster.servers[0].metrics), ("Agent", cluster.agents[0].metrics)]
+        {
+            page += &format!("\n## {title}\n\n| metric | type | meaning |\n|---|---|---|\n");
+            page.extend(metric_rows(&doors::get(address, "/metrics")?));
+        }
+        let path = programs::repository().join("docs/reference/metrics.md");
+        if env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(&path, &page)?;
+        }
+        ensure!(
+            fs::read_to_string(path)? == page,
+            "metrics.md is stale: run this with UPDATE_GOLDEN=1\n{page}"
+        );
+        Ok(())
+    });
+}
+
+fn metric_rows(shown: &str) -> BTreeSet<String> {
+    let described = |prefix| shown.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
+    let rows = described("# HELP ").zip(described("# TYPE ")).map(|((name, help), (_, kind))| {
+        let suffix = match kind {
+            "counter" => "_total",
+            "info" => "_info",
+            _ => "",
+        };
+        format!("| `{name}{suffix}` | {kind} | {help} |\n")
+    });
+    rows.collect()
 }
 
 #[test]

@@ -21,5 +21,6 @@ export function SignIn({ error, enter }) {
         <button class="primary">Sign in</button>`
     }
     <p class="dim"><code>berth ui</code> in a terminal gives you a link that signs in.</p>
+    <a href="/docs/" target="_self">Documentation</a>
   </form></main>`;
 }

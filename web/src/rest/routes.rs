@@ -115,7 +115,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/v1/upgrade/finalize", "Upgrades/Finalize", |r: FinalizeReply| json!({ "feature_level": r.feature_level })),
 ];
 
-static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(berth_proto::DESCRIPTORS).expect("the build has checked the descriptors")
 });
 

@@ -1,0 +1,124 @@
+//! Gives the blocks of code of all pages to the real parsers. The cluster tests also run those of the guides.
+
+use std::path::Path;
+use std::{fs, iter};
+
+use berth_daemon::config;
+use clap::Parser as _;
+use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
+
+use crate::args::Cli;
+use crate::config::Tree;
+
+/// Words for which readers write a value of their own.
+const PLACEHOLDERS: [(&str, &str); 3] = [("RUN", "1z"), ("IP", "10.0.0.1"), ("ID", "1")];
+const SPEC_HEAD: &str = "apiVersion: berth/v1\nkind: Job\nname: example\n";
+
+#[test]
+fn every_command_line_is_understood() {
+    let blocks = blocks(&["", "sh", "console", "text"]);
+    let lines = blocks.iter().flat_map(|block| {
+        let all_are_commands = matches!(block.language.as_str(), "" | "sh");
+        let lines = block.code.lines().filter(move |line| all_are_commands || line.starts_with("$ "));
+        lines.flat_map(commands).map(|words| (block.page, words))
+    });
+    all_pass(100, lines, |words| match Cli::try_parse_from(&words) {
+        Err(error) if error.use_stderr() => Err(format!("{}: {error}", words.join(" "))),
+        _ => Ok(()),
+    });
+}
+
+#[test]
+fn every_spec_and_every_list_of_tasks_is_valid() {
+    let specs = blocks(&["yaml"]).into_iter().filter_map(|Block { page, code, .. }| {
+        let head = if code.contains("apiVersion") { "" } else { SPEC_HEAD };
+        (head.is_empty() || code.starts_with("tasks:")).then(|| (page, format!("{head}{code}")))
+    });
+    all_pass(10, specs, |spec| {
+        let spec = spec.replace("sha256:...", &format!("sha256:{:064}", 0));
+        let text = berth_client::with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
+        berth_spec::parse(&text, "block").map(drop).map_err(|report| report.render(false))
+    });
+}
+
+#[test]
+fn every_file_of_settings_is_understood() {
+    let is_ours = |block: &Block| {
+        ["[server", "[agent", "[policy]", "[log]"].iter().any(|head| block.code.contains(head))
+    };
+    let files = blocks(&["toml"]).into_iter().filter(is_ours).map(|block| (block.page, block.code));
+    all_pass(5, files, |text| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        config::load::<Tree>(Some(file.path()), iter::empty(), Vec::new())
+            .map(drop)
+            .map_err(|error| error.to_string())
+    });
+}
+
+#[test]
+fn commands_are_found_within_a_line_of_a_shell() {
+    let found = commands(
+        "$ cat a | A=b berth search 'x | y' 2> log && berth logs RUN; install -g berth d  # berth no",
+    );
+    assert_eq!(found, [["berth", "search", "x | y"], ["berth", "logs", "1z"]]);
+}
+
+struct Block {
+    page: &'static str,
+    language: String,
+    code: String,
+}
+
+fn blocks(languages: &[&str]) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    for (page, text) in
+        berth_site::SOURCES.iter().chain(&[("../README.md", include_str!("../../../README.md"))])
+    {
+        let mut events = Parser::new(text);
+        while let Some(event) = events.next() {
+            let Event::Start(Tag::CodeBlock(kind)) = event else { continue };
+            let language =
+                if let CodeBlockKind::Fenced(name) = kind { name.to_string() } else { String::new() };
+            let mut code = String::new();
+            while let Some(Event::Text(text)) = events.next() {
+                code += &text;
+            }
+            blocks.push(Block { page, language, code: code.replace("\\\n", "") });
+        }
+    }
+    blocks.retain(|block| languages.contains(&block.language.as_str()));
+    blocks
+}
+
+/// The words of each call of `berth` in a line. Calls with variables of the shell are left out.
+fn commands(line: &str) -> Vec<Vec<String>> {
+    let words = shlex::split(&line.replace("; ", " ; ")).unwrap_or_default();
+    let filled = |word: &String| {
+        PLACEHOLDERS
+            .iter()
+            .find(|(name, _)| name == word)
+            .map_or(word.as_str(), |(_, value)| value)
+            .to_owned()
+    };
+    words
+        .split(|word| {
+            ["$", ";", "|", "||", "&", "&&"].contains(&word.as_str())
+                || word.trim_start_matches('2').starts_with(['<', '>'])
+        })
+        .map(|call| call.iter().skip_while(|word| word.contains('=')).map(filled).collect::<Vec<_>>())
+        .filter(|call| call.first().is_some_and(|program| program == "berth") && !call.concat().contains('$'))
+        .collect()
+}
+
+fn all_pass<T>(
+    at_least: usize,
+    cases: impl Iterator<Item = (&'static str, T)>,
+    check: impl Fn(T) -> Result<(), String>,
+) {
+    let results: Vec<_> =
+        cases.map(|(page, case)| check(case).map_err(|why| format!("docs/{page}: {why}\n"))).collect();
+    assert!(results.len() >= at_least, "only {} cases were found", results.len());
+    let mistakes: String = results.into_iter().filter_map(Result::err).collect();
+    assert!(mistakes.is_empty(), "{mistakes}");
+}

@@ -1,0 +1,136 @@
+//! One Markdown file as HTML, with its sections and links.
+
+use pulldown_cmark::{Alignment, CodeBlockKind, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
+
+use crate::link::{self, Target};
+use crate::markup::{code_block, escape};
+
+pub(crate) struct Page {
+    /// From the root of the site, such as `guides/backup.html`.
+    pub(crate) path: String,
+    pub(crate) html: String,
+    pub(crate) sections: Vec<Section>,
+}
+
+/// A heading, and all up to the next one.
+pub(crate) struct Section {
+    pub(crate) level: HeadingLevel,
+    pub(crate) heading: String,
+    pub(crate) anchor: String,
+    /// Without markup, for the search.
+    pub(crate) text: String,
+    /// Labels and targets.
+    pub(crate) links: Vec<(String, Target)>,
+}
+
+impl Page {
+    pub(crate) fn render(source: &str, markdown: &str) -> Page {
+        let mut page = Page { path: link::page_of(source), html: String::new(), sections: Vec::new() };
+        // A word such as <NAME> is text. No file can bring markup of its own.
+        let mut events = Parser::new_ext(markdown, Options::ENABLE_TABLES).map(|event| match event {
+            Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
+            other => other,
+        });
+        let mut shown = Vec::new();
+        while let Some(event) = events.next() {
+            let mut up_to =
+                |end| events.by_ref().take_while(|inner| *inner != Event::End(end)).collect::<Vec<_>>();
+            shown.push(match event {
+                Event::Start(Tag::Heading { level, .. }) => {
+                    Event::Html(page.heading(level, up_to(TagEnd::Heading(level))).into())
+                }
+                Event::Start(Tag::Link { dest_url, .. }) => {
+                    Event::Html(page.link(Target::of(&dest_url, source), up_to(TagEnd::Link)).into())
+                }
+                Event::Start(Tag::CodeBlock(kind)) => {
+                    Event::Html(page.code(&kind, &up_to(TagEnd::CodeBlock)).into())
+                }
+                // An alignment would be an inline style, which the policy of the servers forbids.
+                Event::Start(Tag::Table(columns)) => {
+                    Event::Start(Tag::Table(vec![Alignment::None; columns.len()]))
+                }
+                other => {
+                    page.index(plain(&other));
+                    other
+                }
+            });
+        }
+        // A wide table scrolls, also by keys.
+        page.html = to_html(shown).replace("<table>", r#"<table tabindex="0">"#);
+        page
+    }
+
+    pub(crate) fn title(&self) -> &str {
+        self.sections.first().map_or(&self.path, |section| &section.heading)
+    }
+
+    pub(crate) fn has_anchor(&self, anchor: &str) -> bool {
+        self.sections.iter().any(|section| section.anchor == anchor)
+    }
+
+    fn heading(&mut self, level: HeadingLevel, inner: Vec<Event<'_>>) -> String {
+        let heading: String = inner.iter().map(plain).collect();
+        let anchor = self.new_anchor(&heading);
+        let html =
+            format!("<{level} id=\"{anchor}\"><a href=\"#{anchor}\">{}</a></{level}>\n", to_html(inner));
+        self.sections.push(Section { level, heading, anchor, text: String::new(), links: Vec::new() });
+        html
+    }
+
+    /// Follows the rule of GitHub, so that the same link works in the repository.
+    fn new_anchor(&self, heading: &str) -> String {
+        let mut stem = heading.to_lowercase().replace(' ', "-");
+        stem.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+        let (mut anchor, mut number) = (stem.clone(), 0);
+        while self.has_anchor(&anchor) {
+            number += 1;
+            anchor = format!("{stem}-{number}");
+        }
+        anchor
+    }
+
+    fn link(&mut self, target: Target, inner: Vec<Event<'_>>) -> String {
+        let label: String = inner.iter().map(plain).collect();
+        let inner = to_html(inner);
+        let html = match &target {
+            Target::Site(path) => {
+                format!(r#"<a href="{}{}">{inner}</a>"#, link::root_from(&self.path), escape(path))
+            }
+            Target::Web(url) => format!(r#"<a href="{}">{inner}</a>"#, escape(url)),
+            Target::Repository(path) => {
+                format!(r#"<abbr title="{} in the source">{inner}</abbr>"#, escape(path))
+            }
+        };
+        self.index(&label);
+        if let Some(section) = self.sections.last_mut() {
+            section.links.push((label, target));
+        }
+        html
+    }
+
+    fn code(&mut self, kind: &CodeBlockKind<'_>, inner: &[Event<'_>]) -> String {
+        let code: String = inner.iter().map(plain).collect();
+        self.index(&code);
+        code_block(if let CodeBlockKind::Fenced(language) = kind { language } else { "" }, &code)
+    }
+
+    fn index(&mut self, text: &str) {
+        if let Some(section) = self.sections.last_mut() {
+            section.text.push_str(text);
+        }
+    }
+}
+
+fn plain<'a>(event: &'a Event<'_>) -> &'a str {
+    match event {
+        Event::Text(text) | Event::Code(text) => text,
+        Event::SoftBreak | Event::End(TagEnd::Paragraph | TagEnd::Item | TagEnd::TableCell) => " ",
+        _ => "",
+    }
+}
+
+fn to_html(events: Vec<Event<'_>>) -> String {
+    let mut text = String::new();
+    html::push_html(&mut text, events.into_iter());
+    text
+}
