@@ -16,6 +16,7 @@ const PLAIN_JSON: &[&str] = &[
     "KeepView",
     "RunRetries",
     "RunToRun",
+    "Scaling",
     "Silence",
     "StrayJob",
     "TaskMark",

@@ -7,8 +7,8 @@ use clap::{Parser, Subcommand};
 use crate::global::Global;
 use crate::verb::{
     agent, audit, config, connection, context, cp, dev, exec, explain, import, job, login, logs, node,
-    notify, operator, progress, run, schedule, search, secret, server, tenant, token, top, transfer, ui,
-    volume,
+    notify, operator, pool, progress, run, schedule, search, secret, server, tenant, token, top, transfer,
+    ui, volume,
 };
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
@@ -95,6 +95,9 @@ pub(crate) enum Command {
     /// List, show, drain and remove nodes
     #[command(subcommand)]
     Node(node::Node),
+    /// Group nodes, and let them come and go with the queue
+    #[command(subcommand)]
+    Pool(pool::Pool),
     /// Look after the cluster's servers
     #[command(subcommand)]
     Operator(operator::Operator),

@@ -84,6 +84,13 @@ pub(crate) fn nodes() -> Vec<CompletionCandidate> {
     })
 }
 
+pub(crate) fn pools() -> Vec<CompletionCandidate> {
+    found(async |client| {
+        let specs = client.pools().await?.into_iter().filter_map(|pool| pool.spec);
+        Ok(specs.map(|spec| CompletionCandidate::new(spec.name)).collect())
+    })
+}
+
 pub(crate) fn tenants() -> Vec<CompletionCandidate> {
     found(async |client| {
         let tenants: Vec<_> = client.tenants().take(MOST).try_collect().await?;

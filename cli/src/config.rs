@@ -40,6 +40,7 @@ impl Sections for Tree {
         ("server.page_certificate", Kind::String),
         ("server.page_key", Kind::String),
         ("agent.name", Kind::String),
+        ("agent.pool", Kind::String),
         ("agent.token_file", Kind::String),
         ("agent.join", Kind::String),
         ("agent.shared_dir", Kind::String),
@@ -107,6 +108,8 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     blame("agent.disk_reserve", agent.disk_reserve_bytes().err());
     blame("agent.resources", agent.other_resources().err());
     blame("agent.name", illegal_node_name(agent));
+    let illegal = agent.pool.as_ref().filter(|name| !Named::Ours.fits(name));
+    blame("agent.pool", illegal.map(|_| format!("the name of a pool has {}", Named::Ours.rule())));
     blame("agent.servers", agent.servers.is_empty().then(|| "name at least one server".to_owned()));
     blame("agent.executors", unknown_executor(agent));
     for (key, paths) in

@@ -197,7 +197,7 @@ pub(crate) async fn start_agent(
     let line = SecretLine::new(tokio::runtime::Handle::current());
     let settings = agent::Config {
         capacity,
-        attributes: config.attributes.clone().into_iter().chain(policy.attributes()).collect(),
+        attributes: config.all_attributes().into_iter().chain(policy.attributes()).collect(),
         shared_dir: config
             .shared_dir
             .clone()

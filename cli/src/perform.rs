@@ -46,6 +46,7 @@ async fn perform(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Exec(exec) => Box::pin(exec.run(session)).await,
         Command::Top(top) => Box::pin(top.run(session)).await,
         Command::Ui(ui) => Box::pin(ui.run(session)).await,
+        Command::Pool(pool) => Box::pin(pool.run(session)).await,
         Command::Node(node) => Box::pin(node.run(session)).await,
         Command::Notify(notify) => Box::pin(notify.run(session)).await,
         Command::Tenant(tenant) => Box::pin(tenant.run(session)).await,

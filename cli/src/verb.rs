@@ -17,6 +17,7 @@ pub(crate) mod logs;
 pub(crate) mod node;
 pub(crate) mod notify;
 pub(crate) mod operator;
+pub(crate) mod pool;
 pub(crate) mod progress;
 pub(crate) mod run;
 pub(crate) mod schedule;

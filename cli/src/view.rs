@@ -4,6 +4,7 @@ pub(crate) mod job;
 pub(crate) mod node;
 pub(crate) mod notice;
 pub(crate) mod operator;
+pub(crate) mod pool;
 pub(crate) mod progress;
 pub(crate) mod run;
 pub(crate) mod search;

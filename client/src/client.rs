@@ -106,7 +106,7 @@ impl Client {
         self.stale_ok
     }
 
-    pub(crate) fn pool(&self) -> &Pool {
+    pub(crate) fn endpoints(&self) -> &Pool {
         &self.pool
     }
 

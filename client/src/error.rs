@@ -106,6 +106,7 @@ pub enum Missing {
     Job,
     Run,
     Node,
+    Pool,
     /// A task, an index or an attempt of a run.
     Task,
     Member,

@@ -61,6 +61,7 @@ mod entry;
 mod validation;
 mod jobs;
 mod nodes;
+mod node_pools;
 mod notices;
 mod operator;
 mod recovery;

@@ -126,7 +126,7 @@ impl Client {
     /// configuration.
     pub async fn status_of_each(&self) -> Vec<(String, Result<StatusReply, Error>)> {
         let mut answers = Vec::new();
-        for endpoint in self.pool().configured() {
+        for endpoint in self.endpoints().configured() {
             let mut server = OperatorClient::new(self.connection(endpoint));
             let asked =
                 tokio::time::timeout(self.config().attempt_timeout, server.status(StatusRequest {})).await;

@@ -95,6 +95,7 @@ fn judge_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownTenant => missing(Missing::Tenant, refusal),
         ErrorCode::UnknownJob => missing(Missing::Job, refusal),
         ErrorCode::UnknownRun => missing(Missing::Run, refusal),
+        ErrorCode::UnknownPool => missing(Missing::Pool, refusal),
         ErrorCode::UnknownNode => missing(Missing::Node, refusal),
         ErrorCode::UnknownTask => missing(Missing::Task, refusal),
         ErrorCode::UnknownMember => missing(Missing::Member, refusal),

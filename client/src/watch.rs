@@ -179,7 +179,7 @@ impl Outage {
         endpoint: &Arc<Endpoint>,
         status: Option<Status>,
     ) -> Result<(), Error> {
-        client.pool().pass_over(endpoint);
+        client.endpoints().pass_over(endpoint);
         let mut answer = "the server ended the stream".to_owned();
         if let Some(status) = status {
             match judge(&status) {

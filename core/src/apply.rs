@@ -19,9 +19,11 @@ mod job;
 mod level;
 mod limit;
 mod line;
+mod machine;
 mod node;
 mod outbox;
 mod placement;
+mod pool;
 mod registration;
 mod report;
 mod resume;
@@ -143,6 +145,9 @@ impl Change<'_> {
             Command::CheckHash { .. } => Ok(Reply::Done),
             Command::GiveUp { node, epoch, silent_for } => self.give_up(node, epoch, silent_for),
             Command::AdmitNode { node } => self.admit_node(&node),
+            Command::ApplyPool(spec) => self.apply_pool(spec),
+            Command::DeletePool { pool } => self.delete_pool(pool),
+            Command::Scale(changes) => Ok(self.scale(changes)),
             Command::Hold { span } => self.hold(span),
             Command::SetStopAfter { seconds } => self.set_stop_after(seconds),
             Command::PauseJob { tenant, job, pause } => self.pause_job(&tenant, &job, pause),

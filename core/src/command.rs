@@ -2,6 +2,7 @@
 
 mod envelope;
 mod report;
+mod scale;
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::id::{
     JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash,
 };
 use crate::job_spec::{JobSpec, Notify, Values};
-use crate::model::{Deed, NodeFacts, Role, UserIds};
+use crate::model::{Deed, NodeFacts, PoolSpec, Role, UserIds};
 use crate::reason::SkipReason;
 use crate::resources::NamedResources;
 use crate::time::{Millis, Timestamp};
@@ -18,6 +19,7 @@ use crate::upload::{Bytes, UploadPart};
 
 pub use envelope::{Envelope, Origin};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, Trace, Traces};
+pub use scale::{ProviderAnswer, ProviderCall, Scale};
 
 /// The most changes of state that one command makes. The next command continues with the rest.
 pub const TRANSITIONS_MAX: usize = 4_096;
@@ -80,6 +82,14 @@ pub enum Command {
     AdmitNode {
         node: String,
     },
+    /// Adds a pool, or replaces its settings.
+    ApplyPool(PoolSpec),
+    /// Deletes the settings of a pool whose machines are off.
+    DeletePool {
+        pool: String,
+    },
+    /// Lets pools grow and shrink.
+    Scale(Vec<Scale>),
     /// Announces a planned outage of this length from now on, or ends it if `span` is `None`.
     Hold {
         span: Option<Millis>,
@@ -206,6 +216,9 @@ canonical!(enum Command {
     81: Resume { 1: force },
     82: Adopt,
     90: RaiseLevel(level),
+    110: ApplyPool(spec) since 2,
+    111: DeletePool { 1: pool } since 2,
+    112: Scale(changes) since 2,
 });
 
 /// A token as somebody wants it. Its secret stays with them.

@@ -83,6 +83,8 @@ pub enum Event {
     NodeTrouble(NodeHandle),
     /// A node was forgotten.
     NodeRemoved(NodeHandle),
+    /// A pool was added, changed or deleted.
+    PoolApplied,
     /// A volume of a node was removed.
     VolumeRemoved(NodeHandle),
     /// The steps and tasks of a run were replaced by its summary.

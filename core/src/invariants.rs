@@ -266,6 +266,8 @@ fn the_hash_is_the_sum_of_the_records(state: &State) -> Check {
         sum(tables.upload_parts.hash(), tables.upload_parts.iter()),
         sum(tables.tokens.hash(), tables.tokens.iter()),
         sum(tables.secrets.hash(), tables.secrets.iter()),
+        sum(tables.pools.hash(), tables.pools.iter()),
+        sum(tables.machines.hash(), tables.machines.iter()),
         sum(tables.deeds_of_rule.hash(), tables.deeds_of_rule.iter()),
         sum(tables.deeds_of_work.hash(), tables.deeds_of_work.iter()),
         sum(tables.deeds_of_runs.hash(), tables.deeds_of_runs.iter()),

@@ -10,6 +10,7 @@ mod labels;
 mod node;
 mod notice;
 mod output;
+mod pool;
 mod progress;
 mod published;
 mod restore;
@@ -36,6 +37,9 @@ pub use labels::{Labels, RunOrigin};
 pub use node::{Drain, ExecutorOffer, Isolation, Node, NodeFacts, NodeState, Removed, Trouble, Writes};
 pub use notice::{Failing, News, Notice, NoticeState};
 pub use output::{OUTPUT_BYTES_MAX, Outputs, RUN_OUTPUT_BYTES_MAX};
+pub use pool::{
+    DEFAULT_POOL, Machine, MachineState, POOL_ATTRIBUTE, Packing, Pool, PoolSpec, Scaling, Shape,
+};
 pub use progress::Progress;
 pub use published::Published;
 pub use restore::{NodeTraces, Restore, RestoreStage};

@@ -68,6 +68,8 @@ pub enum Refusal {
     UnknownRun(RunId),
     #[error("no node `{0}`")]
     UnknownNode(String),
+    #[error("pool `{0}` has no settings")]
+    UnknownPool(String),
     /// One task alone asks for more than the tenant may ever use.
     #[error("task `{task}` asks for {asked} of {resource}; the limit of tenant `{tenant}` is {limit}")]
     NeverFits { tenant: String, task: String, resource: String, asked: u64, limit: u64 },
@@ -169,6 +171,7 @@ canonical!(enum Refusal {
     33: SpecDiffers { 1: version, 2: what },
     34: DetailsGone(id),
     40: UnknownBackfill(id),
+    50: UnknownPool(name) since 2,
     60: UnknownVolume { 1: tenant, 2: volume },
     61: InUse(what),
     70: UnknownToken(name),

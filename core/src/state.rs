@@ -5,6 +5,7 @@ mod history;
 mod index;
 mod intern;
 mod ceilings;
+mod pools;
 mod restored;
 mod tables;
 mod ties;

@@ -11,6 +11,7 @@ pub mod facts;
 pub mod notify;
 
 pub mod job_spec;
+pub mod pool;
 pub mod tenant;
 pub mod token;
 

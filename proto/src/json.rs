@@ -2,6 +2,8 @@
 //! of them. As in the messages, times are milliseconds since the Unix epoch (`_ms`), CPU is in thousandths of a core, and memory
 //! is in bytes. Missing values are null.
 
+mod pool;
+
 use serde_json::{Value, json};
 
 use crate::convert::job_spec::schedule_from_proto;
@@ -12,6 +14,8 @@ use crate::v1::{
     WhoAmIReply, end_reason, pattern,
 };
 use crate::words;
+
+pub use pool::pool;
 
 pub fn run(run: &RunView) -> Value {
     json!({

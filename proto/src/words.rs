@@ -4,9 +4,9 @@ use berth_core::{job_spec, model};
 
 use crate::convert::Choice;
 use crate::v1::{
-    AttemptState, EndReason, ExecutorKind, ExecutorOffer, JobKind, MemberRole, NodeState, NodeView,
-    NoticeState, NoticeView, Notify, Occasion, Role, RunState, RunView, StepState, TaskState, TokenView,
-    WaitReason, wait_reason,
+    AttemptState, EndReason, ExecutorKind, ExecutorOffer, JobKind, MachineState, MemberRole, NodeState,
+    NodeView, NoticeState, NoticeView, Notify, Occasion, Role, RunState, RunView, StepState, TaskState,
+    TokenView, WaitReason, wait_reason,
 };
 
 pub fn role(role: Role) -> &'static str {
@@ -167,6 +167,17 @@ pub fn node(node: &NodeView) -> String {
         (None, _, Some(_)) => format!("{state}, set aside"),
         (Some(_), 0, _) => format!("{state}, drained"),
         (Some(_), _, _) => format!("{state}, draining"),
+    }
+}
+
+pub fn machine_state(state: MachineState) -> &'static str {
+    match state {
+        MachineState::Unspecified => "unknown",
+        MachineState::Asked => "asked",
+        MachineState::Starting => "starting",
+        MachineState::Up => "up",
+        MachineState::Leaving => "leaving",
+        MachineState::Off => "off",
     }
 }
 

@@ -16,6 +16,7 @@ mod notices;
 mod operator;
 mod packs;
 mod page;
+mod pools;
 mod queue;
 mod run_list;
 mod run_named;

@@ -1,5 +1,7 @@
 //! Says in words what clients' commands do, for `berth audit`.
 
+mod pool;
+
 use std::fmt::Display;
 
 use berth_core::command::{Command, PauseRequest, Submit, TenantSpec};
@@ -65,6 +67,8 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         Command::RemoveNode { node, dead: false } => of_cluster("remove node", node),
         Command::RemoveNode { node, dead: true } => of_cluster("declare node dead", node),
         Command::AdmitNode { node } => of_cluster("admit node", node),
+        Command::ApplyPool(spec) => deed("", "apply pool", &spec.name, pool::difference(state, spec)),
+        Command::DeletePool { pool } => of_cluster("delete pool", pool),
         Command::Hold { span: Some(span) } => deed("", "announce outage", "", [span.to_string()]),
         Command::Hold { span: None } => of_cluster("end outage", ""),
         Command::SetStopAfter { seconds } => {
@@ -116,6 +120,7 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         | Command::Advance
         | Command::CheckHash { .. }
         | Command::GiveUp { .. }
+        | Command::Scale(_)
         | Command::Upload(_)
         | Command::NoteDeliveries(_) => return None,
     })

@@ -71,6 +71,9 @@ impl DiskSpace {
             | Command::CheckHash { .. }
             | Command::GiveUp { .. }
             | Command::AdmitNode { .. }
+            | Command::ApplyPool(_)
+            | Command::DeletePool { .. }
+            | Command::Scale(_)
             | Command::Hold { .. }
             | Command::SetStopAfter { .. }
             | Command::RaiseLevel(_)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use berth_core::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 use berth_core::name::Named;
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub(crate) struct Agent {
     /// The node's name; `None` for the host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// The pool of the node; `None` for the attribute `pool`, or else `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pool: Option<String>,
     /// The servers, as HOST:PORT of their addresses for clients, or `unix:` and the path of a socket on this machine.
     pub(crate) servers: Vec<String>,
     /// The file with the agent's token, of the role `node`. Only the agent may read it.
@@ -85,6 +89,7 @@ impl Default for Agent {
     fn default() -> Agent {
         Agent {
             name: None,
+            pool: None,
             servers: vec![local::address(&local::own_socket())],
             token_file: None,
             join: None,
@@ -113,6 +118,13 @@ impl Default for Agent {
 }
 
 impl Agent {
+    /// The operator's facts about the node, with its pool.
+    pub(crate) fn all_attributes(&self) -> BTreeMap<String, String> {
+        let pool =
+            self.pool.as_ref().or(self.attributes.get(POOL_ATTRIBUTE)).map_or(DEFAULT_POOL, String::as_str);
+        self.attributes.clone().into_iter().chain([(POOL_ATTRIBUTE.to_owned(), pool.to_owned())]).collect()
+    }
+
     /// The offered CPU in thousandths of a core; `None` if it is not set.
     pub(crate) fn cpu_milli(&self) -> Result<Option<u64>, String> {
         offered(CPU, self.cpu.as_deref())

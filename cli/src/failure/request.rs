@@ -90,6 +90,7 @@ fn listing(what: Missing) -> Option<&'static str> {
         }
         Missing::Job => Some("`berth job list` shows what there is"),
         Missing::Run => Some("`berth run list` shows what there is"),
+        Missing::Pool => Some("`berth pool list` shows what there is"),
         Missing::Node => Some("`berth node list` shows what there is"),
         Missing::Task => {
             Some("`berth run show RUN` shows the tasks; a program for `berth exec` comes after `--`")

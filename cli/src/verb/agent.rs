@@ -24,6 +24,9 @@ pub(crate) struct Agent {
     /// The node's name [default: the host's name]
     #[arg(long)]
     name: Option<String>,
+    /// The pool of the node [default: default]
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
     /// Where journal, attempts and logs are kept
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
@@ -65,6 +68,7 @@ impl Agent {
         let mut flag =
             |key, name, value: Option<String>| flags.extend(value.map(|value| Flag::new(key, name, value)));
         flag("agent.name", "--name", self.name);
+        flag("agent.pool", "--pool", self.pool);
         flag("agent.data_dir", "--data-dir", self.data_dir);
         flag("agent.join", "--join", self.join);
         flag("agent.token_file", "--token-file", self.token_file);

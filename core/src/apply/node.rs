@@ -13,6 +13,9 @@ use crate::reply::{Refusal, Reply};
 impl Change<'_> {
     pub(super) fn drain_node(&mut self, name: &str, order: Option<DrainRequest>) -> Result<Reply, Refusal> {
         let handle = self.state.node_named(name).ok_or_else(|| Refusal::UnknownNode(name.to_owned()))?;
+        if order.is_none() {
+            self.check_machine_stays(name)?;
+        }
         let drain = order.map(|order| Drain {
             by: self.actor.clone(),
             since: self.now,

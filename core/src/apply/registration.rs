@@ -49,6 +49,7 @@ impl Change<'_> {
             None => self.add_node(registration, capacity),
         };
         self.emit(Event::NodeRegistered { node, epoch });
+        self.machine_came(node);
         Ok(Reply::Registered { node, epoch })
     }
 

@@ -104,6 +104,7 @@ impl Planner {
                 | Event::FireDecided { .. }
                 | Event::AttemptStarted { .. }
                 | Event::AttemptStopping { .. }
+                | Event::PoolApplied
                 | Event::VolumeRemoved(_) => {}
             }
         }

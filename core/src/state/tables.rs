@@ -9,9 +9,9 @@ use crate::id::{
 };
 use crate::job_spec::JobSpec;
 use crate::model::{
-    Attempt, Backfill, DeedRecord, DoneTask, Job, Node, Notice, Outcome, Outputs, Progress, Published,
-    Removed, RequestClass, Run, RunSummary, Secret, SpecRecord, Step, Task, Tenant, Timer, Token, Upload,
-    Usage, Volume,
+    Attempt, Backfill, DeedRecord, DoneTask, Job, Machine, Node, Notice, Outcome, Outputs, Pool, Progress,
+    Published, Removed, RequestClass, Run, RunSummary, Secret, SpecRecord, Step, Task, Tenant, Timer, Token,
+    Upload, Usage, Volume,
 };
 use crate::reply::Reply;
 use crate::state::header::{Header, STOP_AFTER_S};
@@ -163,6 +163,9 @@ tables! {
     82: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>>,
     /// Versions of jobs that were replaced before the resume. Traces may be of them.
     83: earlier_specs: ColdTable<(JobHandle, u64), Arc<JobSpec>>,
+    110: pools: ColdTable<String, Pool>,
+    /// The machines that pools have asked for, by the names of their nodes.
+    111: machines: ColdTable<String, Machine>,
 }
 
 /// The reply to a request with a key.

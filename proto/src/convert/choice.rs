@@ -1,7 +1,7 @@
 //! Enums that have the same variants in `core` and in the messages.
 
 use berth_core::job_spec::{Dst, ExecutorKind, JobKind, Join, Missed, Occasion, Overlap, ParamKind};
-use berth_core::model::{Isolation, Role};
+use berth_core::model::{Isolation, MachineState, Role};
 use berth_core::reason::SkipReason;
 
 use super::{Error, Fault};
@@ -42,6 +42,7 @@ choice!(ExecutorKind: Exec, Docker, Fake, Transfer);
 choice!(Isolation: ControlGroups, PidNamespace, Sandbox, Network);
 choice!(JobKind: Job, Service);
 choice!(Join: SameRun, Latest, Window);
+choice!(MachineState: Asked, Starting, Up, Leaving, Off);
 choice!(Missed: Latest, Skip, All);
 choice!(Occasion: Failed, Recovered, Late, NeverStarted, Succeeded);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);

@@ -64,6 +64,7 @@ pub fn of_refusal(refusal: &Refusal) -> ErrorDetail {
         Refusal::JobBusy { .. } | Refusal::JobFollowed(_) | Refusal::InUse(_) => ErrorCode::JobBusy,
         Refusal::UnknownVolume { .. } => ErrorCode::UnknownVolume,
         Refusal::UnknownToken(_) => ErrorCode::UnknownToken,
+        Refusal::UnknownPool(_) => ErrorCode::UnknownPool,
         Refusal::UnknownSecret(_) => ErrorCode::UnknownSecret,
         // Only agents register, and the session tells them that the node was removed.
         Refusal::NodeRemoved(_) => ErrorCode::NodeClosed,
@@ -109,6 +110,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownVolume
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken
+        | ErrorCode::UnknownPool
         | ErrorCode::UnknownSecret => (Code::NotVisible, Grpc::NotFound),
         ErrorCode::Denied => (Code::NotVisible, Grpc::PermissionDenied),
         ErrorCode::Token => (Code::Token, Grpc::Unauthenticated),

@@ -133,6 +133,7 @@ pub(super) fn node_of(event: &Event) -> Option<NodeHandle> {
         | Event::TaskEnded(_)
         | Event::AttemptStarted { .. }
         | Event::NodeDrain(_)
+        | Event::PoolApplied
         | Event::VolumeRemoved(_) => None,
     }
 }

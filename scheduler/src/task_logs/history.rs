@@ -157,6 +157,7 @@ fn of_event(state: &State, event: Event, vault: Option<&Vault>) -> Option<Happen
         | Event::RunCancelling(_)
         | Event::NodeDrain(_)
         | Event::NodeRemoved(_)
+        | Event::PoolApplied
         | Event::VolumeRemoved(_) => return None,
         // These are too many.
         Event::StepOpened(_)

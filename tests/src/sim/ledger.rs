@@ -220,6 +220,7 @@ impl Ledger {
             | Event::NodeRegistered { .. }
             | Event::NodeDrain(_)
             | Event::NodeTrouble(_)
+            | Event::PoolApplied
             | Event::VolumeRemoved(_)
             | Event::NodeRemoved(_)
             | Event::RunCollapsed { .. } => {}

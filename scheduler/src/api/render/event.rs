@@ -40,6 +40,7 @@ pub(in crate::api) fn run_event(
         | Event::NodeDrain(_)
         | Event::NodeTrouble(_)
         | Event::NodeRemoved(_)
+        | Event::PoolApplied
         | Event::VolumeRemoved(_) => return None,
     };
     if !with_tasks && matches!(subject, Subject::Task(_) | Subject::Attempt(_)) {
