@@ -35,6 +35,7 @@ impl Sections for Tree {
         ("server.advertise", Kind::String),
         ("server.join", Kind::String),
         ("server.channels", Kind::String),
+        ("server.providers", Kind::String),
         ("server.page_listen", Kind::String),
         ("server.page_url", Kind::String),
         ("server.page_certificate", Kind::String),

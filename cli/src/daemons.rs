@@ -112,6 +112,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         raft: Settings::default(),
         pace: Pace::default(),
         channels: config.channels.clone(),
+        providers: config.providers.clone(),
         page_url: config.page_url.clone(),
         logs: config.logs().map_err(|(key, why)| Failure::usage(format!("{key}: {why}")))?,
     };

@@ -8,6 +8,7 @@ use crate::command::{Command, Envelope, Origin, Trace};
 use crate::due::{self, Calendar};
 use crate::id::{EntryId, RunId};
 use crate::model::{Run, RunCause, RunState, Step, StepState, TaskState};
+use crate::reply::Applied;
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -70,7 +71,7 @@ pub fn of_resume(before: &State, calendar: &mut dyn Calendar, now: Timestamp) ->
             fires if !fires.is_empty() => try_out(&mut after, Command::Fire(fires), now),
             _ if due::advance_needed(&after, now) => try_out(&mut after, Command::Advance, now),
             _ => break,
-        }
+        };
     }
     let active = after.index.active_runs.iter();
     forecast.to_run = active.filter_map(|(_, run)| to_run(before, &after, after.run(*run))).collect();
@@ -131,7 +132,8 @@ fn to_run(before: &State, after: &State, run: &Run) -> Option<ToRun> {
     starts.then_some(ToRun { tenant, job, run: run.id, nominal: run.nominal, tasks })
 }
 
-fn try_out(state: &mut State, command: Command, time: Timestamp) {
+/// Applies a command to a copy of the state.
+pub(crate) fn try_out(state: &mut State, command: Command, time: Timestamp) -> Applied {
     let (header, entry) = (state.tables.header, EntryId::default());
     let envelope = Envelope {
         feature_level: header.feature_level,
@@ -145,5 +147,5 @@ fn try_out(state: &mut State, command: Command, time: Timestamp) {
         from: String::new(),
         deed: None,
     };
-    apply(state, entry, envelope);
+    apply(state, entry, envelope)
 }

@@ -47,6 +47,7 @@ pub mod planted;
 
 pub mod apply;
 pub mod forecast;
+pub mod scaling;
 pub mod invariants;
 
 #[cfg(any(test, feature = "fixtures"))]

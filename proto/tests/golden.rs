@@ -60,10 +60,13 @@ fn no_field_of_a_json_document_is_removed() {
     let job =
         v1::JobView { runs: vec![run.clone()], schedule: Some(Default::default()), ..Default::default() };
     let usage = v1::TaskUsage { usage: Some(Default::default()), ..Default::default() };
+    let spec = Some(v1::PoolSpec { scaling: Some(Default::default()), ..Default::default() });
+    let pool = v1::PoolView { spec, machines: vec![Default::default()], ..Default::default() };
     for (name, document) in [
         ("run", json::run(&run)),
         ("task", json::task(&task)),
         ("job", json::job(&job)),
+        ("pool", json::pool(&pool)),
         ("node", json::node(&Default::default())),
         ("tenant", json::tenant(&Default::default())),
         ("queued", json::queued(&Default::default())),

@@ -39,6 +39,8 @@ pub struct Config {
     pub pace: Pace,
     /// The file that says where messages to people go. Without it, none can be delivered.
     pub channels: Option<PathBuf>,
+    /// The file that says what adds and removes the machines of pools.
+    pub providers: Option<PathBuf>,
     /// The address of the page, such as `https://berth.example.org`. With it, messages to people have links.
     pub page_url: Option<String>,
     /// How much of the output of tasks the server keeps.

@@ -10,6 +10,7 @@
 
 mod address;
 mod channels;
+mod hook;
 mod lacking;
 mod mail;
 mod message;
@@ -23,7 +24,7 @@ mod webhook;
 mod witness;
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,11 +45,14 @@ use crate::log_hub::LogHub;
 use crate::vault::{Mask, Vault};
 use channels::{Channel, Channels, Webhook};
 use message::Message;
-use post::{Letter, Post};
+use post::Letter;
 use under_way::UnderWay;
 use witness::Witness;
 
+pub(crate) use hook::Hook;
 pub(crate) use lacking::{alarms, doubts};
+pub(crate) use post::Post;
+pub(crate) use section::check_keys;
 
 /// The interval between two looks into the outbox.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -237,6 +241,11 @@ impl Undelivered {
         why.truncate(why.floor_char_boundary(ERROR_BYTES_MAX));
         Undelivered { why, wait: Millis(0) }
     }
+}
+
+/// Reads a file that has secrets, by the rules for the file of channels. This blocks.
+pub(crate) fn read_sections(file: &Path) -> Result<toml::Table, String> {
+    Channels::read(Some(file)).map(|file| file.sections).map_err(|error| chain(&error))
 }
 
 /// An error with its causes, in one line.

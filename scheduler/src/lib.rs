@@ -32,6 +32,7 @@ pub mod visits;
 pub mod task_logs;
 
 pub mod courier;
+pub mod scaler;
 
 pub mod api;
 pub mod agreement;

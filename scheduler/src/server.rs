@@ -42,6 +42,7 @@ use crate::machine::Machine;
 use crate::measures;
 use crate::publish::Publisher;
 use crate::restore;
+use crate::scaler::Scaler;
 use crate::succession;
 use crate::task_logs;
 use crate::vault::Vault;
@@ -231,12 +232,15 @@ impl Server {
         let courier = Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone());
         let courier = courier.linking_to(config.page_url);
         tasks.spawn("courier", OnFailure::StopProcess, courier.run(tasks.token()));
+        let scaler = Scaler::new(log.clone(), config.providers.clone());
+        tasks.spawn("scaler", OnFailure::StopProcess, scaler.run(tasks.token()));
         let parts = Parts {
             log: log.clone(),
             address: reached_at,
             started: Instant::now(),
             metrics: registry.clone(),
             channels: config.channels,
+            providers: config.providers,
             insecure: config.insecure,
             keys: keys.clone(),
             task_logs: logs.start(&log, vault.clone(), registry, &tasks),

@@ -52,6 +52,9 @@ pub(crate) struct Server {
     /// The file that says where messages to people go. It has secrets, and only the server may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) channels: Option<PathBuf>,
+    /// The file that says what adds and removes the machines of pools.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) providers: Option<PathBuf>,
     /// The address of the page and of REST; `None` for 127.0.0.1:7080, if that is free.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) page_listen: Option<SocketAddr>,
@@ -115,6 +118,7 @@ impl Default for Server {
             insecure: false,
             make_keys: false,
             channels: None,
+            providers: None,
             page_listen: None,
             page_url: None,
             page_certificate: None,

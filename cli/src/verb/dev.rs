@@ -45,6 +45,9 @@ pub(crate) struct Dev {
     /// Where notices go; the file has secrets, so only you may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<PathBuf>,
+    /// What adds and removes the machines of pools; only you may read the file
+    #[arg(long, value_name = "FILE")]
+    providers: Option<PathBuf>,
     /// What is logged to stderr, such as info or berth_agent=debug
     #[arg(long, default_value = "warn", value_name = "FILTER")]
     log: String,
@@ -173,6 +176,7 @@ impl Dev {
             data_dir: dir.join("server"),
             cluster: "dev".to_owned(),
             channels: self.channels.clone(),
+            providers: self.providers.clone(),
             ..config::Server::default()
         }
     }

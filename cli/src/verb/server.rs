@@ -69,6 +69,9 @@ pub(crate) struct Server {
     /// Where notices go; the file has secrets, so only this server may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<String>,
+    /// What adds and removes the machines of pools; only this server may read the file
+    #[arg(long, value_name = "FILE")]
+    providers: Option<String>,
     /// Make keys for a cluster that was begun without any; on one of its servers, once
     #[arg(long)]
     make_keys: bool,
@@ -112,6 +115,7 @@ impl Server {
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);
         flag("server.channels", "--channels", self.channels);
+        flag("server.providers", "--providers", self.providers);
         flag("server.make_keys", "--make-keys", self.make_keys.then(|| "true".to_owned()));
         flag("server.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));
         self.members.into_iter().for_each(|member| flag("server.members", "--member", Some(member)));

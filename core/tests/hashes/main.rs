@@ -3,6 +3,7 @@
 
 mod commands;
 mod notices;
+mod pools;
 mod records;
 mod restore;
 mod specs;
@@ -26,6 +27,7 @@ impl Hashes {
         commands::add(&mut hashes);
         restore::add(&mut hashes);
         notices::add(&mut hashes);
+        pools::add(&mut hashes);
         hashes
     }
 

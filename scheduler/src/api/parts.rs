@@ -27,6 +27,8 @@ pub struct Parts {
     pub metrics: Registry,
     /// The file that says where messages to people go.
     pub channels: Option<PathBuf>,
+    /// The file that says what adds and removes the machines of pools.
+    pub providers: Option<PathBuf>,
     /// Everybody may do everything.
     pub insecure: bool,
     pub keys: Option<Arc<Keys>>,

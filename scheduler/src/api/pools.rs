@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, failed, key, render, unknown};
 use crate::access::{Resource, Scope};
+use crate::scaler::Provider;
 
 #[tonic::async_trait]
 impl Pools for Api {
@@ -17,7 +18,10 @@ impl Pools for Api {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
         let spec = pool::from_proto(request.pool.unwrap_or_default());
         let spec = spec.map_err(|error| failed(&of_invalid(&error.inside("pool"))))?;
-        let warning = None;
+        let warning = match &spec.scaling {
+            Some(scaling) => Provider::find(admitted.behind.providers.clone(), &scaling.provider).await.err(),
+            None => None,
+        };
         let (index, _) = admitted.write(key(&request.key)?, Command::ApplyPool(spec)).await?;
         Ok(Response::new(v1::ApplyPoolReply { index, warning }))
     }

@@ -14,7 +14,7 @@ pub(super) enum Error {
     #[error("the name of the receiver's host has no address")]
     Resolve(#[source] io::Error),
     #[error(
-        "the receiver has the address {0}, which is not public; if that is right, add `private = true` to the channel"
+        "the receiver has the address {0}, which is not public; if that is right, add `private = true` to its section"
     )]
     Private(SocketAddr),
 }

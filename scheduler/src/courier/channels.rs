@@ -88,7 +88,7 @@ pub(super) enum Error {
 #[derive(Debug)]
 pub(super) struct Channels<'a> {
     path: &'a Path,
-    sections: Table,
+    pub(super) sections: Table,
 }
 
 impl Channels<'_> {
@@ -141,7 +141,7 @@ fn channel(section: &Value) -> Result<Channel, String> {
     }
 }
 
-fn webhook(section: &Table) -> Result<Webhook, String> {
+pub(super) fn webhook(section: &Table) -> Result<Webhook, String> {
     const KEYS: [&str; 7] = ["kind", "url", "secret", "headers", "template", "body", "private"];
     check_keys(section, "a webhook", &KEYS)?;
     let private = private(section)?;

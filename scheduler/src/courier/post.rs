@@ -60,9 +60,7 @@ pub(super) enum Error {
     NoAuthorities,
     #[error("the connection broke")]
     Http(#[from] hyper::Error),
-    #[error(
-        "the receiver sent `{0}`, and redirects are not followed; write the final address into the channel"
-    )]
+    #[error("the receiver sent `{0}`, and redirects are not followed; write the final address as its `url`")]
     Redirect(StatusCode),
     #[error("the receiver answered `{status}`{}", shown(.text))]
     Refused {
@@ -74,9 +72,16 @@ pub(super) enum Error {
     },
 }
 
+/// How much of a successful answer is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Status,
+    Text,
+}
+
 /// Knows which authorities are trusted. They are read when the first receiver needs them.
 #[derive(Debug, Default)]
-pub(super) struct Post {
+pub(crate) struct Post {
     tls: OnceCell<Arc<ClientConfig>>,
 }
 
@@ -89,6 +94,15 @@ impl Post {
 
     /// Sends a request. The receiver has confirmed it when this returns `Ok`. The caller limits the time.
     pub(super) async fn send(&self, letter: Letter<'_>) -> Result<(), Error> {
+        self.post(letter, Wanted::Status).await.map(drop)
+    }
+
+    /// Like [`Post::send`], but also waits for the text of the answer.
+    pub(super) async fn ask(&self, letter: Letter<'_>) -> Result<String, Error> {
+        self.post(letter, Wanted::Text).await
+    }
+
+    async fn post(&self, letter: Letter<'_>, wanted: Wanted) -> Result<String, Error> {
         let Letter { url, private, headers, body } = letter;
         let usual = if url.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
         let port = url.port_u16().unwrap_or(usual);
@@ -107,12 +121,12 @@ impl Post {
         let agent = HeaderValue::from_static(concat!("berth/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().insert(USER_AGENT, agent);
         if url.scheme() != Some(&Scheme::HTTPS) {
-            return exchange(stream, request).await;
+            return exchange(stream, request, wanted).await;
         }
         let name = ServerName::try_from(bare_host(url).to_owned());
         let name = name.map_err(|error| Error::Tls(io::Error::other(error)))?;
         let tls = TlsConnector::from(self.tls().await?).connect(name, stream).await.map_err(Error::Tls)?;
-        exchange(tls, request).await
+        exchange(tls, request, wanted).await
     }
 
     async fn tls(&self) -> Result<Arc<ClientConfig>, Error> {
@@ -162,9 +176,10 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, Error> {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Full<Bytes>>,
-) -> Result<(), Error> {
+    wanted: Wanted,
+) -> Result<String, Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut answered = pin!(async move { judge(sender.send_request(request).await?).await });
+    let mut answered = pin!(async move { judge(sender.send_request(request).await?, wanted).await });
     // The connection moves the bytes. If it ends first, the answer is already here, or an error is.
     tokio::select! {
         answer = &mut answered => return answer,
@@ -173,10 +188,10 @@ async fn exchange(
     answered.await
 }
 
-async fn judge(response: Response<Incoming>) -> Result<(), Error> {
+async fn judge(response: Response<Incoming>, wanted: Wanted) -> Result<String, Error> {
     let status = response.status();
-    if status.is_success() {
-        return Ok(());
+    if status.is_success() && wanted == Wanted::Status {
+        return Ok(String::new());
     }
     if status.is_redirection() {
         return Err(Error::Redirect(status));
@@ -184,6 +199,9 @@ async fn judge(response: Response<Incoming>) -> Result<(), Error> {
     let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
     let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
+    if status.is_success() {
+        return Ok(text);
+    }
     Err(Error::Refused { status, text, retry_after: Duration::from_secs(retry_after.unwrap_or(0)) })
 }
 

@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 /// Refuses keys that have no meaning. `of` names the kind of the channel.
-pub(super) fn check_keys(section: &Table, of: &str, keys: &[&str]) -> Result<(), String> {
+pub(crate) fn check_keys(section: &Table, of: &str, keys: &[&str]) -> Result<(), String> {
     match section.keys().find(|key| !keys.contains(&key.as_str())) {
         Some(other) => Err(format!("{of} has no key `{other}`; it has {}", keys.join(", "))),
         None => Ok(()),

@@ -61,6 +61,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         raft: Settings::default(),
         pace: Pace::default(),
         channels: None,
+        providers: None,
         page_url: None,
         logs: Default::default(),
     }

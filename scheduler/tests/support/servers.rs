@@ -65,6 +65,7 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, birth: Birth) -> Config {
         raft: Settings::default(),
         pace: Pace::default(),
         channels: None,
+        providers: None,
         page_url: None,
         logs: Default::default(),
     }

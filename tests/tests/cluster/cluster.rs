@@ -130,6 +130,11 @@ impl Cluster {
         self.path().join("channels.toml")
     }
 
+    /// The same for the providers of pools.
+    pub(crate) fn providers(&self) -> PathBuf {
+        self.path().join("providers.toml")
+    }
+
     /// A new directory for the tasks of a test.
     pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
         let path = self.path().join(name);
@@ -176,7 +181,7 @@ impl Cluster {
     /// Starts a server with the usual flags and with these, which say which member it is.
     pub(crate) fn start_server_with(&mut self, at: usize, flags: &[&str]) -> Result<()> {
         let log = self.path().join(format!("server-{at}.log"));
-        let channels = self.channels();
+        let (channels, providers) = (self.channels(), self.providers());
         let server = &mut self.servers[at];
         let mut command = programs::command_of(&server.program);
         command
@@ -189,7 +194,9 @@ impl Cluster {
             .arg("--data-dir")
             .arg(&server.data_dir)
             .arg("--channels")
-            .arg(channels);
+            .arg(channels)
+            .arg("--providers")
+            .arg(providers);
         server.daemon = Some(Daemon::start(&format!("server {}", server.id), &mut command, &log)?);
         Ok(())
     }

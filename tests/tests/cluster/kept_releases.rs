@@ -153,6 +153,7 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         raft,
         pace: Default::default(),
         channels: None,
+        providers: None,
     };
     let (tasks, registry) = (Tasks::new(), Registry::new());
     let server = Server::start(config, &tasks, &registry, &Health::new()).await?;

@@ -46,6 +46,7 @@ mod membership;
 mod monitoring;
 mod nodes;
 mod notices;
+mod pools;
 mod refusals;
 mod retries;
 mod run_dirs;

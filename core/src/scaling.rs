@@ -1,0 +1,150 @@
+//! Nodes on demand: which machines the pools ask for and give back, and which calls their providers are due.
+//!
+//! Everything that was asked is in the state. Only [`Idleness`] is in the memory of a leader, so a new leader waits a whole
+//! cool-down again.
+
+mod idleness;
+mod trial;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+
+use crate::command::{ProviderCall, Scale};
+use crate::id::ClassHandle;
+use crate::model::{Machine, MachineState, NodeFacts, NodeState, Scaling};
+use crate::state::State;
+use crate::time::Timestamp;
+use trial::Trial;
+
+pub use idleness::Idleness;
+
+/// What the leader should propose now. This runs the scheduler on a copy of the state, and may take seconds.
+pub fn decide(state: &State, idleness: &Idleness, now: Timestamp) -> Vec<Scale> {
+    let mut changes = Vec::new();
+    if state.stands_still() {
+        return changes;
+    }
+    let mut trial = Trial::new(state, now);
+    let pools =
+        || state.tables.pools.iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
+    for (pool, scaling) in pools() {
+        changes.extend(growth(state, pool, scaling, &mut trial));
+    }
+    // Only now the trial knows all nodes that the queue needs.
+    for (pool, scaling) in pools() {
+        let is_idle = |name: &str| idleness.of(name, now) >= scaling.cool_down && !trial.needs(name);
+        changes.extend(releases(state, pool, scaling, is_idle, now));
+    }
+    changes
+}
+
+fn growth(state: &State, pool: &str, scaling: &Scaling, trial: &mut Trial) -> Option<Scale> {
+    let had = state.pool_size(pool);
+    let room = scaling.max.saturating_sub(had);
+    let below_min = scaling.min.saturating_sub(state.count_machines(pool, MachineState::stays)).min(room);
+    let (count, why) = match trial.grow(pool, room) {
+        (machines, _) if machines <= below_min => {
+            (below_min, format!("the pool has a min of {}", scaling.min))
+        }
+        (machines, 1) => (machines, "1 task waited".to_owned()),
+        (machines, tasks) => (machines, format!("{tasks} tasks waited")),
+    };
+    (count > 0).then(|| Scale::Grow { pool: pool.to_owned(), had, count, why })
+}
+
+fn releases(
+    state: &State,
+    pool: &str,
+    scaling: &Scaling,
+    is_idle: impl Fn(&str) -> bool,
+    now: Timestamp,
+) -> Vec<Scale> {
+    let mut machines: Vec<_> = state.machines_of(pool).filter(|(_, machine)| machine.state.stays()).collect();
+    machines.sort_by_cached_key(|(name, machine)| (attempts_on(state, name), Reverse(machine.asked)));
+    let mut staying = state.count_machines(pool, MachineState::stays);
+    let is_held = state.tables.header.hold.is_some_and(|hold| hold.until > now);
+    let is_late = |since| !is_held && now.since(since) >= scaling.start_timeout;
+    let mut releases = Vec::new();
+    for (name, machine) in machines {
+        let handle = state.node_named(name);
+        let why = match handle.map(|handle| state.node(handle)) {
+            _ if staying > scaling.max => format!("the pool has a max of {}", scaling.max),
+            None if machine.came.is_some() => "its node was removed".to_owned(),
+            None if is_late(machine.asked) => {
+                format!("its agent did not come within {}", scaling.start_timeout)
+            }
+            Some(node) if node.silent_since().is_some_and(is_late) && attempts_on(state, name) == 0 => {
+                format!("its node was lost for {}", scaling.start_timeout)
+            }
+            // A node that takes no work goes even at the min, and another one replaces it.
+            Some(node) if is_idle(name) && (staying > scaling.min || node.closed().is_some()) => {
+                format!("it was idle for {}", scaling.cool_down)
+            }
+            Some(_) | None => continue,
+        };
+        if !handle.is_some_and(|node| state.has_files(node)) {
+            staying -= 1;
+            releases.push(Scale::Release { machine: name.clone(), why });
+        }
+    }
+    releases
+}
+
+/// The call that the provider of a machine is due. It stays due until the state has the answer that it waits for.
+pub fn call_for(state: &State, name: &str, machine: &Machine) -> Option<ProviderCall> {
+    let is_lost = || state.node_named(name).is_some_and(|node| state.node(node).state != NodeState::Ready);
+    match machine.state {
+        _ if state.stands_still() => None,
+        MachineState::Asked => Some(ProviderCall::Add),
+        MachineState::Leaving if attempts_on(state, name) == 0 => Some(ProviderCall::Remove),
+        MachineState::Up | MachineState::Leaving => is_lost().then_some(ProviderCall::Status),
+        MachineState::Starting | MachineState::Off => None,
+    }
+}
+
+/// Says in a sentence what pools do for tasks of a class that no node has room for. `None` if no pool grows by itself.
+pub fn outlook(state: &State, class: ClassHandle) -> Option<String> {
+    let (mut helping, mut useless) = (Vec::new(), Vec::new());
+    for (name, pool) in state.tables.pools.iter() {
+        let (Some(scaling), Some(facts)) = (&pool.spec.scaling, trial::expected(pool)) else { continue };
+        if let Some(why) = misfit(state, class, &facts) {
+            useless.push(format!("a new machine of pool `{name}` would not {why}"));
+            continue;
+        }
+        let fails =
+            state.machines_of(name).any(|(_, machine)| machine.state.is_coming() && machine.error.is_some());
+        helping.push(match state.count_machines(name, MachineState::is_coming) {
+            0 if state.pool_size(name) >= scaling.max => {
+                format!("pool `{name}` is at its max of {}", scaling.max)
+            }
+            0 => format!("pool `{name}` can still grow"),
+            _ if fails => format!("the provider of pool `{name}` fails: see `berth pool show {name}`"),
+            1 => format!("pool `{name}` has asked for 1 more machine"),
+            coming => format!("pool `{name}` has asked for {coming} more machines"),
+        });
+    }
+    [helping, useless].into_iter().find(|parts| !parts.is_empty()).map(|parts| parts.join("; "))
+}
+
+/// What an empty machine would not do for a class.
+fn misfit(state: &State, class: ClassHandle, facts: &NodeFacts) -> Option<String> {
+    let class = state.class(class);
+    if let Some(unmet) = class.constraints.iter().find(|constraint| !constraint.holds("", &facts.attributes))
+    {
+        return Some(format!("meet `{unmet}`"));
+    }
+    if facts.executors.get(&class.executor).is_none_or(|offer| !offer.ready) {
+        return Some(format!("have the executor {}", class.executor.word()));
+    }
+    let mut asked = class.resources.iter().map(|(resource, amount)| (state.resource_name(resource), amount));
+    let (short, _) = asked.find(|(name, amount)| facts.capacity.get(*name).is_none_or(|has| has < amount))?;
+    Some(format!("have enough {short}"))
+}
+
+fn attempts_on(state: &State, machine: &str) -> usize {
+    state
+        .node_named(machine)
+        .and_then(|node| state.index.on_node.get(&node))
+        .map_or(0, |on| on.attempts.len())
+}

@@ -1,0 +1,143 @@
+//! Lets pools grow and shrink. It works on the server that leads.
+//!
+//! ```text
+//!   state ──> scaling::decide ──> Grow, Release ──> log
+//!   state ──> scaling::call_for ──> provider ──> Answered ──> log
+//! ```
+//! A request is in the log before its provider hears of it. If the leader ends before the answer is in the log too, the next
+//! leader repeats the call with the same name of the machine.
+
+mod calls;
+mod program;
+mod provider;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use berth_core::command::{Command, ProviderAnswer, ProviderCall, Scale};
+use berth_core::scaling::{self, Idleness};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::task::spawn_blocking;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::courier::Post;
+use crate::lead::elected;
+use crate::leader::Asker;
+use crate::log::{Log, Request};
+use calls::{Call, Calls};
+
+pub(crate) use provider::Provider;
+
+/// The shortest time between two decisions, and the time between two looks for due calls.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// After a decision the scaler rests so many times as long as the decision took.
+const REST: u32 = 9;
+/// The most changes in one entry of the log. The next decision finds the others again.
+const CHANGES_MAX: usize = 500;
+/// The most bytes of an error that are noted.
+const ERROR_BYTES_MAX: usize = 400;
+
+#[derive(Debug)]
+pub struct Scaler {
+    log: Log,
+    /// The file that says what the providers are.
+    providers: Option<PathBuf>,
+    post: Post,
+}
+
+impl Scaler {
+    pub fn new(log: Log, providers: Option<PathBuf>) -> Scaler {
+        Scaler { log, providers, post: Post::default() }
+    }
+
+    /// Runs until the server stops.
+    pub async fn run(self, stop: CancellationToken) {
+        let terms = async {
+            loop {
+                let term = elected(&self.log).await;
+                let mut status = self.log.node().status();
+                // Calls that are under way end with the term.
+                tokio::select! {
+                    _ = status.wait_for(|status| status.leader_ready_term != Some(term)) => {}
+                    () = self.decide(term) => {}
+                    () = self.call_providers(term) => {}
+                }
+            }
+        };
+        stop.run_until_cancelled(terms).await;
+    }
+
+    async fn decide(&self, term: u64) {
+        let (mut idleness, mut took) = (Idleness::default(), Duration::ZERO);
+        loop {
+            sleep(LOOK_EVERY.max(took * REST)).await;
+            let view = self.log.latest();
+            if view.state.tables().pools.iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
+                continue;
+            }
+            let (now, began) = (self.log.time().time.max(view.state.time()), Instant::now());
+            let decided = spawn_blocking(move || {
+                idleness.observe(&view.state, now);
+                (scaling::decide(&view.state, &idleness, now), idleness)
+            });
+            let Ok((mut changes, observed)) = decided.await else { return };
+            (idleness, took) = (observed, began.elapsed());
+            changes.truncate(CHANGES_MAX);
+            if !changes.is_empty() {
+                self.propose(term, changes).await;
+            }
+        }
+    }
+
+    async fn call_providers(&self, term: u64) {
+        let (mut calls, mut under_way) = (Calls::default(), FuturesUnordered::new());
+        let mut tick = interval(LOOK_EVERY);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                _ = tick.tick() => {
+                    let due = Call::all_due(&self.log.latest().state);
+                    under_way.extend(calls.begin(due, Instant::now()).into_iter().map(|call| self.call(term, call)));
+                }
+                Some(call) = under_way.next() => calls.end(&call, Instant::now()),
+            }
+        }
+    }
+
+    /// Makes one call, and has its answer noted if that changes something.
+    async fn call(&self, term: u64, call: Call) -> Call {
+        let answer = match Provider::find(self.providers.clone(), &call.provider).await {
+            Ok(provider) => provider.ask(&call, &self.post, self.log.time().time).await,
+            Err(why) => Err(format!("server {}: {why}", self.log.node().identity().member)),
+        };
+        let answer = answer.map_err(|mut why| {
+            why.truncate(why.floor_char_boundary(ERROR_BYTES_MAX));
+            format!("`{}` failed: {why}", call.kind.word())
+        });
+        let known = self.log.latest().state.machine(&call.machine).and_then(|machine| machine.error.clone());
+        let (node, action) = (&call.machine, call.kind.word());
+        match &answer {
+            Err(why) if known.as_ref() == Some(why) => return call,
+            Ok(ProviderAnswer::Taken) if call.kind != ProviderCall::Add && known.is_none() => return call,
+            Err(why) => tracing::warn!(node, why, "a provider has failed"),
+            Ok(answer) => tracing::info!(node, action, ?answer, "a provider has answered"),
+        }
+        let answer = answer.unwrap_or_else(ProviderAnswer::Failed);
+        self.propose(term, vec![Scale::Answered { machine: node.clone(), call: call.kind, answer }]).await;
+        call
+    }
+
+    /// Proposes changes once, and waits until the views have them. What the log refuses stays due.
+    async fn propose(&self, term: u64, changes: Vec<Scale>) {
+        let (actor, origin) = Asker::Leader.identity();
+        let request =
+            Request { key: None, actor, origin, command: Command::Scale(changes), from: String::new() };
+        if let Ok((entry, _)) = self.log.propose(term, request).await {
+            self.log.views().at_least(entry.index).await;
+        }
+    }
+}
