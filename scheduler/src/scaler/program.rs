@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::{env, io};
 
-use berth_core::resources::{self, MEMORY};
+use berth_core::resources;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -58,7 +58,7 @@ impl Program {
             .env_clear()
             .envs(env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BERTH_")));
         for (name, amount) in &call.shape {
-            let amount = if name == MEMORY { amount.to_string() } else { resources::display(name, *amount) };
+            let amount = resources::display(name, *amount);
             command.env(format!("SHAPE_{}", name.to_uppercase().replace(['.', '-'], "_")), amount);
         }
         command.envs(&self.env).process_group(0);
