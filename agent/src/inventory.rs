@@ -25,10 +25,14 @@ const NO_LIMIT: u64 = 1 << 60;
 /// What a node offers to tasks, as far as its operator sets it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Capacity {
-    /// Thousandths of a core; `None` for what the machine has, less a reserve of 100.
+    /// Thousandths of a core; `None` for what the machine has, less the reserve.
     pub cpu_milli: Option<u64>,
-    /// Bytes; `None` for what the machine has, less a reserve of 5 % and at least 256 MiB.
+    /// Bytes; `None` for what the machine has, less the reserve.
     pub memory: Option<u64>,
+    /// Thousandths of a core that the machine keeps for itself; `None` for 100.
+    pub reserved_cpu_milli: Option<u64>,
+    /// Bytes that the machine keeps for itself; `None` for 5 % and at least 256 MiB.
+    pub reserved_memory: Option<u64>,
     /// Other resources, in thousandths.
     pub others: NamedResources,
 }
@@ -86,10 +90,11 @@ impl Inventory {
     }
 
     fn offered(&self) -> NamedResources {
-        let cpu = self.capacity.cpu_milli.unwrap_or_else(|| cpu_milli().saturating_sub(RESERVED_CPU));
+        let reserved_cpu = self.capacity.reserved_cpu_milli.unwrap_or(RESERVED_CPU);
+        let cpu = self.capacity.cpu_milli.unwrap_or_else(|| cpu_milli().saturating_sub(reserved_cpu));
         let memory = self.capacity.memory.unwrap_or_else(|| {
             let all = memory();
-            all.saturating_sub(RESERVED_MEMORY.max(all / 20))
+            all.saturating_sub(self.capacity.reserved_memory.unwrap_or(RESERVED_MEMORY.max(all / 20)))
         });
         let usual = [(CPU.to_owned(), cpu), (MEMORY.to_owned(), memory)];
         self.capacity.others.clone().into_iter().chain(usual).collect()
@@ -202,10 +207,15 @@ mod tests {
         assert!(all > 0);
         assert!(facts.capacity[MEMORY] <= all - (256 << 20));
         assert_eq!(facts.capacity[CPU] % 1000, 900);
+        let capacity =
+            Capacity { reserved_cpu_milli: Some(750), reserved_memory: Some(1 << 20), ..Capacity::default() };
+        let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty());
+        assert_eq!((facts.capacity[CPU] % 1000, facts.capacity[MEMORY]), (250, all - (1 << 20)));
         let capacity = Capacity {
             cpu_milli: Some(8_000),
             memory: Some(1 << 30),
             others: [("gpu".to_owned(), 2_000)].into(),
+            ..Capacity::default()
         };
         let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty());
         assert_eq!((facts.capacity[CPU], facts.capacity[MEMORY]), (8_000, 1 << 30));

@@ -47,6 +47,8 @@ impl Sections for Tree {
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),
         ("agent.memory", Kind::String),
+        ("agent.reserved_cpu", Kind::String),
+        ("agent.reserved_memory", Kind::String),
         ("agent.tenant_disk", Kind::String),
         ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
@@ -104,6 +106,8 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     );
     blame("agent.cpu", agent.cpu_milli().err());
     blame("agent.memory", agent.memory_bytes().err());
+    blame("agent.reserved_cpu", agent.reserved_cpu_milli().err());
+    blame("agent.reserved_memory", agent.reserved_memory_bytes().err());
     blame("agent.image_space", agent.image_bytes().err());
     blame("agent.tenant_disk", agent.tenant_disk_bytes().err());
     blame("agent.disk_reserve", agent.disk_reserve_bytes().err());

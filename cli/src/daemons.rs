@@ -189,6 +189,8 @@ pub(crate) async fn start_agent(
     let capacity = Capacity {
         cpu_milli: config.cpu_milli().map_err(wrong)?,
         memory: config.memory_bytes().map_err(wrong)?,
+        reserved_cpu_milli: config.reserved_cpu_milli().map_err(wrong)?,
+        reserved_memory: config.reserved_memory_bytes().map_err(wrong)?,
         others: config.other_resources().map_err(wrong)?.0,
     };
     let disk = budget::Settings {

@@ -50,6 +50,12 @@ pub(crate) struct Agent {
     /// The memory that the node offers, such as `1.5Gi`; `None` for that of the machine, less a reserve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<String>,
+    /// The cores that the machine keeps for its other work; `None` for `100m`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_cpu: Option<String>,
+    /// The memory that the machine keeps for its other work; `None` for 5 % and at least 256 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_memory: Option<String>,
     /// What else the node offers, such as `gpu`: a number, or the paths of devices, separated by commas. Each device is then
     /// for one task at a time.
     pub(crate) resources: BTreeMap<String, String>,
@@ -101,6 +107,8 @@ impl Default for Agent {
             executors: vec!["exec".to_owned(), "docker".to_owned()],
             cpu: None,
             memory: None,
+            reserved_cpu: None,
+            reserved_memory: None,
             resources: BTreeMap::new(),
             attributes: BTreeMap::new(),
             cgroup: None,
@@ -128,6 +136,14 @@ impl Agent {
     /// The offered CPU in thousandths of a core; `None` if it is not set.
     pub(crate) fn cpu_milli(&self) -> Result<Option<u64>, String> {
         offered(CPU, self.cpu.as_deref())
+    }
+
+    pub(crate) fn reserved_cpu_milli(&self) -> Result<Option<u64>, String> {
+        reserved(CPU, self.reserved_cpu.as_deref(), self.cpu.as_deref())
+    }
+
+    pub(crate) fn reserved_memory_bytes(&self) -> Result<Option<u64>, String> {
+        reserved(MEMORY, self.reserved_memory.as_deref(), self.memory.as_deref())
     }
 
     pub(crate) fn tenant_disk_bytes(&self) -> Result<Option<u64>, String> {
@@ -168,6 +184,13 @@ impl Agent {
     pub(crate) fn memory_bytes(&self) -> Result<Option<u64>, String> {
         offered(MEMORY, self.memory.as_deref())
     }
+}
+
+fn reserved(resource: &str, text: Option<&str>, offer: Option<&str>) -> Result<Option<u64>, String> {
+    if text.is_some() && offer.is_some() {
+        return Err(format!("`agent.{resource}` already says what tasks get; set only one of the two"));
+    }
+    offered(resource, text)
 }
 
 fn offered(resource: &str, text: Option<&str>) -> Result<Option<u64>, String> {

@@ -1,4 +1,4 @@
-//! `berth node list | show | drain | undrain | remove | admit`
+//! `berth node list | show | cordon | drain | undrain | remove | admit`
 
 use std::pin::pin;
 use std::time::Duration;
@@ -29,7 +29,12 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(complete::nodes))]
         name: String,
     },
-    /// Let a node take no new work; what runs there may end
+    /// Let a node take no new work, and stop nothing: a drain without a deadline
+    Cordon {
+        #[arg(add = ArgValueCandidates::new(complete::nodes))]
+        name: String,
+    },
+    /// Empty a node: it takes no new work, and what runs there may end
     Drain {
         #[arg(add = ArgValueCandidates::new(complete::nodes))]
         name: String,
@@ -44,6 +49,7 @@ pub(crate) enum Node {
         wait_timeout: Option<Span>,
     },
     /// Let a node take work again
+    #[command(visible_alias = "uncordon")]
     Undrain {
         #[arg(add = ArgValueCandidates::new(complete::nodes))]
         name: String,
@@ -75,6 +81,14 @@ impl Node {
             Node::Show { name } => {
                 let node = client.node(&name).await?;
                 session.output.data(|| view::show(&node, units::now_ms()), || json::node(&node))
+            }
+            Node::Cordon { name } => {
+                // A drain that has begun keeps its deadline.
+                if client.node(&name).await?.drain.is_none() {
+                    client.drain(&name, None).await?;
+                }
+                warn_of_volumes(session, &client, &name).await;
+                tell(session, &client.node(&name).await?)
             }
             Node::Drain { name, deadline, wait, wait_timeout } => {
                 client.drain(&name, deadline.map(Span::get)).await?;
@@ -128,7 +142,10 @@ fn standing(node: &NodeView) -> String {
         1 => "1 task".to_owned(),
         several => format!("{several} tasks"),
     };
-    berth_spec::escape(&format!("{}: {}, {tasks}", node.name, words::node(node)))
+    let deadline = node.drain.as_ref().and_then(|drain| drain.deadline_ms).filter(|_| node.attempts > 0);
+    let deadline =
+        deadline.map(|at| format!(", deadline {}", units::relative(units::now_ms(), at))).unwrap_or_default();
+    berth_spec::escape(&format!("{}: {}, {tasks}{deadline}", node.name, words::node(node)))
 }
 
 /// Waits until no task runs on a node. Prints the number of remaining tasks whenever it changes.

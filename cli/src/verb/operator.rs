@@ -29,10 +29,13 @@ use crate::view::operator as view;
 pub(crate) enum Operator {
     /// List the members of the cluster
     Members,
-    /// Let a new server or agent into the cluster: prints the command to give on the new machine within an hour
+    /// Let a new server or agent into the cluster: prints the command to give on the new machine
     JoinToken {
         #[arg(value_enum)]
         who: Newcomer,
+        /// How long it is valid; the machines of a pool need longer, such as 90d
+        #[arg(long, value_name = "TIME", default_value = "1h")]
+        expires: Span,
     },
     /// Add a member to a cluster without keys; it gets the log, and a vote when it has caught up
     Add {
@@ -113,16 +116,18 @@ pub(crate) enum Newcomer {
 
 /// How long `status` waits for the list of members.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(3);
-/// How long a word to join with is valid.
-const JOIN_WITHIN: Duration = Duration::from_secs(3600);
-
-async fn join_token(session: &Session, client: &Client, who: Newcomer) -> Result<Exit, Failure> {
+async fn join_token(
+    session: &Session,
+    client: &Client,
+    who: Newcomer,
+    expires: Span,
+) -> Result<Exit, Failure> {
     let members = client.members().await?;
     let servers: Vec<String> = members.into_iter().map(|member| member.client_address).collect();
     let servers: Vec<String> = servers.into_iter().filter(|address| !address.is_empty()).collect();
     let role = if who == Newcomer::Server { Role::Server } else { Role::Node };
     let name = format!("join-{}", &RequestKey::random().to_string()[18..]);
-    let access = Access { tenant: String::new(), name, role, lifetime: Some(JOIN_WITHIN) };
+    let access = Access { tenant: String::new(), name, role, lifetime: Some(expires.get()) };
     let word = JoinWord { servers, token: client.create_token(access).await? };
     // Others on a machine see the arguments of a process, and not its variables.
     let command = match who {
@@ -135,7 +140,7 @@ async fn join_token(session: &Session, client: &Client, who: Newcomer) -> Result
             "the servers listen only on their own machine; a server that others shall reach is begun with `--address IP`",
         );
     }
-    session.output.say("on the new machine, within an hour:");
+    session.output.say(&format!("on the new machine, within {}:", expires.millis()));
     let json = || json!({ "join": word.text(), "command": command });
     session.output.data(|| format!("{command}\n"), json)
 }
@@ -153,7 +158,7 @@ impl Operator {
                 let json = || json!({ "members": members.iter().map(json::member).collect::<Vec<Value>>() });
                 session.output.data(|| view::members(&members), json)?;
             }
-            Operator::JoinToken { who } => return join_token(session, &client, who).await,
+            Operator::JoinToken { who, expires } => return join_token(session, &client, who, expires).await,
             Operator::Add { address } => {
                 let added = client.add_member(&address).await?;
                 let id = added.id;
