@@ -163,6 +163,7 @@ impl Leader {
             }
             Input::Tick => {
                 self.duties.leases.judge(now.steady);
+                self.duties.silences.tick();
                 for (connection, report) in self.delayed.due(now.steady) {
                     self.propose_reports(connection, Box::new(report));
                 }

@@ -14,6 +14,8 @@ pub(super) struct Leases {
     /// and not by the clock, because a heartbeat that waits to be read is not a silence.
     judged: Millis,
     granted: BTreeMap<NodeHandle, Lease>,
+    /// The nodes whose leases had expired at the last judgement, the first one last. Some may have a new lease by now.
+    suspects: Vec<NodeHandle>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +26,7 @@ struct Lease {
 
 impl Leases {
     pub(super) fn new(span: Millis, state: &State, now: Millis) -> Leases {
-        let mut leases = Leases { span, judged: now, granted: BTreeMap::new() };
+        let mut leases = Leases { span, judged: now, granted: BTreeMap::new(), suspects: Vec::new() };
         for (node, record) in state.tables().nodes.iter() {
             if record.state == NodeState::Ready {
                 leases.renew(node, record.epoch, now);
@@ -43,6 +45,8 @@ impl Leases {
     /// Notes that all messages that agents had sent by `now` are handled.
     pub(super) fn judge(&mut self, now: Millis) {
         self.judged = now;
+        let over = self.granted.iter().rev().filter(|(_, lease)| lease.until <= now);
+        self.suspects = over.map(|(node, _)| *node).collect();
     }
 
     /// Adds `gap` to all leases. The leader itself was stalled for that time, so it counts against no node.
@@ -76,8 +80,13 @@ impl Leases {
     }
 
     /// The first node whose lease had expired at the last judgement.
-    pub(super) fn expired(&self) -> Option<(NodeHandle, NodeEpoch)> {
-        let over = |lease: &Lease| lease.until <= self.judged;
-        self.granted.iter().find(|(_, lease)| over(lease)).map(|(node, lease)| (*node, lease.epoch))
+    pub(super) fn expired(&mut self) -> Option<(NodeHandle, NodeEpoch)> {
+        loop {
+            let node = *self.suspects.last()?;
+            if let Some(lease) = self.granted.get(&node).filter(|lease| lease.until <= self.judged) {
+                return Some((node, lease.epoch));
+            }
+            self.suspects.pop();
+        }
     }
 }

@@ -18,6 +18,8 @@ pub(super) struct Silences {
     /// Until when the agent of a node may count an announced outage as contact. Only agents whose heartbeats
     /// this leader has heard have an entry: nobody knows what the others have learned from earlier leaders.
     held: BTreeMap<NodeHandle, Millis>,
+    /// Nothing was due at the last look, and there was no tick and no change of a silence since.
+    settled: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +35,7 @@ struct Silence {
 impl Silences {
     /// The silences at the beginning of a term. They begin when a lease of length `lease` would end.
     pub(super) fn new(lease: Millis, state: &State, now: Millis) -> Silences {
-        let mut silences = Silences { nodes: BTreeMap::new(), held: BTreeMap::new() };
+        let mut silences = Silences { nodes: BTreeMap::new(), held: BTreeMap::new(), settled: false };
         for node in &state.index().silent {
             silences.refresh(state, *node, Millis(now.0 + lease.0));
         }
@@ -63,6 +65,7 @@ impl Silences {
         let attempts = state.index().attempts_on(node);
         let next = attempts.filter_map(|attempt| state.give_up_after(state.attempt(attempt))).min();
         self.nodes.insert(node, Silence { epoch: record.epoch, since, next });
+        self.settled = false;
     }
 
     /// Notes for how long an agent may count an outage as contact after a heartbeat. The heartbeat says how
@@ -88,8 +91,16 @@ impl Silences {
         }
     }
 
+    /// Notes that time has passed. Without that, a message of an agent causes no look at all silent nodes.
+    pub(super) fn tick(&mut self) {
+        self.settled = false;
+    }
+
     /// The command that gives up attempts of one silent node; `None` if none is due.
     pub(super) fn due(&mut self, state: &State, now: Now) -> Option<Command> {
+        if self.settled {
+            return None;
+        }
         for (node, silence) in &mut self.nodes {
             let held = match self.held.get(node) {
                 Some(until) => now.steady < *until,
@@ -101,11 +112,13 @@ impl Silences {
                 silence.since = silence.since.max(Millis(now.steady.0 + 1));
             }
         }
-        self.nodes.iter().find_map(|(node, silence)| {
+        let due = self.nodes.iter().find_map(|(node, silence)| {
             let silent_for = Millis(now.steady.0.saturating_sub(silence.since.0));
             let over = now.steady >= silence.since && silence.next.is_some_and(|next| next <= silent_for);
             over.then_some(Command::GiveUp { node: *node, epoch: silence.epoch, silent_for })
-        })
+        });
+        self.settled = due.is_none();
+        due
     }
 }
 
