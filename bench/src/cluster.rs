@@ -41,14 +41,27 @@ impl Cluster {
     /// Starts all processes with their files below `directory`, and waits until the agent is ready to run
     /// programs.
     pub(crate) async fn start(directory: &Path, servers: usize) -> Result<Cluster> {
+        let mut cluster = Cluster::without_agent(directory, servers)?;
+        let mut command = Command::new(binary()?);
+        command
+            .args(["agent", "--name", &agent_name(), "--server", &cluster.endpoints.join(",")])
+            .args(["--metrics-listen", "127.0.0.1:0"])
+            .arg("--data-dir")
+            .arg(directory.join("agent"));
+        cluster.processes.push(Process::start("agent", command, directory)?);
+        cluster.until_ready().await?;
+        Ok(cluster)
+    }
+
+    /// Starts only the servers, and does not wait for them.
+    pub(crate) fn without_agent(directory: &Path, servers: usize) -> Result<Cluster> {
         let berth = binary()?;
         let ports = free_ports(2 * servers)?;
         let (clients, peers) = ports.split_at(servers);
         let members: Vec<String> =
             (1..).zip(peers).map(|(id, port)| format!("{id}=127.0.0.1:{port}")).collect();
         let endpoints = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let agent = format!("bench-{}", std::process::id());
-        let group = format!("berth-{agent}");
+        let group = format!("berth-{}", agent_name());
         let mut cluster = Cluster { processes: Vec::new(), endpoints, group };
         for (at, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let name = format!("server-{}", at + 1);
@@ -68,15 +81,11 @@ impl Cluster {
                 .arg(directory.join(&name));
             cluster.processes.push(Process::start(&name, command, directory)?);
         }
-        let mut command = Command::new(&berth);
-        command
-            .args(["agent", "--name", &agent, "--server", &cluster.endpoints.join(",")])
-            .args(["--metrics-listen", "127.0.0.1:0"])
-            .arg("--data-dir")
-            .arg(directory.join("agent"));
-        cluster.processes.push(Process::start("agent", command, directory)?);
-        cluster.until_ready().await?;
         Ok(cluster)
+    }
+
+    pub(crate) fn endpoints(&self) -> &[String] {
+        &self.endpoints
     }
 
     /// A client that knows all servers.
@@ -101,6 +110,23 @@ impl Cluster {
         }
         used.agent = agent.used()?;
         Ok(used)
+    }
+
+    /// The processor time of each process.
+    pub(crate) fn used_by_each(&self) -> Result<Vec<Duration>> {
+        self.processes.iter().map(Process::used).collect()
+    }
+
+    /// For each process that has logged warnings, their number and the last one.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = (&str, String)> {
+        self.processes.iter().filter_map(|process| {
+            let log = std::fs::read_to_string(&process.log).ok()?;
+            // Every start of this cluster warns of these.
+            let mut lines =
+                log.lines().filter(|line| !line.contains("--insecure") && !line.contains("--page-listen"));
+            let last = lines.next_back()?;
+            Some((process.name.as_str(), format!("{}, the last: {last}", lines.count() + 1)))
+        })
     }
 
     /// The memory of the servers and then of the agent, in bytes. Processes share the pages of their program;
@@ -205,6 +231,10 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn agent_name() -> String {
+    format!("bench-{}", std::process::id())
 }
 
 /// One of the kernel's sums over the memory of a process, in bytes.

@@ -7,6 +7,7 @@
 //!   log        proposals through three member processes, beside what the disk can do
 //!   launch     1,000 jobs of `/bin/true` through a cluster of processes, beside a plain loop that starts them
 //!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
+//!   cluster    5,000 agents and 1,100,000 tasks: the leader's processor time, memory, and waits beside a backlog
 //!   fires      1,000 jobs that start each second, through a cluster of processes
 //!   copies     1 GiB in one file, and small files, beside `cp`
 //!   search     5 GB of logs into the index, and searches in them, beside reading all of them
@@ -42,6 +43,8 @@ mod launch;
 
 mod array;
 
+mod crowd;
+
 mod fires;
 
 mod copies;
@@ -64,12 +67,13 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 9] = [
+const BENCHMARKS: [(&str, Benchmark); 10] = [
     ("state", state::run),
     ("time", time::run),
     ("log", log::run),
     ("launch", launch::run),
     ("array", array::run),
+    ("cluster", crowd::run),
     ("fires", fires::run),
     ("copies", copies::run),
     ("search", search::run),

@@ -1,0 +1,153 @@
+//! The supervisor and the performer of one agent, in one task.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
+
+use anyhow::Result;
+use berth_agent::clock::Now;
+use berth_agent::disk::{Disk, Durability, NewDir};
+use berth_agent::performer::{Paths, Performer};
+use berth_agent::retention::Retention;
+use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
+use berth_core::id::JournalId;
+use berth_core::job_spec::ExecutorKind;
+use berth_core::model::{DEFAULT_POOL, NodeFacts, POOL_ATTRIBUTE};
+use berth_core::resources::{CPU, MEMORY};
+use berth_core::{fixtures, level};
+use berth_executors::executor::Event;
+use berth_executors::fake::{FakeExecutor, World};
+use futures_util::future::OptionFuture;
+use tokio::time::sleep;
+
+use super::line::{Access, Line};
+
+pub(crate) const CORES: u64 = 16;
+const MEMORY_BYTES: u64 = 64 << 30;
+/// The most events that the executor hands over at a time. It keeps the others.
+const EVENTS_MAX: usize = 16;
+
+pub(super) struct Node {
+    supervisor: Supervisor,
+    performer: Performer<NoDisk>,
+    world: World,
+    events: Receiver<Event>,
+    access: Access,
+    line: Option<Line>,
+    /// Counts the welcomed sessions of all nodes.
+    sessions: Arc<AtomicUsize>,
+}
+
+impl Node {
+    pub(super) fn new(
+        number: u64,
+        servers: &[String],
+        access: Access,
+        sessions: Arc<AtomicUsize>,
+    ) -> Result<Node> {
+        let (now, name) = (Now::read(), format!("node-{number:04}"));
+        let id = u128::from(now.wall.0) << 64 | u128::from(number);
+        let paths = Paths { data_dir: "/data".into(), contact: "/contact".into() };
+        let facts = NodeFacts {
+            capacity: [(CPU.into(), CORES * 1000), (MEMORY.into(), MEMORY_BYTES)].into(),
+            attributes: [
+                (level::ATTRIBUTE.into(), level::KNOWN.to_string()),
+                (POOL_ATTRIBUTE.into(), DEFAULT_POOL.into()),
+            ]
+            .into(),
+            run_dirs: "/runs".into(),
+            ..fixtures::a_node(&name).facts
+        };
+        let config = Config {
+            node: name,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            servers: servers.to_vec(),
+            incarnation: id,
+            fresh_journal: JournalId(id),
+            boot_id: id.to_string(),
+            seed: number,
+            paths: paths.clone(),
+            run_dirs: facts.run_dirs.clone().into(),
+            kinds: [ExecutorKind::Fake].into(),
+            facts,
+            retention: Retention { attempts: 0, ..Retention::default() },
+        };
+        let (supervisor, journal) = Opened::open(config, NoDisk)?.resume(Vec::new(), None, now);
+        let (world, (sink, events)) = (World::real_time(), sync_channel(EVENTS_MAX));
+        let performer =
+            Performer::new(journal, vec![Box::new(FakeExecutor::simulated(world.clone(), sink))], paths);
+        Ok(Node { supervisor, performer, world, events, access, line: None, sessions })
+    }
+
+    pub(super) async fn run(mut self) -> Result<()> {
+        let mut input = Input::Tick;
+        loop {
+            self.take(input)?;
+            let now = Now::read();
+            let wake = self.supervisor.wake().since(now.boot);
+            let wake = self.world.next_end().map_or(wake, |end| wake.min(end.since(now.wall)));
+            input = tokio::select! {
+                biased;
+                Some(input) = OptionFuture::from(self.line.as_mut().map(Line::next)) => input,
+                () = sleep(Duration::from_millis(wake.0.max(1))) => Input::Tick,
+            };
+        }
+    }
+
+    /// Handles an input, and all that follows from it.
+    fn take(&mut self, input: Input) -> Result<()> {
+        self.line.take_if(|_| matches!(input, Input::Disconnected(_)));
+        let (mut inputs, now) = (VecDeque::from([input]), Now::read());
+        while let Some(input) = inputs.pop_front() {
+            let mut effects = Vec::new();
+            for output in self.supervisor.handle(input, now) {
+                match output {
+                    Output::Dial { session, address } => {
+                        self.line = Some(Line::dial(session, address, self.access.clone()))
+                    }
+                    Output::Send { session, message } => {
+                        if let Some(line) = self.line.as_mut().filter(|line| line.session == session) {
+                            line.send(&message);
+                        }
+                    }
+                    Output::HangUp { session } => drop(self.line.take_if(|line| line.session == session)),
+                    Output::Welcomed { .. } => _ = self.sessions.fetch_add(1, Ordering::Relaxed),
+                    Output::Contact(_) => {}
+                    Output::Perform(effect) => effects.push(effect),
+                }
+            }
+            inputs.extend(self.performer.perform(effects)?.into_iter().map(Input::Answer));
+            self.world.advance(now.wall);
+            inputs.extend(self.events.try_iter().map(Input::Executor));
+        }
+        Ok(())
+    }
+}
+
+/// Keeps nothing, because these nodes never start again.
+struct NoDisk;
+
+impl Disk for NoDisk {
+    fn read(&self, _: &str) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
+    fn write(&mut self, _: &str, _: &[u8], _: Durability) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn create(&mut self, _: &[NewDir]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn list(&self, _: &str) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn remove(&mut self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+}
