@@ -10,14 +10,14 @@ use crate::error::Error;
 use crate::key::RequestKey;
 
 impl Client {
-    /// Adds a pool, or replaces all its settings. Returns a warning if the server cannot use the provider.
+    /// Adds a pool, or replaces all its settings.
     ///
     /// # Errors
     /// Those of every write; also [`Error::Conflict`] if a pool with machines would have no provider.
-    pub async fn apply_pool(&self, pool: PoolSpec) -> Result<Option<String>, Error> {
+    pub async fn apply_pool(&self, pool: PoolSpec) -> Result<(), Error> {
         let key = RequestKey::random();
         let request = ApplyPoolRequest { pool: Some(pool), key: key.wire() };
-        Ok(self.write(key, call!(PoolsClient::apply, request)).await?.warning)
+        self.write(key, call!(PoolsClient::apply, request)).await.map(drop)
     }
 
     /// The pool with this name, and its machines.

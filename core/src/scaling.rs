@@ -20,7 +20,9 @@ use trial::Trial;
 pub use idleness::Idleness;
 
 /// What the leader should propose now. This runs the scheduler on a copy of the state, and may take seconds.
-pub fn decide(state: &State, idleness: &Idleness, now: Timestamp) -> Vec<Scale> {
+///
+/// Only pools whose providers are `known` grow: a request to a misspelt provider could never be taken back.
+pub fn decide(state: &State, known: &[String], idleness: &Idleness, now: Timestamp) -> Vec<Scale> {
     let mut changes = Vec::new();
     if state.stands_still() {
         return changes;
@@ -28,7 +30,7 @@ pub fn decide(state: &State, idleness: &Idleness, now: Timestamp) -> Vec<Scale> 
     let mut trial = Trial::new(state, now);
     let pools =
         || state.tables.pools.iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
-    for (pool, scaling) in pools() {
+    for (pool, scaling) in pools().filter(|(_, scaling)| known.contains(&scaling.provider)) {
         changes.extend(growth(state, pool, scaling, &mut trial));
     }
     // Only now the trial knows all nodes that the queue needs.

@@ -80,9 +80,11 @@ impl Scaler {
                 continue;
             }
             let (now, began) = (self.log.time().time.max(view.state.time()), Instant::now());
+            let file = self.providers.clone();
             let decided = spawn_blocking(move || {
+                let known = file.as_deref().map(Provider::known).unwrap_or_default();
                 idleness.observe(&view.state, now);
-                (scaling::decide(&view.state, &idleness, now), idleness)
+                (scaling::decide(&view.state, &known, &idleness, now), idleness)
             });
             let Ok((mut changes, observed)) = decided.await else { return };
             (idleness, took) = (observed, began.elapsed());

@@ -87,9 +87,7 @@ impl Pool {
                 };
                 let scaling = scaling.change(before.scaling.filter(|_| !no_provider))?;
                 let spec = PoolSpec { name: name.clone(), policy: policy.unwrap_or(before.policy), scaling };
-                if let Some(warning) = client.apply_pool(spec).await? {
-                    session.output.warn(&warning);
-                }
+                client.apply_pool(spec).await?;
                 show(&name).await
             }
             Pool::List => {

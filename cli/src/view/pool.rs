@@ -37,6 +37,7 @@ pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
         ("cpu", share(pool, CPU)),
         ("memory", share(pool, MEMORY)),
         ("provider", scaling.provider),
+        ("cannot grow", pool.trouble.clone().unwrap_or_default()),
         ("machines", size.unwrap_or_default()),
         ("shape", shape.unwrap_or_default()),
         ("attributes", attributes.join(", ")),

@@ -67,7 +67,12 @@ impl Scaled {
     fn after(&mut self, span: Millis) -> Vec<MachineState> {
         self.cluster.pass(span);
         self.idleness.observe(&self.cluster.state, self.cluster.now);
-        self.cluster.ask(Command::Scale(decide(&self.cluster.state, &self.idleness, self.cluster.now)));
+        self.cluster.ask(Command::Scale(decide(
+            &self.cluster.state,
+            &["cloud".into()],
+            &self.idleness,
+            self.cluster.now,
+        )));
         let mut machines: Vec<_> =
             self.cluster.state.tables.machines.iter().map(|(_, machine)| machine).collect();
         machines.sort_by_key(|machine| machine.asked);
@@ -110,7 +115,12 @@ fn pools_ask_once_for_what_the_queue_lacks_and_never_beyond_their_max() {
     pool.cluster.ask(a_pool("p-spare", 0, 2));
     pool.cluster.node("own");
     pool.submit(13, 1);
-    let decided = decide(&pool.cluster.state, &pool.idleness, pool.cluster.now);
+    assert_eq!(
+        decide(&pool.cluster.state, &[], &pool.idleness, pool.cluster.now),
+        [],
+        "no provider is known"
+    );
+    let decided = decide(&pool.cluster.state, &["cloud".into()], &pool.idleness, pool.cluster.now);
     assert_eq!(decided, [Scale::Grow { pool: "p".into(), had: 0, count: 3, why: "9 tasks waited".into() }]);
     pool.cluster.ask(Command::Scale([decided.clone(), decided].concat()));
     assert_eq!(pool.after(COOL_DOWN), [Asked; 3]);

@@ -16,6 +16,7 @@ pub fn pool(pool: &PoolView) -> Value {
         "up": pool.up,
         "leaving": pool.leaving,
         "lacks": pool.lacks,
+        "trouble": pool.trouble,
         "machines": pool.machines.iter().map(machine).collect::<Vec<_>>(),
     })
 }

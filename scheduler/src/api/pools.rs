@@ -18,12 +18,8 @@ impl Pools for Api {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
         let spec = pool::from_proto(request.pool.unwrap_or_default());
         let spec = spec.map_err(|error| failed(&of_invalid(&error.inside("pool"))))?;
-        let warning = match &spec.scaling {
-            Some(scaling) => Provider::find(admitted.behind.providers.clone(), &scaling.provider).await.err(),
-            None => None,
-        };
         let (index, _) = admitted.write(key(&request.key)?, Command::ApplyPool(spec)).await?;
-        Ok(Response::new(v1::ApplyPoolReply { index, warning }))
+        Ok(Response::new(v1::ApplyPoolReply { index }))
     }
 
     async fn list(
@@ -42,9 +38,13 @@ impl Pools for Api {
         let unknown = || unknown(ErrorCode::UnknownPool, format!("no pool `{}`", request.name));
         let mut pool = render::pools(&view.state).remove(request.name.as_str()).ok_or_else(unknown)?;
         pool.machines = render::machines(&view.state, &request.name);
+        if let Some(scaling) = pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref()) {
+            pool.trouble = Provider::find(admitted.behind.providers.clone(), &scaling.provider).await.err();
+        }
         if !matches!(admitted.scope(), Scope::Everything) {
             // What a provider prints may name accounts and files of the operators.
-            for error in pool.machines.iter_mut().filter_map(|machine| machine.error.as_mut()) {
+            let errors = pool.machines.iter_mut().filter_map(|machine| machine.error.as_mut());
+            for error in errors.chain(&mut pool.trouble) {
                 "the provider has failed; an operator sees why".clone_into(error);
             }
         }

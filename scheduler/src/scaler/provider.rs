@@ -37,6 +37,13 @@ impl Provider {
         spawn_blocking(move || Provider::read(&file, &name)).await.map_err(|_| "the server is stopping")?
     }
 
+    /// The names of the providers that have no mistake. This blocks.
+    pub(super) fn known(file: &Path) -> Vec<String> {
+        let mut sections = courier::read_sections(file).unwrap_or_default();
+        sections.retain(|_, section| section.as_table().is_some_and(|section| Provider::of(section).is_ok()));
+        sections.keys().cloned().collect()
+    }
+
     fn read(file: &Path, name: &str) -> Result<Provider, String> {
         let (sections, path) = (courier::read_sections(file)?, file.display());
         let section = sections.get(name).and_then(Value::as_table);

@@ -74,7 +74,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/search", "Search/Find", |r: FindReply| form::found(&r)),
     route!(GET "/v1/usage", "Visits/Usage", |r: UsageReply| replies::usage(r)),
     route!(GET "/v1/pools", "Pools/List", |r: ListPoolsReply| list(&r.pools, form::pool)),
-    route!(POST "/v1/pools", "Pools/Apply", |r: ApplyPoolReply| json!({ "warning": r.warning })),
+    route!(POST "/v1/pools", "Pools/Apply"),
     route!(GET "/v1/pools/{name}", "Pools/Get", |r: GetPoolReply| form::pool(&r.pool.unwrap_or_default())),
     route!(DELETE "/v1/pools/{name}", "Pools/Delete"),
     route!(GET "/v1/nodes", "Nodes/List", |r: ListNodesReply| page(&r.nodes, form::node, &r.next_page_token)),
