@@ -35,16 +35,20 @@ impl Sections for Tree {
         ("server.advertise", Kind::String),
         ("server.join", Kind::String),
         ("server.channels", Kind::String),
+        ("server.providers", Kind::String),
         ("server.page_listen", Kind::String),
         ("server.page_url", Kind::String),
         ("server.page_certificate", Kind::String),
         ("server.page_key", Kind::String),
         ("agent.name", Kind::String),
+        ("agent.pool", Kind::String),
         ("agent.token_file", Kind::String),
         ("agent.join", Kind::String),
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),
         ("agent.memory", Kind::String),
+        ("agent.reserved_cpu", Kind::String),
+        ("agent.reserved_memory", Kind::String),
         ("agent.tenant_disk", Kind::String),
         ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
@@ -102,11 +106,15 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     );
     blame("agent.cpu", agent.cpu_milli().err());
     blame("agent.memory", agent.memory_bytes().err());
+    blame("agent.reserved_cpu", agent.reserved_cpu_milli().err());
+    blame("agent.reserved_memory", agent.reserved_memory_bytes().err());
     blame("agent.image_space", agent.image_bytes().err());
     blame("agent.tenant_disk", agent.tenant_disk_bytes().err());
     blame("agent.disk_reserve", agent.disk_reserve_bytes().err());
     blame("agent.resources", agent.other_resources().err());
     blame("agent.name", illegal_node_name(agent));
+    let illegal = agent.pool.as_ref().filter(|name| !Named::Ours.fits(name));
+    blame("agent.pool", illegal.map(|_| format!("the name of a pool has {}", Named::Ours.rule())));
     blame("agent.servers", agent.servers.is_empty().then(|| "name at least one server".to_owned()));
     blame("agent.executors", unknown_executor(agent));
     for (key, paths) in

@@ -112,6 +112,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         raft: Settings::default(),
         pace: Pace::default(),
         channels: config.channels.clone(),
+        providers: config.providers.clone(),
         page_url: config.page_url.clone(),
         logs: config.logs().map_err(|(key, why)| Failure::usage(format!("{key}: {why}")))?,
     };
@@ -188,6 +189,8 @@ pub(crate) async fn start_agent(
     let capacity = Capacity {
         cpu_milli: config.cpu_milli().map_err(wrong)?,
         memory: config.memory_bytes().map_err(wrong)?,
+        reserved_cpu_milli: config.reserved_cpu_milli().map_err(wrong)?,
+        reserved_memory: config.reserved_memory_bytes().map_err(wrong)?,
         others: config.other_resources().map_err(wrong)?.0,
     };
     let disk = budget::Settings {
@@ -197,7 +200,7 @@ pub(crate) async fn start_agent(
     let line = SecretLine::new(tokio::runtime::Handle::current());
     let settings = agent::Config {
         capacity,
-        attributes: config.attributes.clone().into_iter().chain(policy.attributes()).collect(),
+        attributes: config.all_attributes().into_iter().chain(policy.attributes()).collect(),
         shared_dir: config
             .shared_dir
             .clone()

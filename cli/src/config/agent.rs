@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use berth_core::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 use berth_core::name::Named;
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub(crate) struct Agent {
     /// The node's name; `None` for the host's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// The pool of the node; `None` for the attribute `pool`, or else `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pool: Option<String>,
     /// The servers, as HOST:PORT of their addresses for clients, or `unix:` and the path of a socket on this machine.
     pub(crate) servers: Vec<String>,
     /// The file with the agent's token, of the role `node`. Only the agent may read it.
@@ -46,6 +50,12 @@ pub(crate) struct Agent {
     /// The memory that the node offers, such as `1.5Gi`; `None` for that of the machine, less a reserve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<String>,
+    /// The cores that the machine keeps for its other work; `None` for `100m`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_cpu: Option<String>,
+    /// The memory that the machine keeps for its other work; `None` for 5 % and at least 256 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reserved_memory: Option<String>,
     /// What else the node offers, such as `gpu`: a number, or the paths of devices, separated by commas. Each device is then
     /// for one task at a time.
     pub(crate) resources: BTreeMap<String, String>,
@@ -85,6 +95,7 @@ impl Default for Agent {
     fn default() -> Agent {
         Agent {
             name: None,
+            pool: None,
             servers: vec![local::address(&local::own_socket())],
             token_file: None,
             join: None,
@@ -96,6 +107,8 @@ impl Default for Agent {
             executors: vec!["exec".to_owned(), "docker".to_owned()],
             cpu: None,
             memory: None,
+            reserved_cpu: None,
+            reserved_memory: None,
             resources: BTreeMap::new(),
             attributes: BTreeMap::new(),
             cgroup: None,
@@ -113,9 +126,24 @@ impl Default for Agent {
 }
 
 impl Agent {
+    /// The operator's facts about the node, with its pool.
+    pub(crate) fn all_attributes(&self) -> BTreeMap<String, String> {
+        let pool =
+            self.pool.as_ref().or(self.attributes.get(POOL_ATTRIBUTE)).map_or(DEFAULT_POOL, String::as_str);
+        self.attributes.clone().into_iter().chain([(POOL_ATTRIBUTE.to_owned(), pool.to_owned())]).collect()
+    }
+
     /// The offered CPU in thousandths of a core; `None` if it is not set.
     pub(crate) fn cpu_milli(&self) -> Result<Option<u64>, String> {
         offered(CPU, self.cpu.as_deref())
+    }
+
+    pub(crate) fn reserved_cpu_milli(&self) -> Result<Option<u64>, String> {
+        reserved(CPU, self.reserved_cpu.as_deref(), self.cpu.as_deref())
+    }
+
+    pub(crate) fn reserved_memory_bytes(&self) -> Result<Option<u64>, String> {
+        reserved(MEMORY, self.reserved_memory.as_deref(), self.memory.as_deref())
     }
 
     pub(crate) fn tenant_disk_bytes(&self) -> Result<Option<u64>, String> {
@@ -156,6 +184,13 @@ impl Agent {
     pub(crate) fn memory_bytes(&self) -> Result<Option<u64>, String> {
         offered(MEMORY, self.memory.as_deref())
     }
+}
+
+fn reserved(resource: &str, text: Option<&str>, offer: Option<&str>) -> Result<Option<u64>, String> {
+    if text.is_some() && offer.is_some() {
+        return Err(format!("`agent.{resource}` already says what tasks get; set only one of the two"));
+    }
+    offered(resource, text)
 }
 
 fn offered(resource: &str, text: Option<&str>) -> Result<Option<u64>, String> {
