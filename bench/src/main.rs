@@ -4,6 +4,7 @@
 //! ```text
 //!   state      1,000,000 live tasks in the state machine: memory, speed, snapshots, restoring
 //!   time       100,000 schedules due at one instant, and the memory of 1,000,000 that wait
+//!   placement  1,000,000 waiting tasks of 1,000 tenants on 10,000 nodes: the planner alone
 //!   log        proposals through three member processes, beside what the disk can do
 //!   launch     1,000 jobs of `/bin/true` through a cluster of processes, beside a plain loop that starts them
 //!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
@@ -33,6 +34,8 @@ mod report;
 mod state;
 
 mod time;
+
+mod placement;
 
 mod log;
 
@@ -67,9 +70,10 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 10] = [
+const BENCHMARKS: [(&str, Benchmark); 11] = [
     ("state", state::run),
     ("time", time::run),
+    ("placement", placement::run),
     ("log", log::run),
     ("launch", launch::run),
     ("array", array::run),

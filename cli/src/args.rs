@@ -7,8 +7,8 @@ use clap::{Parser, Subcommand};
 use crate::global::Global;
 use crate::verb::{
     agent, audit, config, connection, context, cp, dev, exec, explain, import, job, login, logs, node,
-    notify, operator, pool, progress, run, schedule, search, secret, server, tenant, token, top, transfer,
-    ui, volume,
+    notify, operator, pool, progress, queue, run, schedule, search, secret, server, tenant, token, top,
+    transfer, ui, volume, why,
 };
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
@@ -38,6 +38,10 @@ pub(crate) enum Command {
     /// List, show, follow, cancel and repeat runs
     #[command(subcommand)]
     Run(run::Run),
+    /// Say why the tasks of a run wait, what would help, and what was preempted
+    Why(why::Why),
+    /// List the tasks that wait for a node, in the order of each tenant
+    Queue(queue::Queue),
     /// Show what tasks wrote
     Logs(logs::Logs),
     /// Find lines in the output of all tasks, in events, errors and the audit

@@ -41,6 +41,8 @@ async fn perform(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Job(job) => Box::pin(job.run(session)).await,
         Command::Transfer(transfer) => Box::pin(transfer.run(session)).await,
         Command::Run(run) => Box::pin(run.run(session)).await,
+        Command::Why(why) => Box::pin(why.run(session)).await,
+        Command::Queue(queue) => Box::pin(queue.run(session)).await,
         Command::Logs(logs) => Box::pin(logs.run(session)).await,
         Command::Search(search) => Box::pin(search.run(session)).await,
         Command::Exec(exec) => Box::pin(exec.run(session)).await,

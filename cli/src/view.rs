@@ -11,3 +11,4 @@ pub(crate) mod search;
 pub(crate) mod task;
 pub(crate) mod tenant;
 pub(crate) mod usage;
+pub(crate) mod why;

@@ -70,6 +70,7 @@ mod audit;
 mod search;
 mod secrets;
 mod tenants;
+mod placement;
 mod tokens;
 mod upgrades;
 mod visits;

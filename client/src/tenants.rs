@@ -1,7 +1,9 @@
 //! Reads, adds and changes tenants.
 
 use berth_proto::v1::tenants_client::TenantsClient;
-use berth_proto::v1::{ApplyTenantRequest, GetTenantRequest, ListTenantsRequest, TenantSpec, TenantView};
+use berth_proto::v1::{
+    self, ApplyTenantRequest, GetTenantRequest, ListTenantsRequest, TenantSpec, TenantView,
+};
 
 use crate::client::{Client, call};
 use crate::error::Error;
@@ -9,7 +11,7 @@ use crate::key::RequestKey;
 use crate::pages::Pages;
 
 impl Client {
-    /// Adds a tenant, or replaces its settings.
+    /// Adds a tenant, or replaces its weight, limits and channels.
     ///
     /// # Errors
     /// Those of every write; also [`Error::Invalid`].
@@ -17,6 +19,51 @@ impl Client {
         let key = RequestKey::random();
         let request = ApplyTenantRequest { tenant: Some(tenant), key: key.wire() };
         self.write(key, call!(TenantsClient::apply, request)).await.map(drop)
+    }
+
+    /// Adds tenants or replaces all their settings: of all of them, or of none. `force` allows limits below the present
+    /// use, and guarantees and resources that the nodes do not have.
+    ///
+    /// # Errors
+    /// Those of every write; also [`Error::Invalid`], and a refusal of what needs `force`.
+    pub async fn apply_tenants(&self, tenants: Vec<v1::TenantInTree>, force: bool) -> Result<(), Error> {
+        let key = RequestKey::random();
+        let request = v1::ApplyTenantsRequest { tenants, force, key: key.wire() };
+        self.write(key, call!(TenantsClient::apply_all, request)).await.map(drop)
+    }
+
+    /// Deletes a tenant.
+    ///
+    /// # Errors
+    /// Those of every write; also [`Error::NotFound`], and a refusal that names what the tenant still owns.
+    pub async fn delete_tenant(&self, name: &str) -> Result<(), Error> {
+        let key = RequestKey::random();
+        let request = v1::DeleteTenantRequest { name: name.to_owned(), key: key.wire() };
+        self.write(key, call!(TenantsClient::delete, request)).await.map(drop)
+    }
+
+    /// What one tenant or all have used in the last days.
+    ///
+    /// # Errors
+    /// Those of every read; also [`Error::NotFound`].
+    pub async fn tenant_usage(
+        &self,
+        tenant: Option<String>,
+        days: u32,
+    ) -> Result<v1::TenantUsageReply, Error> {
+        let request =
+            v1::TenantUsageRequest { tenant: tenant.unwrap_or_default(), days, stale_ok: self.stale_ok() };
+        self.read(call!(TenantsClient::usage, request)).await
+    }
+
+    /// The steps that wait for nodes: tenant by tenant, each in its own order.
+    pub fn queue(&self, tenant: Option<String>) -> Pages<v1::QueuedStep> {
+        Pages::new(self, tenant.unwrap_or_default(), |client, tenant, page_token| async move {
+            let request =
+                v1::ListQueueRequest { tenant, page_size: 0, page_token, stale_ok: client.stale_ok() };
+            let reply = client.read(call!(TenantsClient::list_queue, request)).await?;
+            Ok((reply.steps, reply.next_page_token))
+        })
     }
 
     /// A tenant with its limit and what it uses.

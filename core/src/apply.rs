@@ -15,6 +15,7 @@ mod deed;
 mod fault;
 mod fire;
 mod follow;
+mod gang;
 mod job;
 mod level;
 mod limit;
@@ -26,6 +27,7 @@ mod placement;
 mod pool;
 mod registration;
 mod report;
+mod reserve;
 mod resume;
 mod retention;
 mod retry;
@@ -48,11 +50,11 @@ pub(crate) mod tests;
 
 use crate::command::{Command, Envelope};
 use crate::event::Event;
-use crate::hash;
 use crate::id::{EntryId, RequestId, StepHandle};
 use crate::reply::{Applied, Refusal, Reply};
 use crate::state::{RequestRecord, State};
 use crate::time::Timestamp;
+use crate::{hash, metering};
 
 /// Applies the command of one log entry. The command does nothing if its term is not the entry's, if its
 /// cluster epoch is not the state's, or if its request was answered before.
@@ -70,6 +72,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
 
+    metering::count_until(state, envelope.time);
     state.tables.header.time = state.tables.header.time.max(envelope.time);
     let mut change = Change {
         now: state.tables.header.time,
@@ -129,6 +132,9 @@ impl Change<'_> {
     fn dispatch(&mut self, command: Command) -> Result<Reply, Refusal> {
         match command {
             Command::ApplyTenant(spec) => self.apply_tenant(spec),
+            Command::ApplyTenants { tenants, force } => self.apply_tree(tenants, force),
+            Command::DeleteTenant { name } => self.delete_tenant(name),
+            Command::Reserve(changes) => Ok(self.reserve_all(changes)),
             Command::Submit(submit) => self.submit(submit),
             Command::StopJob { tenant, job } => self.stop_job(&tenant, &job),
             Command::CancelRun { run } => self.cancel_run_with_id(run),
@@ -175,6 +181,19 @@ impl Change<'_> {
             Command::RetryNotices(notices) => Ok(self.retry_notices(&notices)),
             Command::TestChannel { channel, tenant } => Ok(self.test_channel(channel, tenant)),
         }
+    }
+
+    /// Makes a change that may find its refusal late. A refusal takes back all that the change did.
+    fn all_or_nothing<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let (state, events, to_open) = (self.state.clone(), self.events.len(), self.to_open.len());
+        change(self).inspect_err(|_| {
+            *self.state = state;
+            self.events.truncate(events);
+            self.to_open.truncate(to_open);
+        })
     }
 
     fn emit(&mut self, event: Event) {

@@ -2,6 +2,7 @@
 
 mod envelope;
 mod report;
+mod shares;
 mod scale;
 
 use std::sync::Arc;
@@ -10,16 +11,16 @@ use crate::canonical::canonical;
 use crate::id::{
     JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash,
 };
-use crate::job_spec::{JobSpec, Notify, Values};
+use crate::job_spec::{JobSpec, Values};
 use crate::model::{Deed, NodeFacts, PoolSpec, Role, UserIds};
 use crate::reason::SkipReason;
-use crate::resources::NamedResources;
 use crate::time::{Millis, Timestamp};
 use crate::upload::{Bytes, UploadPart};
 
 pub use envelope::{Envelope, Origin};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, Trace, Traces};
 pub use scale::{ProviderAnswer, ProviderCall, Scale};
+pub use shares::{Reserve, TenantInTree, TenantSpec};
 
 /// The most changes of state that one command makes. The next command continues with the rest.
 pub const TRANSITIONS_MAX: usize = 4_096;
@@ -27,8 +28,20 @@ pub const TRANSITIONS_MAX: usize = 4_096;
 /// A request to the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Adds a tenant or changes it.
+    /// Adds a tenant or changes it. Its parent and its terms stay.
     ApplyTenant(TenantSpec),
+    /// Adds or changes all these tenants, or none. `force` allows limits below the present use, and guarantees
+    /// above what the nodes have.
+    ApplyTenants {
+        tenants: Vec<TenantInTree>,
+        force: bool,
+    },
+    /// Deletes a tenant that owns nothing.
+    DeleteTenant {
+        name: String,
+    },
+    /// Keeps room for waiting tasks, and stops attempts that are in it.
+    Reserve(Vec<Reserve>),
     /// Registers a job, starts a run of it, or both at once.
     Submit(Submit),
     /// Disables a job's schedule and cancels its active runs.
@@ -197,6 +210,9 @@ canonical!(enum Command {
     19: DeleteJob { 1: tenant, 2: job },
     20: RetryRun(retry),
     21: MarkTask(mark),
+    22: ApplyTenants { 1: tenants, 2: force } since 2,
+    23: DeleteTenant { 1: name } since 2,
+    24: Reserve(changes) since 2,
     30: NoteDeliveries(deliveries),
     31: RetryNotices(notices),
     32: TestChannel { 1: channel, 2: tenant },
@@ -244,20 +260,6 @@ pub struct KeepChange {
 }
 
 canonical!(KeepChange { 1: succeeded, 2: failed, 3: bytes });
-
-/// A tenant as an operator wants it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TenantSpec {
-    pub name: String,
-    /// The tenant's share relative to its siblings; at least 1.
-    pub weight: u32,
-    /// The most that the tenant may use at any time, for each resource named here.
-    pub limit: NamedResources,
-    /// Who is told about jobs whose specs do not say it.
-    pub notify: Vec<Notify>,
-}
-
-canonical!(TenantSpec { 1: name, 2: weight, 3: limit, 30: notify });
 
 /// A request to register a job, to start a run of it, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -98,6 +98,7 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
         | Timer::RetryStep(_)
         | Timer::Timeout(_)
         | Timer::QueueTimeout(_)
+        | Timer::GangTimeout { .. }
         | Timer::Deadline(_)
         | Timer::Missing { .. }
         | Timer::Compact { .. }

@@ -2,22 +2,25 @@
 //!
 //! Nothing is stored: the reason is read from the state on request.
 
+mod kept;
 mod misfit;
 mod place;
 mod silence;
+mod why;
 #[cfg(test)]
 mod tests;
 
 use crate::id::{StepHandle, TaskHandle, TenantHandle};
 use crate::job_spec::{JobSpec, Permission};
 use crate::model::{AttemptState, NodeState, Run, RunState, RunWait, Step, StepState, TaskState};
-use crate::quota::Quota;
 use crate::reason::{EndReason, WaitReason};
 use crate::state::{QueueKey, State};
 use crate::time::Timestamp;
 
 pub use misfit::{Misfit, Obstacle, misfits};
+pub use place::RuledOut;
 pub use silence::{Silence, silence_of, silence_of_step};
+pub use why::{Why, why};
 
 /// Why nothing happens in a restored cluster.
 pub const WAITS_FOR_RESUME: &str =
@@ -116,10 +119,17 @@ fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
     if state.stands_still() {
         return WaitReason::Placement { what: WAITS_FOR_RESUME.to_owned() };
     }
-    let class = state.class(state.step_class(step));
-    match Quota::of(state, state.job(run.job).tenant).excess(&class.resources) {
+    let handle = run.step(step.position);
+    if let Some(what) = state.tables().reservations.get(&handle).and_then(|own| kept::describe(state, own)) {
+        return WaitReason::Placement { what };
+    }
+    let kept = kept::Kept::from(state, handle);
+    match kept.excess(state, step) {
+        Some(excess) if kept.adds_to(state, &excess) => WaitReason::Quota {
+            what: format!("{excess}; what is reserved for a task before it counts as used"),
+        },
         Some(excess) => WaitReason::Quota { what: excess.to_string() },
-        None => WaitReason::Placement { what: place::explain(state, class, &state.ties(step), step) },
+        None => WaitReason::Placement { what: place::explain(state, step, &kept) },
     }
 }
 

@@ -70,6 +70,7 @@ pub fn a_task(name: &str, after: &[u16]) -> TaskSpec {
         container: Container::default(),
         files: Vec::new(),
         one_per_node: false,
+        placing: Default::default(),
         cpu_max: None,
         disk_max: None,
         rights: Rights::default(),

@@ -2,6 +2,7 @@
 //! simulation check them after every command. Each predicate has the name of its rule.
 
 mod details;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +10,6 @@ use crate::canonical::Canonical;
 use crate::hash::{self, TableHash};
 use crate::id::{RunHandle, StepHandle};
 use crate::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer};
-use crate::quota::Quota;
-use crate::resources::Resources;
 use crate::state::State;
 use crate::transition::Phased;
 
@@ -52,7 +51,8 @@ pub fn check_step(before: &State, after: &State) -> Check {
     time_does_not_go_back(before, after)?;
     // What is adopted runs already, whatever the limits of the backup are.
     if !before.restore().is_some_and(|restore| restore.adopts()) {
-        usage_grows_only_within_limits(before, after)?;
+        shares::usage_grows_only_within_limits(before, after)?;
+        shares::only_borrowers_are_preempted(before, after)?;
     }
     registrations_and_reports_go_forward(before, after)?;
     what_was_decided_stays_decided(before, after)?;
@@ -256,6 +256,9 @@ fn the_hash_is_the_sum_of_the_records(state: &State) -> Check {
         sum(tables.requests.hash(), tables.requests.iter()),
         sum(tables.removed.hash(), tables.removed.iter()),
         sum(tables.joins.hash(), tables.joins.iter()),
+        sum(tables.reservations.hash(), tables.reservations.iter()),
+        sum(tables.preemptions.hash(), tables.preemptions.iter()),
+        sum(tables.tenant_days.hash(), tables.tenant_days.iter()),
         sum(tables.backfills.hash(), tables.backfills.iter()),
         sum(tables.notices.hash(), tables.notices.iter()),
         sum(tables.done_tasks.hash(), tables.done_tasks.iter()),
@@ -320,30 +323,6 @@ fn time_does_not_go_back(before: &State, after: &State) -> Check {
     holds("time does not go back", before.time() <= after.time(), || {
         format!("{:?} {:?}", before.time(), after.time())
     })
-}
-
-/// A limit or a capacity may be lowered below what is in use. Then nothing may be added.
-fn usage_grows_only_within_limits(before: &State, after: &State) -> Check {
-    let grown = |was: &Resources, is: &Resources| -> Vec<_> {
-        is.iter().filter(|&(resource, amount)| amount > was.get(resource)).collect()
-    };
-    for (handle, tenant) in after.tables.tenants.iter() {
-        for (resource, amount) in grown(before.index.used_by(*handle), after.index.used_by(*handle)) {
-            let limit = Quota::of(after, *handle).limit(after.resource_name(resource));
-            holds("a tenant stays within its limit", amount <= limit, || {
-                format!("{} {amount} {limit}", tenant.name)
-            })?;
-        }
-    }
-    for (handle, node) in after.tables.nodes.iter() {
-        for (resource, amount) in grown(before.index.used_on(handle), after.index.used_on(handle)) {
-            let capacity = node.capacity.get(resource);
-            holds("a node is not overcommitted", amount <= capacity, || {
-                format!("{} {amount} {capacity}", node.name)
-            })?;
-        }
-    }
-    Ok(())
 }
 
 /// A node's epoch never goes back. The number of the last report in a journal does not go back either, so

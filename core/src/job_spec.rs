@@ -8,6 +8,7 @@ mod deadline;
 mod file;
 mod notify;
 mod params;
+mod placing;
 mod remote;
 mod retry;
 mod rights;
@@ -30,6 +31,7 @@ pub use deadline::Deadline;
 pub use file::{FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, TaskFile};
 pub use notify::{CHANNELS_MAX, Notify, Occasion};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, mistake};
+pub use placing::{GANG_MAX, GANG_TIMEOUT, Placing, SHARES_MAX, Spread};
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, Cause, Retry};
 pub use rights::{CAPABILITIES, Permission, RIGHTS_MAX, Rights};
@@ -146,6 +148,7 @@ pub struct TaskSpec {
     /// The bytes on the disk of its node above which it is ended. `None` for no limit.
     pub disk_max: Option<u64>,
     pub rights: Rights,
+    pub placing: Placing,
 }
 
 canonical!(TaskSpec {
@@ -164,6 +167,7 @@ canonical!(TaskSpec {
     21: cpu_max,
     22: disk_max,
     23: rights,
+    24: placing since 2,
     60: constraints,
     61: volumes,
     62: container,

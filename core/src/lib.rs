@@ -39,6 +39,7 @@ pub mod state;
 
 pub mod due;
 pub mod explain;
+pub mod metering;
 pub mod orders;
 pub mod placement;
 pub mod quota;
@@ -47,6 +48,7 @@ pub mod planted;
 
 pub mod apply;
 pub mod forecast;
+pub mod dry_run;
 pub mod scaling;
 pub mod invariants;
 

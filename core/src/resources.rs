@@ -88,6 +88,24 @@ impl Resources {
         }
     }
 
+    /// Subtracts `other`. No amount becomes smaller than 0.
+    pub fn saturating_sub(&mut self, other: &Resources) {
+        for (resource, amount) in other.iter() {
+            self.set(resource, self.get(resource).saturating_sub(amount));
+        }
+    }
+
+    /// True if no amount is larger than in `other`.
+    pub fn fits_into(&self, other: &Resources) -> bool {
+        self.iter().all(|(resource, amount)| amount <= other.get(resource))
+    }
+
+    /// The amounts of this number of tasks.
+    #[must_use]
+    pub fn times(&self, tasks: u32) -> Resources {
+        self.iter().map(|(resource, amount)| (resource, amount.saturating_mul(tasks.into()))).collect()
+    }
+
     /// Returns the first resource of which `self + more` exceeds `limit`.
     /// A sum that is larger than `u64::MAX` always exceeds it.
     pub fn first_over(&self, more: &Resources, limit: &Resources) -> Option<ResourceHandle> {

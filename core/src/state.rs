@@ -4,9 +4,11 @@ mod header;
 mod history;
 mod index;
 mod intern;
+mod ledger;
 mod ceilings;
 mod pools;
 mod restored;
+mod shares;
 mod tables;
 mod ties;
 
@@ -24,7 +26,6 @@ use crate::model::{
     Step, Task, TaskState, Tenant, Token, UserIds,
 };
 use crate::reason::EndReason;
-use crate::resources::NamedResources;
 use crate::time::{Millis, Timestamp};
 
 pub(crate) use ceilings::Ceilings;
@@ -34,6 +35,7 @@ pub(crate) use history::End;
 pub use history::{Details, History};
 pub(crate) use index::tenant_of;
 pub use index::{Index, OnNode, QueueKey};
+pub use ledger::{Account, Balance, Ledger, Party};
 pub use tables::{RequestRecord, Tables};
 pub(crate) use ties::Tie;
 
@@ -57,15 +59,7 @@ impl State {
     /// one.
     pub fn new() -> State {
         let mut tables = Tables::new();
-        let tenant = Tenant {
-            name: DEFAULT_TENANT.to_owned(),
-            parent: None,
-            weight: 1,
-            limit: NamedResources::new(),
-            grants: 0,
-            notify: Vec::new(),
-        };
-        tables.tenants.insert(TenantHandle(0), tenant);
+        tables.tenants.insert(TenantHandle(0), Tenant::new(DEFAULT_TENANT.to_owned()));
         tables.header.next.tenant = 1;
         State::from_tables(tables)
     }

@@ -44,9 +44,10 @@ impl Term {
 }
 
 impl Query {
-    /// Finds only lines with this value, whatever else the query says.
-    pub fn require(&mut self, field: Field, value: &str) {
-        self.clauses.push(Clause { is_negated: false, terms: vec![Term::Field(field, value.to_owned())] });
+    /// Finds only lines with one of these values, whatever else the query says.
+    pub fn require<'a>(&mut self, field: Field, values: impl IntoIterator<Item = &'a str>) {
+        let terms = values.into_iter().map(|value| Term::Field(field, value.to_owned())).collect();
+        self.clauses.push(Clause { is_negated: false, terms });
     }
 
     /// Finds no line with this value, whatever else the query says.

@@ -90,6 +90,7 @@ fn attempt(attempt: &AttemptView) -> Value {
         "ended_ms": attempt.ended_ms,
         "memory_peak_bytes": attempt.memory_peak_bytes,
         "cpu_ms": attempt.cpu_ms,
+        "preemption": some(&attempt.preemption),
         "progress": attempt.progress.as_ref().map(progress),
         "ports": attempt.ports.iter().map(|port| (port.name.clone(), port.port.into())).collect::<serde_json::Map<_, _>>(),
     })
@@ -270,6 +271,10 @@ pub fn tenant(tenant: &TenantView) -> Value {
         "grants": tenant.grants,
         "jobs": tenant.jobs,
         "active_runs": tenant.active_runs,
+        "parent": some(&tenant.parent),
+        "terms": tenant.terms,
+        "running": tenant.running,
+        "queued": tenant.queued,
         "notify": notify(&tenant.notify),
     })
 }

@@ -14,9 +14,13 @@
 mod grant;
 mod methods;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use berth_core::command::Origin;
-use berth_core::id::TokenHash;
+use berth_core::id::{TenantHandle, TokenHash};
 pub use berth_core::model::Role;
+use berth_core::state::State;
 pub use berth_tls::Who;
 
 pub(crate) use grant::check_role;
@@ -63,14 +67,39 @@ pub enum Scope {
     Everything,
     /// The tenant with this name.
     Tenant(String),
+    /// The tenant with this name, and the tenants below it.
+    Tree(String, Arc<BTreeSet<String>>),
 }
 
 impl Scope {
+    /// What a token of this tenant sees, or one of no tenant.
+    pub(crate) fn of(state: &State, tenant: Option<TenantHandle>) -> Scope {
+        let Some(tenant) = tenant else { return Scope::Everything };
+        let name = |tenant| state.tenant(tenant).name.clone();
+        let below: BTreeSet<String> = state.index().ledger.subtree(tenant).skip(1).map(name).collect();
+        if below.is_empty() {
+            Scope::Tenant(name(tenant))
+        } else {
+            Scope::Tree(name(tenant), Arc::new(below))
+        }
+    }
+
+    /// The names of its tenants, the top one first. There is none if the scope is everything.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        let (top, below) = match self {
+            Scope::Everything => (None, None),
+            Scope::Tenant(top) => (Some(top), None),
+            Scope::Tree(top, below) => (Some(top), Some(below.iter())),
+        };
+        top.into_iter().chain(below.into_iter().flatten()).map(String::as_str)
+    }
+
     /// Whether the scope includes the tenant with this name.
     pub fn sees(&self, tenant: &str) -> bool {
         match self {
             Scope::Everything => true,
             Scope::Tenant(own) => own == tenant,
+            Scope::Tree(top, below) => top == tenant || below.contains(tenant),
         }
     }
 }

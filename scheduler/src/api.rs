@@ -3,6 +3,7 @@
 
 mod backfill;
 mod gate;
+mod lane;
 mod parts;
 
 mod agents;
@@ -16,6 +17,7 @@ mod notices;
 mod operator;
 mod packs;
 mod page;
+mod placement;
 mod pools;
 mod queue;
 mod run_list;
@@ -39,6 +41,7 @@ use berth_proto::convert::{Error, Fault};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use tonic::Status;
 
+use self::lane::Lane;
 use crate::access::Scope;
 use crate::log::Log;
 
@@ -49,12 +52,21 @@ pub use parts::Parts;
 #[derive(Debug)]
 pub struct Api {
     gate: gate::Gate<Parts>,
-    parser: spec_text::Parser,
+    /// The largest texts take much memory.
+    parsing: Lane,
+    /// An explanation looks at every node, and a plan at the whole queue too.
+    explaining: Lane,
+    planning: Lane,
 }
 
 impl Api {
     pub fn new(parts: Parts) -> Api {
-        Api { gate: gate::Gate::new(parts), parser: spec_text::Parser::new() }
+        Api {
+            gate: gate::Gate::new(parts),
+            parsing: Lane::new(),
+            explaining: Lane::new(),
+            planning: Lane::new(),
+        }
     }
 }
 
@@ -66,7 +78,7 @@ fn sees_job(scope: &Scope, state: &State, job: JobHandle) -> bool {
     match scope {
         // Lists ask this for every run. Most callers see everything, so this case is fast.
         Scope::Everything => true,
-        Scope::Tenant(_) => scope.sees(&state.tenant(state.job(job).tenant).name),
+        Scope::Tenant(_) | Scope::Tree(..) => scope.sees(&state.tenant(state.job(job).tenant).name),
     }
 }
 

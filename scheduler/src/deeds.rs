@@ -4,10 +4,9 @@ mod pool;
 
 use std::fmt::Display;
 
-use berth_core::command::{Command, PauseRequest, Submit, TenantSpec};
+use berth_core::command::{Command, PauseRequest, Submit, TenantInTree};
 use berth_core::id::RunId;
 use berth_core::model::{Deed, DeedKind, Keep};
-use berth_core::resources;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
 
@@ -36,7 +35,11 @@ fn short(line: &str) -> String {
 fn described(state: &State, command: &Command) -> Option<Deed> {
     let of_cluster = |action, object: &str| deed("", action, object, []);
     Some(match command {
-        Command::ApplyTenant(spec) => apply_tenant(state, spec),
+        Command::ApplyTenant(spec) => {
+            apply_tenants(state, &[TenantInTree { spec: spec.clone(), ..state.tenant_in_tree(&spec.name) }])
+        }
+        Command::ApplyTenants { tenants, .. } => apply_tenants(state, tenants),
+        Command::DeleteTenant { name } => deed(name, "delete tenant", name, []),
         Command::Submit(submit) => return submitted(state, submit),
         Command::StopJob { tenant, job } => of_work(deed(tenant, "stop job", job, [])),
         Command::DeleteJob { tenant, job } => of_work(deed(tenant, "delete job", job, [])),
@@ -115,6 +118,7 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         | Command::Adopt
         | Command::LoseNode { .. }
         | Command::Place(_)
+        | Command::Reserve(_)
         | Command::Report(_)
         | Command::Fire(_)
         | Command::Advance
@@ -223,34 +227,19 @@ fn submitted(state: &State, submit: &Submit) -> Option<Deed> {
     }
 }
 
-fn apply_tenant(state: &State, spec: &TenantSpec) -> Deed {
-    let Some(handle) = state.tenant_named(&spec.name) else {
-        return deed(&spec.name, "add tenant", &spec.name, tenant_lines(None, spec));
+fn apply_tenants(state: &State, tenants: &[TenantInTree]) -> Deed {
+    let lines = tenants.iter().flat_map(|tenant| {
+        let owner = if tenants.len() > 1 { format!("{}, ", tenant.spec.name) } else { String::new() };
+        let differences = state.tenant_in_tree(&tenant.spec.name).differences(tenant);
+        differences
+            .into_iter()
+            .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
+    });
+    let [TenantInTree { spec, .. }] = tenants else {
+        return deed("", "apply tenants", &format!("{} tenants", tenants.len()), lines);
     };
-    let before = state.tenant(handle);
-    deed(&spec.name, "change tenant", &spec.name, tenant_lines(Some(before), spec))
-}
-
-fn tenant_lines(before: Option<&berth_core::model::Tenant>, spec: &TenantSpec) -> Vec<String> {
-    let notify = |channels: &[berth_core::job_spec::Notify]| {
-        let channels: Vec<String> = channels.iter().map(ToString::to_string).collect();
-        if channels.is_empty() { "nobody".to_owned() } else { channels.join(", ") }
-    };
-    let told = before.map_or_else(|| "nobody".to_owned(), |before| notify(&before.notify));
-    let no_limits = resources::NamedResources::new();
-    let limits = before.map_or(&no_limits, |before| &before.limit);
-    let limit = |limits: &resources::NamedResources, name: &str| {
-        limits.get(name).map_or_else(|| "none".to_owned(), |amount| resources::display(name, *amount))
-    };
-    let mut names: Vec<&String> = limits.keys().chain(spec.limit.keys()).collect();
-    names.sort();
-    names.dedup();
-    changed("weight", before.map_or(1, |before| before.weight), spec.weight)
-        .chain(names.into_iter().flat_map(|name| {
-            changed(&format!("limit of {name}"), limit(limits, name), limit(&spec.limit, name))
-        }))
-        .chain(changed("notify", told, notify(&spec.notify)))
-        .collect()
+    let action = if state.tenant_named(&spec.name).is_some() { "change tenant" } else { "add tenant" };
+    deed(&spec.name, action, &spec.name, lines)
 }
 
 /// The line of a value that differs, in the form of `berth job apply --plan`.
@@ -279,7 +268,7 @@ mod tests {
     #[test]
     fn the_change_of_a_tenant_names_what_was_and_what_is() {
         let state = State::new();
-        let spec = TenantSpec {
+        let spec = berth_core::command::TenantSpec {
             name: "default".into(),
             weight: 3,
             limit: [("cpu".to_owned(), 4_000)].into(),

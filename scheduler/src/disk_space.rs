@@ -53,6 +53,7 @@ impl DiskSpace {
     pub fn admits(self, command: &Command) -> bool {
         match command {
             Command::ApplyTenant(_)
+            | Command::ApplyTenants { .. }
             | Command::Submit(_)
             | Command::Upload(_)
             | Command::Backfill(_)
@@ -65,6 +66,8 @@ impl DiskSpace {
             | Command::DrainNode { .. }
             | Command::RemoveNode { .. }
             | Command::Place(_)
+            | Command::Reserve(_)
+            | Command::DeleteTenant { .. }
             | Command::Report(_)
             | Command::Fire(_)
             | Command::Advance

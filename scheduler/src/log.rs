@@ -329,7 +329,7 @@ impl Log {
     fn too_fast(&self, state: &State, tenant: &str) -> Option<ErrorDetail> {
         // The state machine reports an unknown tenant.
         let handle = state.tenant_named(tenant)?;
-        let wait = self.rates.admit(handle, std::time::Instant::now()).err()?;
+        let wait = self.rates.admit(state, handle, std::time::Instant::now()).err()?;
         let why = format!("tenant {tenant} submits too fast; try again in {} ms", wait.as_millis());
         let retry_after_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
         Some(ErrorDetail { retry_after_ms, ..detail(ErrorCode::Overloaded, why) })

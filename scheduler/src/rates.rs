@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_core::id::TenantHandle;
+use berth_core::state::State;
 
 /// How fast each tenant may submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,33 +29,48 @@ impl Default for Pace {
 /// The instant may be only so far in the future. Holds one instant for each tenant that has submitted here.
 #[derive(Debug)]
 pub struct Rates {
-    step: Duration,
-    ahead_max: Duration,
+    /// For tenants that have no pace of their own.
+    usual: Pace,
     used_up: Mutex<BTreeMap<TenantHandle, Instant>>,
 }
 
 impl Rates {
     /// No tenant has submitted yet.
     pub fn new(pace: Pace) -> Rates {
-        let step = Duration::from_secs(1) / pace.per_second.max(1);
-        Rates { step, ahead_max: step * pace.burst, used_up: Mutex::default() }
+        Rates { usual: pace, used_up: Mutex::default() }
     }
 
-    /// Counts a submission.
+    /// Counts a submission for its tenant, and for each tenant above it that has a pace.
     ///
     /// # Errors
     /// When the submission comes too soon. It is not counted, and may be repeated after the returned time.
-    pub fn admit(&self, tenant: TenantHandle, now: Instant) -> Result<(), Duration> {
+    pub fn admit(&self, state: &State, tenant: TenantHandle, now: Instant) -> Result<(), Duration> {
+        let paces = state.index().ledger.path(tenant).filter_map(|(owner, _)| {
+            let own = state
+                .tenant(owner)
+                .terms
+                .submissions_per_second
+                .map(|per_second| Pace { per_second, burst: per_second });
+            Some((owner, own.or((owner == tenant).then_some(self.usual))?))
+        });
+        self.count(paces, now)
+    }
+
+    fn count(
+        &self,
+        paces: impl IntoIterator<Item = (TenantHandle, Pace)>,
+        now: Instant,
+    ) -> Result<(), Duration> {
         let mut used_up = self.used_up.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = used_up.entry(tenant).or_insert(now);
-        let next = (*at).max(now) + self.step;
-        match next.duration_since(now).checked_sub(self.ahead_max) {
-            Some(wait) if !wait.is_zero() => Err(wait),
-            _ => {
-                *at = next;
-                Ok(())
-            }
-        }
+        let moved = paces.into_iter().map(|(tenant, pace)| {
+            let step = Duration::from_secs(1) / pace.per_second.max(1);
+            let next = used_up.get(&tenant).map_or(now, |at| now.max(*at)) + step;
+            let wait = next.duration_since(now).saturating_sub(step * pace.burst);
+            if wait.is_zero() { Ok((tenant, next)) } else { Err(wait) }
+        });
+        let moved: Vec<_> = moved.collect::<Result<_, _>>()?;
+        used_up.extend(moved);
+        Ok(())
     }
 }
 
@@ -69,22 +85,25 @@ mod tests {
     fn a_tenant_that_submits_too_fast_is_told_how_long_to_wait_and_others_are_not() {
         let (rates, now) = (Rates::new(Pace { per_second: 10, burst: 3 }), Instant::now());
         for _ in 0..3 {
-            assert_eq!(rates.admit(ONE, now), Ok(()));
+            assert_eq!(rates.count([(ONE, rates.usual)], now), Ok(()));
         }
-        assert_eq!(rates.admit(ONE, now), Err(Duration::from_millis(100)));
-        assert_eq!(rates.admit(ONE, now + Duration::from_millis(40)), Err(Duration::from_millis(60)));
-        assert_eq!(rates.admit(OTHER, now), Ok(()));
+        assert_eq!(rates.count([(ONE, rates.usual)], now), Err(Duration::from_millis(100)));
+        assert_eq!(
+            rates.count([(ONE, rates.usual)], now + Duration::from_millis(40)),
+            Err(Duration::from_millis(60))
+        );
+        assert_eq!(rates.count([(OTHER, rates.usual)], now), Ok(()));
         let later = now + Duration::from_millis(100);
-        assert_eq!(rates.admit(ONE, later), Ok(()));
-        assert!(rates.admit(ONE, later).is_err());
+        assert_eq!(rates.count([(ONE, rates.usual)], later), Ok(()));
+        assert!(rates.count([(ONE, rates.usual)], later).is_err());
     }
 
     #[test]
     fn a_rest_gives_back_the_burst_and_no_more() {
         let (rates, now) = (Rates::new(Pace { per_second: 10, burst: 3 }), Instant::now());
-        assert_eq!(rates.admit(ONE, now), Ok(()));
+        assert_eq!(rates.count([(ONE, rates.usual)], now), Ok(()));
         let later = now + Duration::from_secs(3600);
-        let taken = (0..100).filter(|_| rates.admit(ONE, later).is_ok()).count();
+        let taken = (0..100).filter(|_| rates.count([(ONE, rates.usual)], later).is_ok()).count();
         assert_eq!(taken, 3);
     }
 }

@@ -1,8 +1,8 @@
 //! Makes the `JobSpec` of `core` from fields without mistakes.
 
 use berth_core::job_spec::{
-    After, Cause, Container, Count, FakeProgram, Handling, JobSpec, Join, Missed, Overlap, Param,
-    ProgramSpec, Retry, Schedule, TaskSpec,
+    After, Cause, Container, Count, FakeProgram, GANG_TIMEOUT, Handling, JobSpec, Join, Missed, Overlap,
+    Param, Placing, ProgramSpec, Retry, Schedule, Spread, TaskSpec,
 };
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_core::template::Template;
@@ -145,7 +145,17 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, places: &[u16]) -> Option
         cpu_max: fields.resources.value()?.cpu_max.value().map(|cpu| cpu.0),
         disk_max: fields.resources.value()?.disk_max.value().map(|disk| disk.0),
         rights: fields.rights.value()?.rights()?,
+        placing: placing(fields),
     })
+}
+
+fn placing(fields: &TaskFields) -> Placing {
+    let timeout = fields.gang_timeout.value().map_or(GANG_TIMEOUT, |timeout| timeout.0);
+    let spread = fields.spread.value().and_then(|spread| {
+        let shares = spread.shares.value().map(|shares| shares.0.clone()).unwrap_or_default();
+        Some(Spread { over: spread.over.value()?.0.clone(), shares })
+    });
+    Placing { gang: fields.gang.value().is_some_and(|gang| gang.0).then_some(timeout), spread }
 }
 
 fn program(fields: &TaskFields) -> Option<ProgramSpec> {

@@ -82,6 +82,7 @@ fn looking(
         container: Container::default(),
         files: Vec::new(),
         one_per_node: false,
+        placing: Default::default(),
         cpu_max: None,
         disk_max: None,
         rights: Rights::default(),

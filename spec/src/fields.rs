@@ -29,7 +29,7 @@ use crate::shape::word::{
 pub(crate) use copies::{ConditionFields, RemoteFields, TransferFields, WaitFields};
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use task::{
-    BackoffFields, ResourceFields, RetryFields, SecretFields, StopAfterFields, TaskFields,
+    BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
 };
 
 const SECOND: u64 = 1000;
@@ -205,7 +205,7 @@ object! {
 }
 
 /// Every table, from the outside in.
-pub(crate) fn layouts() -> [Layout; 23] {
+pub(crate) fn layouts() -> [Layout; 24] {
     [
         JobFields::LAYOUT,
         ParamFields::LAYOUT,
@@ -216,6 +216,7 @@ pub(crate) fn layouts() -> [Layout; 23] {
         CatchUpFields::LAYOUT,
         NotifyFields::LAYOUT,
         DeadlineFields::LAYOUT,
+        SpreadFields::LAYOUT,
         ExecFields::LAYOUT,
         DockerFields::LAYOUT,
         WaitFields::LAYOUT,

@@ -45,6 +45,7 @@ mod conditions;
 mod parse;
 mod schema;
 mod typed;
+mod tenants;
 mod write;
 
 pub use crate::changes::{Change, changes};
@@ -56,6 +57,7 @@ pub use crate::report::Report;
 pub use crate::schema::{json_schema, reference};
 pub use crate::source::{Source, Span};
 pub use crate::suggest::nearest;
+pub use crate::tenants::parse_tenants;
 pub use crate::typed::{NotTyped, parse_amount, parse_span};
 pub use crate::write::{bytes, milli, schedule_fields, to_yaml};
 pub use berth_core::code::{self, Code, NoSuchCode, Severity, catalogue};

@@ -33,6 +33,7 @@ pub(crate) mod ports;
 pub(crate) mod remote;
 pub(crate) mod schedule;
 mod secret;
+pub(crate) mod spread;
 pub(crate) mod task_list;
 pub(crate) mod template;
 pub(crate) mod transfer;

@@ -128,6 +128,13 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         (!task.volumes.is_empty()).then(|| ("volumes", list(task.volumes.iter().map(volume)))),
         (!task.files.is_empty()).then(|| ("files", task.files.iter().map(file).collect())),
         task.one_per_node.then(|| ("distinct", "node".to_owned())),
+        task.placing.spread.as_ref().map(|spread| {
+            let shares: Vec<String> =
+                spread.shares.iter().map(|(value, share)| format!("{}: {share}", quoted(value))).collect();
+            ("spread", format!("{{ over: {}, shares: {{ {} }} }}", quoted(&spread.over), shares.join(", ")))
+        }),
+        task.placing.gang.map(|_| ("gang", "true".to_owned())),
+        task.placing.gang.map(|timeout| ("gang_timeout", timeout.to_string())),
         (!task.rights.is_usual()).then(|| ("rights", rights(&task.rights))),
     ]
     .into_iter()

@@ -242,6 +242,13 @@ fn a_task(dice: &mut Dice, place: u16) -> TaskSpec {
             .unwrap_or_default(),
         files: dice.maybe(|dice| vec![a_file(dice, is_exec)]).unwrap_or_default(),
         one_per_node: dice.at(4) == 0,
+        placing: berth_core::job_spec::Placing {
+            gang: None,
+            spread: (dice.at(4) == 0).then(|| berth_core::job_spec::Spread {
+                over: "dc".into(),
+                shares: [("a b".into(), 7)].into(),
+            }),
+        },
         cpu_max: dice.maybe(|dice| dice.below(100_000) + 1),
         disk_max: dice.maybe(|dice| dice.below(1 << 40) + 1),
         rights: dice

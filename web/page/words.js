@@ -41,6 +41,10 @@ export function bytes(count) {
 }
 
 export const amount = (resource, value = 0) => (resource === "memory" ? bytes(value) : number(value / 1000));
+export const amounts = (all) =>
+  Object.entries(all)
+    .map(([resource, value]) => `${amount(resource, value)} ${resource}`)
+    .join(", ");
 
 /** Where a run stands, in the words of `berth run list`. */
 export function runState(run) {

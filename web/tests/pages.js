@@ -151,6 +151,7 @@ describe("a cluster with three nodes", () => {
   it("says why a run waits, and cancels it", async () => {
     const page = await suite.visit(`runs/${runs.waiting}`);
     await sees(page.getByRole("region", { name: "Why it waits" }), /cpu/);
+    await sees(page, "Would help");
     await inspect(page, "waiting");
     await act(page, "Cancel run");
     await hasState(page, "cancelled");

@@ -8,8 +8,20 @@ use crate::machine::Machine;
 use crate::stores::{self, Programs};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 11] =
-    ["all", "array", "cluster", "copies", "fires", "footprint", "launch", "log", "search", "state", "time"];
+const BENCHMARKS: [&str; 12] = [
+    "all",
+    "array",
+    "cluster",
+    "copies",
+    "fires",
+    "footprint",
+    "launch",
+    "log",
+    "placement",
+    "search",
+    "state",
+    "time",
+];
 /// With `all`: measures README's first build too, which takes minutes.
 const BUILD: &str = "--build";
 

@@ -128,7 +128,10 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
                 earlier.number.to_string(),
                 earlier.node.clone(),
                 attempt_took(earlier, now_ms),
-                words::reason(earlier.reason.as_ref()),
+                match earlier.preemption.as_str() {
+                    "" => words::reason(earlier.reason.as_ref()),
+                    cause => format!("preempted({cause})"),
+                },
             ]);
         }
     }

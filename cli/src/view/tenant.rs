@@ -1,43 +1,104 @@
-use berth_client::api::TenantView;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_client::api::{TenantUsageReply, TenantView};
 
 use crate::table::{Table, facts};
 use crate::{units, words};
 
+/// Children stand below their parent, further to the right.
 pub(crate) fn list(tenants: &[TenantView]) -> String {
-    let mut table = Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "USED", "LIMIT"]).right([1, 2, 3]);
-    for tenant in tenants {
+    let by_name: BTreeMap<&str, &TenantView> = tenants.iter().map(|tenant| (&*tenant.name, tenant)).collect();
+    let with_path = tenants.iter().map(|tenant| {
+        let above = std::iter::successors(Some(tenant), |tenant| by_name.get(&*tenant.parent).copied());
+        // Pages of the list are read one after the other, so they could show a circle.
+        let mut path: Vec<&str> = above.take(tenants.len()).map(|tenant| &*tenant.name).collect();
+        path.reverse();
+        (path, tenant)
+    });
+    let mut table =
+        Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "USED", "LIMIT", "GUARANTEE"]).right([1, 2, 3]);
+    for (path, tenant) in with_path.collect::<BTreeMap<_, _>>() {
         table.row([
-            tenant.name.clone(),
-            tenant.weight.to_string(),
+            "  ".repeat(path.len() - 1) + &tenant.name,
+            weight(tenant),
             tenant.jobs.to_string(),
             tenant.active_runs.to_string(),
             units::amounts(&tenant.used),
             units::limits(&tenant.limit),
+            units::limits(tenant.terms.iter().flat_map(|terms| &terms.guarantee)),
         ]);
     }
     table.render()
 }
 
 pub(crate) fn show(tenant: &TenantView) -> String {
-    let mut text = facts([
+    let terms = tenant.terms.clone().unwrap_or_default();
+    let of = |count: u64, most: Option<u32>| {
+        most.map_or(count.to_string(), |most| format!("{count} of at most {most}"))
+    };
+    let text = facts([
         ("tenant", tenant.name.clone()),
-        ("weight", tenant.weight.to_string()),
+        ("parent", tenant.parent.clone()),
+        ("weight", weight(tenant)),
         ("jobs", tenant.jobs.to_string()),
         ("active runs", tenant.active_runs.to_string()),
+        ("running", of(tenant.running, terms.max_running)),
+        ("queued", of(tenant.queued, terms.max_queued)),
+        (
+            "submissions",
+            terms.submissions_per_second.map(|most| format!("at most {most} a second")).unwrap_or_default(),
+        ),
         ("placements", format!("{} so far", tenant.grants)),
         ("tells", words::notify(&tenant.notify)),
     ]);
-    let mut table = Table::new(["RESOURCE", "USED", "LIMIT"]).right([1, 2]);
-    let names: std::collections::BTreeSet<&String> = tenant.used.keys().chain(tenant.limit.keys()).collect();
+    let mut table =
+        Table::new(["RESOURCE", "USED", "LIMIT", "GUARANTEE", "BORROWING LIMIT", "LENDING LIMIT"])
+            .right([1, 2, 3, 4, 5]);
+    let settings = [&tenant.limit, &terms.guarantee, &terms.borrowing_limit, &terms.lending_limit];
+    let names: BTreeSet<&String> =
+        settings.iter().flat_map(|all| all.keys()).chain(tenant.used.keys()).collect();
     for name in names {
-        let used = tenant.used.get(name).copied().unwrap_or(0);
-        let limit =
-            tenant.limit.get(name).map_or_else(|| "none".to_owned(), |&limit| units::exact(name, limit));
-        table.row([name.clone(), units::amount(name, used), limit]);
+        let used = units::amount(name, tenant.used.get(name).copied().unwrap_or(0));
+        let [limit, guarantee, borrowing, lending] = settings
+            .map(|all| all.get(name).map_or_else(|| "none".to_owned(), |&amount| units::exact(name, amount)));
+        table.row([name.clone(), used, limit, guarantee, borrowing, lending]);
     }
-    text.push('\n');
-    text.push_str(&table.render());
-    text
+    format!("{text}\n{}", table.render())
+}
+
+pub(crate) fn usage(usage: &TenantUsageReply) -> String {
+    let mut table = Table::new([
+        "TENANT",
+        "GUARANTEE",
+        "USED x HOURS",
+        "BORROWED x HOURS",
+        "OWED",
+        "LONGEST",
+        "PREEMPTED",
+    ])
+    .right([4, 5, 6]);
+    let span = |ms| if ms == 0 { "-".to_owned() } else { units::span(ms) };
+    for tenant in &usage.tenants {
+        table.row([
+            tenant.name.clone(),
+            units::limits(&tenant.guarantee),
+            units::amounts(&tenant.used_hours),
+            units::amounts(&tenant.borrowed_hours),
+            span(tenant.owed_ms),
+            span(tenant.longest_owed_ms),
+            tenant.preempted.to_string(),
+        ]);
+    }
+    format!(
+        "{}\nsince {}; OWED is how long a task waited although the guarantee covered it\n",
+        table.render(),
+        units::instant(usage.since_ms)
+    )
+}
+
+fn weight(tenant: &TenantView) -> String {
+    let part = tenant.terms.as_ref().map_or(0, |terms| terms.weight_thousandths);
+    berth_spec::milli(u64::from(tenant.weight) * 1000 + u64::from(part))
 }
 
 #[cfg(test)]
@@ -54,22 +115,24 @@ mod tests {
             grants: 1234,
             jobs: 3,
             active_runs: 1,
-            notify: Vec::new(),
+            ..TenantView::default()
         };
         insta::assert_snapshot!(format!("{}\n{}", list(std::slice::from_ref(&tenant)), show(&tenant)), @r"
-        TENANT  WEIGHT  JOBS  ACTIVE  USED                   LIMIT
-        acme         2     3       1  cpu 0.5, memory 256Mi  cpu 4
+        TENANT  WEIGHT  JOBS  ACTIVE  USED                   LIMIT  GUARANTEE
+        acme         2     3       1  cpu 0.5, memory 256Mi  cpu 4  -
 
         tenant       acme
         weight       2
         jobs         3
         active runs  1
+        running      0
+        queued       0
         placements   1234 so far
         tells        nobody
 
-        RESOURCE   USED  LIMIT
-        cpu         0.5      4
-        memory    256Mi   none
+        RESOURCE   USED  LIMIT  GUARANTEE  BORROWING LIMIT  LENDING LIMIT
+        cpu         0.5      4       none             none           none
+        memory    256Mi   none       none             none           none
         ");
     }
 }

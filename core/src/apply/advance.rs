@@ -69,6 +69,7 @@ impl Change<'_> {
             Timer::ForgetDetails => self.forget_details(),
             Timer::Timeout(run) => self.check_timeout(run),
             Timer::QueueTimeout(run) => self.check_queue_timeout(run),
+            Timer::GangTimeout { step, .. } => self.check_gang_timeout(step, timer),
             Timer::Deadline(run) => self.deadline_passed(run),
             Timer::Missing { job, nominal } => self.instant_missed(job, nominal),
         }

@@ -63,6 +63,7 @@ impl Change<'_> {
         tables.attempts.remove(attempt);
         tables.usages.remove(&attempt);
         tables.progress.remove(&attempt);
+        tables.preemptions.remove(&attempt);
         tables.done_tasks.insert(handle, done);
         true
     }

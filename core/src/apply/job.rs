@@ -48,8 +48,10 @@ impl Change<'_> {
         if submit.start.is_some() {
             self.check_room_for_run()?;
             let registered = || known.map(|job| self.state.spec(self.state.job(job).spec));
-            let params = submit.spec.as_ref().or_else(registered).map_or(&[][..], |spec| &spec.params);
-            if let Some(mistake) = job_spec::mistake(params, &submit.params) {
+            let spec =
+                submit.spec.as_ref().or_else(registered).expect("an unknown job without a spec was refused");
+            self.check_room_in_queue(tenant, spec)?;
+            if let Some(mistake) = job_spec::mistake(&spec.params, &submit.params) {
                 return Err(Refusal::Invalid(mistake));
             }
         }

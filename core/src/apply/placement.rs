@@ -16,21 +16,43 @@ use crate::reason::EndReason;
 use crate::reply::{Refusal, Reply};
 
 impl Change<'_> {
-    /// Applies the placements one by one. A refused placement does not affect the others.
+    /// Applies the placements one by one. A refused placement does not affect the others, except those of its gang.
     pub(super) fn place_all(&mut self, placements: &[Placement]) -> Reply {
         let mut refused = Vec::new();
         let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
-        for (at, placement) in (0u32..).zip(placements) {
-            match self.place(placement) {
-                Ok(tenant) => *grants.entry(tenant).or_default() += 1,
-                Err(refusal) => refused.push((at, refusal)),
+        let mut rest = placements;
+        let mut at = 0;
+        while let Some(first) = rest.first() {
+            let step = self.state.step_of(first.task).map(|step| self.state.step(step));
+            let size = step.map_or(1, |step| self.state.placed_together(step));
+            let tasks = step.map(|step| step.task(0)..step.task(step.size));
+            let is_of_step =
+                |other: &&Placement| tasks.as_ref().is_some_and(|tasks| tasks.contains(&other.task));
+            let count =
+                (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
+            let (together, later) = rest.split_at(count as usize);
+            match self.place_together(together, size) {
+                Ok(tenant) => *grants.entry(tenant).or_default() += u64::from(count),
+                Err(refusal) => refused.extend((at..at + count).map(|at| (at, refusal.clone()))),
             }
+            (rest, at) = (later, at + count);
         }
         // One update for each tenant: the record is large, and there may be thousands of placements.
         for (tenant, granted) in grants {
             self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += granted);
         }
         Reply::Placed { refused }
+    }
+
+    /// Applies placements of one step, of which `size` tasks must be placed at once. Returns their tenant.
+    fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<TenantHandle, Refusal> {
+        match placements {
+            [only] if size <= 1 => self.place(only),
+            [first, others @ ..] if placements.len() == size as usize => self.all_or_nothing(|change| {
+                others.iter().try_fold(change.place(first)?, |_, other| change.place(other))
+            }),
+            _ => Err(Refusal::DoesNotFit("other tasks of its gang have no place".to_owned())),
+        }
     }
 
     /// Makes an attempt for one placement. Returns the tenant of the task.
@@ -49,12 +71,13 @@ impl Change<'_> {
         if step.avoids().is_some_and(|nodes| nodes.contains(&placement.node)) {
             return Err(Refusal::DoesNotFit("it lacks the program or the image".to_owned()));
         }
-        if spec.spec.tasks[place].one_per_node && self.state.nodes_of(step).any(|node| node == placement.node)
+        let is_of_step = |attempt| self.state.task(self.state.attempt(attempt).task).step == step_handle;
+        if spec.spec.tasks[place].one_per_node && self.state.index.attempts_on(placement.node).any(is_of_step)
         {
             return Err(Refusal::DoesNotFit("it runs another task of the array".to_owned()));
         }
         let tenant = self.state.job(run.job).tenant;
-        if let Some(excess) = Quota::of(self.state, tenant).excess(&class.resources) {
+        if let Some(excess) = Quota::of(self.state, tenant).excess(&class.resources, 1) {
             let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
             return Err(Refusal::OverLimit { tenant, resource });
         }
@@ -65,6 +88,7 @@ impl Change<'_> {
         let attempt = self.take_attempt_handle();
         self.make_volumes(tenant, new_volumes, attempt, placement.node);
         self.make_attempt(attempt, step_handle, handle, placement.node);
+        self.use_reservation(step_handle, placement.node);
         if may_lack_values {
             self.end_if_not_orderable(attempt);
         }

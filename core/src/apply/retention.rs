@@ -132,6 +132,7 @@ impl Change<'_> {
             while let Some(handle) = attempt {
                 self.state.tables.usages.remove(&handle);
                 self.state.tables.progress.remove(&handle);
+                self.state.tables.preemptions.remove(&handle);
                 attempt =
                     self.state.tables.attempts.remove(handle).and_then(|attempt| attempt.previous.get());
             }

@@ -105,7 +105,10 @@ impl Change<'_> {
         for (step, part) in run.step_handles().rev().zip(plan.parts.iter().rev()) {
             match part {
                 Part::Stays => {}
-                Part::OpensAgain => self.open_again(step),
+                Part::OpensAgain => {
+                    self.open_again(step);
+                    self.limit_gang(step);
+                }
                 Part::WaitsAgain { waits_for } => self.wait_again(step, *waits_for),
             }
         }

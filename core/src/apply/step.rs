@@ -26,7 +26,8 @@ impl Change<'_> {
         if self.opens_too_late(self.state.step(handle)) {
             return self.fail_waiting_step(handle, EndReason::TimedOut);
         }
-        match self.size_of(self.state.step(handle)) {
+        let step = self.state.step(handle);
+        match self.size_of(step).and_then(|size| self.check_gang_size(step, size)) {
             Ok(size) => self.open_with_size(handle, size),
             Err(reason) => self.fail_waiting_step(handle, reason),
         }
@@ -45,6 +46,7 @@ impl Change<'_> {
             self.state.index.open_steps.insert(first_task, handle);
         }
         self.state.index.requeue(&self.state.tables, handle);
+        self.limit_gang(handle);
         self.emit(Event::StepOpened(handle));
         self.close_if_done(handle);
     }

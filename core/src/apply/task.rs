@@ -162,6 +162,7 @@ impl Change<'_> {
             attempt.state.become_(AttemptState::Stopping(reason));
             attempt.node
         });
+        self.state.index.stopping.insert(handle);
         self.emit(Event::AttemptStopping { attempt: handle, node });
     }
 

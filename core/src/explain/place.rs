@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use super::kept::Kept;
 use crate::id::{NodeHandle, ResourceHandle};
 use crate::job_spec::ExecutorKind;
 use crate::model::{Files, Node, NodeState, RequestClass, Step};
@@ -28,6 +29,8 @@ enum Blocker {
     Small(ResourceHandle),
     /// The node has less free than the task asks for.
     Full(ResourceHandle),
+    /// What is free is kept for other tasks.
+    Reserved,
 }
 
 /// The nodes with the same blocker.
@@ -36,14 +39,82 @@ struct Blocked<'a> {
     /// The most that one of these nodes has of the resource that is short.
     nearest: u64,
     example: &'a Node,
+    names: Vec<&'a str>,
 }
 
-/// Explains why no node takes a task of the class now. `ties` are the files that it needs.
-pub(super) fn explain(state: &State, class: &RequestClass, ties: &[Tie<'_>], step: &Step) -> String {
+/// The nodes that one thing rules out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuledOut {
+    /// For example `2 have at most 400m of 500m cpu free`.
+    pub text: String,
+    pub count: usize,
+    /// At most [`NAMES_MAX`] of them. The one that is nearest to a fit comes first.
+    pub nodes: Vec<String>,
+    /// What would help.
+    pub advice: String,
+}
+
+/// What each node says to the tasks of a step.
+#[derive(Default)]
+pub(super) struct Survey<'a> {
+    blocked: BTreeMap<Blocker, Blocked<'a>>,
+    /// The nodes that would take a task if their attempts ended.
+    pub(super) full: Vec<NodeHandle>,
+    /// The first node with room, and for how many tasks there is room in all.
+    room: Option<(&'a Node, u64)>,
+}
+
+const NAMES_MAX: usize = 10;
+
+impl<'a> Survey<'a> {
+    pub(super) fn of(state: &'a State, step: &Step, kept: &Kept) -> Survey<'a> {
+        let (class, ties) = (state.class(state.step_class(step)), state.ties(step));
+        let mut survey = Survey::default();
+        for (handle, node) in state.tables().nodes.iter() {
+            let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
+                Some(found) => found,
+                None => match kept.room_for(state, step, handle) {
+                    0 => (Blocker::Reserved, 0),
+                    tasks => {
+                        survey.room.get_or_insert((node, 0)).1 += tasks;
+                        continue;
+                    }
+                },
+            };
+            survey.full.extend(matches!(blocker, Blocker::Full(_) | Blocker::Reserved).then_some(handle));
+            let entry = survey.blocked.entry(blocker).or_insert(Blocked {
+                count: 0,
+                nearest: 0,
+                example: node,
+                names: Vec::new(),
+            });
+            entry.names.insert(if has > entry.nearest { 0 } else { entry.names.len() }, &node.name);
+            entry.names.truncate(NAMES_MAX);
+            entry.count += 1;
+            entry.nearest = entry.nearest.max(has);
+        }
+        survey
+    }
+
+    pub(super) fn ruled_out(&self, state: &State, step: &Step) -> Vec<RuledOut> {
+        let (class, ties) = (state.class(state.step_class(step)), state.ties(step));
+        let all = self.blocked.iter().map(|(blocker, nodes)| RuledOut {
+            text: part(state, *blocker, nodes, class, &ties, step),
+            count: nodes.count,
+            nodes: nodes.names.iter().map(|name| (*name).to_owned()).collect(),
+            advice: advice(state, *blocker, nodes, class),
+        });
+        all.collect()
+    }
+}
+
+/// Explains why no node takes a task of a step now.
+pub(super) fn explain(state: &State, step: &Step, kept: &Kept) -> String {
+    let (class, ties) = (state.class(state.step_class(step)), &state.ties(step));
     let homes: Vec<(Tie<'_>, NodeHandle)> = ties.iter().filter_map(|tie| Some((*tie, tie.home()?))).collect();
     if let Some((first, home)) = homes.first() {
         return match homes.iter().find(|(_, other)| other != home) {
-            None => explain_home(state, class, (*first, *home), ties, step),
+            None => explain_home(state, class, (*first, *home), ties, step, kept),
             Some((other, _)) => {
                 format!("its {} and its {} are on different nodes", first.words(), other.words())
             }
@@ -56,20 +127,22 @@ pub(super) fn explain(state: &State, class: &RequestClass, ties: &[Tie<'_>], ste
     if let Some(never) = never(state, class) {
         return format!("never fits: {never}");
     }
-    let mut blocked: BTreeMap<Blocker, Blocked<'_>> = BTreeMap::new();
-    for (handle, node) in nodes.iter() {
-        let Some((blocker, has)) = blocker(state, handle, node, class, ties, step) else {
+    let (survey, together) = (Survey::of(state, step, kept), state.placed_together(step));
+    match survey.room {
+        Some((_, room)) if room < together.into() => {
+            return format!(
+                "the gang needs room for {together} tasks at once, and the nodes have room for {room}"
+            );
+        }
+        Some((node, _)) => {
             return format!(
                 "node {} has room; its turn comes with one of the next placement passes",
                 node.name
             );
-        };
-        let entry = blocked.entry(blocker).or_insert(Blocked { count: 0, nearest: 0, example: node });
-        entry.count += 1;
-        entry.nearest = entry.nearest.max(has);
+        }
+        None => {}
     }
-    let parts: Vec<String> =
-        blocked.iter().map(|(blocker, nodes)| part(state, *blocker, nodes, class, ties, step)).collect();
+    let parts: Vec<String> = survey.ruled_out(state, step).into_iter().map(|nodes| nodes.text).collect();
     let plural = if nodes.len() == 1 { "" } else { "s" };
     format!("{} node{plural}: {}", nodes.len(), parts.join(", "))
 }
@@ -107,6 +180,7 @@ fn explain_home(
     (tie, home): (Tie<'_>, NodeHandle),
     ties: &[Tie<'_>],
     step: &Step,
+    kept: &Kept,
 ) -> String {
     let (words, are, were) = match tie.volume {
         None => (tie.words(), "are", "were"),
@@ -120,7 +194,13 @@ fn explain_home(
         return format!("its {words} {were} on a node that was removed{help}");
     };
     let why = match blocker(state, home, node, class, ties, step) {
-        None => "has room; its turn comes with one of the next placement passes".to_owned(),
+        None | Some((Blocker::Reserved, _)) => match kept.room_for(state, step, home) {
+            0 => "is reserved for another task".to_owned(),
+            room if room < state.placed_together(step).into() => {
+                format!("has room for only {room} of the gang")
+            }
+            _ => "has room; its turn comes with one of the next placement passes".to_owned(),
+        },
         Some((Blocker::Lost, _)) => match now_called(state, node) {
             Some(name) => format!("is now called {name}; its agent needs the old name again"),
             None => {
@@ -190,7 +270,12 @@ fn blocker(
     if step.avoids().is_some_and(|nodes| nodes.contains(&handle)) {
         return Some((Blocker::Lacking, 0));
     }
-    if state.task_spec(step).one_per_node && state.nodes_of(step).any(|node| node == handle) {
+    if state.task_spec(step).one_per_node
+        && state
+            .index()
+            .attempts_on(handle)
+            .any(|attempt| state.step_of_attempt(attempt).first_task == step.first_task)
+    {
         return Some((Blocker::Taken, 0));
     }
     if !ties.iter().all(|tie| tie.reaches(handle, node)) {
@@ -226,6 +311,7 @@ fn part(
     let portion = |resource| portion(state, class, resource, nodes.nearest);
     match blocker {
         Blocker::Lost => format!("{count} lost"),
+        Blocker::Reserved => format!("{count} reserved for other tasks"),
         Blocker::Draining => format!("{count} draining"),
         Blocker::SetAside => format!("{count} set aside ({})", trouble(nodes.example)),
         Blocker::Unmet(place) => {
@@ -236,7 +322,9 @@ fn part(
             let why = state.budget_refusal(step, nodes.example).unwrap_or_default();
             format!("{count} {} no more files ({why})", one_or_more("takes", "take"))
         }
-        Blocker::Taken => format!("{count} {} another task of the array", one_or_more("runs", "run")),
+        Blocker::Taken => {
+            format!("{count} {} another task of the array (`distinct`)", one_or_more("runs", "run"))
+        }
         Blocker::NoExecutor => format!("{count} {} {}", one_or_more("lacks", "lack"), class.executor.word()),
         Blocker::ExecutorDown => {
             let detail = detail(nodes.example, class.executor);
@@ -253,6 +341,36 @@ fn part(
         }
         Blocker::Full(resource) => {
             format!("{count} {} {} free", one_or_more("has", "have at most"), portion(resource))
+        }
+    }
+}
+
+fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestClass) -> String {
+    let node = nodes.names[0];
+    match blocker {
+        Blocker::Lost => format!("start the agent of node {node} again"),
+        Blocker::Draining => format!("`berth node undrain {node}`"),
+        Blocker::SetAside | Blocker::ExecutorDown => {
+            format!("mend node {node}; `berth node show {node}` has its trouble")
+        }
+        Blocker::NoExecutor => format!("add a node with {}", class.executor.word()),
+        Blocker::Unmet(place) => {
+            format!("add a node that meets `{}`, or take that out of the spec", class.constraints[place])
+        }
+        Blocker::Lacking => "put the program or image on a node".to_owned(),
+        Blocker::Taken => "add a node, or take `distinct` out of the spec".to_owned(),
+        Blocker::FilesElsewhere => "give the nodes a shared directory for runs".to_owned(),
+        Blocker::OverBudget => "delete a volume, or raise `agent.tenant_disk`".to_owned(),
+        Blocker::Small(resource) => {
+            format!("ask for less {}, or add a larger node", state.resource_name(resource))
+        }
+        Blocker::Full(resource) => {
+            let name = state.resource_name(resource);
+            let missing = resources::display(name, class.resources.get(resource) - nodes.nearest);
+            format!("{missing} more {name} free on node {node}, or another node")
+        }
+        Blocker::Reserved => {
+            "a `timeout` that is over before the reserved room is free, or another node".to_owned()
         }
     }
 }

@@ -99,11 +99,19 @@ impl Constraint {
         Ok(Constraint { attribute: attribute.to_owned(), test, values })
     }
 
+    /// The value of an attribute on a node with this name and these attributes.
+    pub(crate) fn value_of<'a>(
+        attribute: &str,
+        name: &'a str,
+        attributes: &'a BTreeMap<String, String>,
+    ) -> Option<&'a str> {
+        if attribute == NODE_NAME { Some(name) } else { attributes.get(attribute).map(String::as_str) }
+    }
+
     /// True if a node with this name and these attributes meets the constraint. An attribute that the node does not
     /// have is equal to nothing.
     pub fn holds(&self, name: &str, attributes: &BTreeMap<String, String>) -> bool {
-        let attribute = attributes.get(&self.attribute).map(String::as_str);
-        let found = if self.attribute == NODE_NAME { Some(name) } else { attribute };
+        let found = Constraint::value_of(&self.attribute, name, attributes);
         let order = || Some(by_version(found?, self.values.first()?));
         match self.test {
             Test::Present => found.is_some(),

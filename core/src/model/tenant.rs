@@ -3,7 +3,7 @@
 use crate::canonical::canonical;
 use crate::id::TenantHandle;
 use crate::job_spec::{Constraint, ExecutorKind, Notify};
-use crate::model::Node;
+use crate::model::{Node, Terms};
 use crate::resources::{NamedResources, Resources};
 
 /// An owner of jobs and of a share of the cluster.
@@ -13,7 +13,7 @@ pub struct Tenant {
     pub name: String,
     /// The tenant above this one; `None` for a tenant at the root.
     pub parent: Option<TenantHandle>,
-    /// The tenant's share relative to its siblings; at least 1.
+    /// The tenant's share relative to its siblings, without the part after the decimal point.
     pub weight: u32,
     /// The most that the tenant may use at any time, for each resource named here. Other resources are not
     /// limited.
@@ -22,9 +22,34 @@ pub struct Tenant {
     pub grants: u64,
     /// Who is told about jobs whose specs do not say it.
     pub notify: Vec<Notify>,
+    pub terms: Terms,
+    /// The record of a deleted tenant stays, because past runs refer to it.
+    pub deleted: bool,
 }
 
-canonical!(Tenant { 1: name, 2: parent, 3: weight, 4: limit, 5: grants, 30: notify });
+canonical!(Tenant {
+    1: name,
+    2: parent,
+    3: weight,
+    4: limit,
+    5: grants,
+    6: terms since 2,
+    7: deleted since 2,
+    30: notify,
+});
+
+impl Tenant {
+    /// A tenant at the root, with weight 1 and without limits.
+    pub fn new(name: String) -> Tenant {
+        let (limit, notify, terms) = Default::default();
+        Tenant { name, parent: None, weight: 1, limit, grants: 0, notify, terms, deleted: false }
+    }
+
+    /// The whole weight, in thousandths.
+    pub fn weight_milli(&self) -> u64 {
+        u64::from(self.weight) * 1000 + u64::from(self.terms.weight_thousandths)
+    }
+}
 
 /// Everything about a task that placement looks at. Tasks that ask for the same share one record, so
 /// placement looks at each class once.
@@ -43,11 +68,6 @@ canonical!(RequestClass { 1: resources, 2: executor, 3: uses_run_dir, 4: constra
 impl RequestClass {
     /// Returns the first constraint that a node does not meet.
     pub fn unmet_by(&self, node: &Node) -> Option<&Constraint> {
-        unmet(&self.constraints, node)
+        self.constraints.iter().find(|constraint| !constraint.holds(&node.name, &node.facts.attributes))
     }
-}
-
-/// Returns the first of these constraints that a node does not meet.
-pub(crate) fn unmet<'a>(constraints: &'a [Constraint], node: &Node) -> Option<&'a Constraint> {
-    constraints.iter().find(|constraint| !constraint.holds(&node.name, &node.facts.attributes))
 }

@@ -39,6 +39,8 @@ pub enum Timer {
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
     QueueTimeout(RunHandle),
+    /// A gang fails, unless its step has more attempts by now, or its run was retried more often.
+    GangTimeout { step: StepHandle, attempts: u32, retried: u32 },
     /// A run should have succeeded by now.
     Deadline(RunHandle),
     /// An instant that got no run should have had one that has succeeded by now.
@@ -65,6 +67,7 @@ canonical!(enum Timer {
     20: RetryStep(step),
     21: Timeout(run),
     22: QueueTimeout(run),
+    23: GangTimeout { 1: step, 2: attempts, 3: retried } since 2,
     30: Deadline(run),
     31: Missing { 1: job, 2: nominal },
     50: ForgetDetails,

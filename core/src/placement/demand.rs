@@ -4,13 +4,17 @@ use std::sync::Arc;
 use crate::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
 use crate::model::{Files, Step, Writes};
 use crate::state::{QueueKey, State};
+use crate::time::Millis;
+
+/// The place of a step in the queue of its tenant.
+pub(super) type Position = (u8, StepHandle);
 
 /// The steps with tasks that wait for a node, grouped by what decides where they can go. It is kept between
 /// passes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Demand {
-    groups: BTreeMap<GroupKey, BTreeSet<(u8, StepHandle)>>,
-    /// The position of each step in `groups`.
+    queues: BTreeMap<TenantHandle, Queue>,
+    /// Where each step is in `queues`.
     queued: BTreeMap<StepHandle, Queued>,
     /// The steps of each run that can go to any node only because the run's files are on no node yet.
     unbound: BTreeMap<RunHandle, BTreeSet<StepHandle>>,
@@ -20,23 +24,35 @@ pub(super) struct Demand {
     dirty: BTreeSet<StepHandle>,
 }
 
+/// The waiting steps of one tenant.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Queue {
+    pub(super) groups: BTreeMap<Arc<Group>, BTreeSet<Position>>,
+    /// The first step of each group.
+    pub(super) heads: BTreeMap<Position, Arc<Group>>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Queued {
-    group: GroupKey,
+    group: Arc<Group>,
     behind: u8,
     /// The run whose first placement binds the step to a node.
     unbound: Option<RunHandle>,
+    has_volumes: bool,
 }
 
 /// What the tasks of a group have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct GroupKey {
+pub(super) struct Group {
     pub(super) tenant: TenantHandle,
     pub(super) class: ClassHandle,
     pub(super) bound: Bound,
     /// Nodes that lack the program or image of the tasks, or run another task of an array that has one on each node.
     pub(super) lacking: Option<Arc<Vec<NodeHandle>>>,
     pub(super) writes: Writes,
+    pub(super) timeout: Option<Millis>,
+    /// How many tasks are placed at once.
+    pub(super) together: u32,
 }
 
 /// The nodes that a task is bound to, because they have the files of its run.
@@ -57,7 +73,7 @@ impl Demand {
     pub(super) fn of(state: &State) -> Demand {
         let mut demand = Demand::default();
         for key in &state.index().queue {
-            demand.enter(state, key.step);
+            demand.enter(key.step, Queued::of(state, *key));
         }
         demand
     }
@@ -69,53 +85,54 @@ impl Demand {
 
     /// Marks the steps that wait for the first placement of a run.
     pub(super) fn touch_unbound(&mut self, run: RunHandle) {
-        self.dirty.extend(self.unbound.remove(&run).unwrap_or_default());
+        self.dirty.extend(self.unbound.get(&run).into_iter().flatten());
     }
 
     /// Looks at all marked steps again.
     pub(super) fn refresh(&mut self, state: &State) {
         self.dirty.extend(&self.with_volumes);
         for step in std::mem::take(&mut self.dirty) {
-            self.leave(step);
-            self.enter(state, step);
+            self.update(state, step);
         }
     }
 
-    /// Returns every group with its steps, in the order of the tenant's queue.
-    pub(super) fn groups(&self) -> impl Iterator<Item = (&GroupKey, &BTreeSet<(u8, StepHandle)>)> {
-        self.groups.iter()
+    pub(super) fn queues(&self) -> &BTreeMap<TenantHandle, Queue> {
+        &self.queues
     }
 
-    fn enter(&mut self, state: &State, handle: StepHandle) {
-        let Some(step) = state.tables().steps.get(handle) else { return };
-        let run = state.run(step.run);
-        let tenant = state.job(run.job).tenant;
-        let behind = run.behind(state.spec(run.spec).priority);
-        if !state.index().queue.contains(&QueueKey { tenant, behind, step: handle }) {
-            return;
+    /// `None` if the step does not wait.
+    pub(super) fn group_of(&self, step: StepHandle) -> Option<&Group> {
+        self.queued.get(&step).map(|queued| &*queued.group)
+    }
+
+    fn update(&mut self, state: &State, handle: StepHandle) {
+        let queued = state.queue_key(handle).map(|key| Queued::of(state, key));
+        if queued.as_ref() != self.queued.get(&handle) {
+            self.leave(handle);
+            queued.into_iter().for_each(|queued| self.enter(handle, queued));
         }
-        let class = state.step_class(step);
-        let bound = bound_of(state, step);
-        let waits = bound == Bound::Free && state.class(class).uses_run_dir;
-        if waits {
-            self.unbound.entry(step.run).or_default().insert(handle);
+    }
+
+    fn enter(&mut self, handle: StepHandle, mut queued: Queued) {
+        if let Some(run) = queued.unbound {
+            self.unbound.entry(run).or_default().insert(handle);
         }
-        if state.volumes_for(step).next().is_some() {
-            self.with_volumes.insert(handle);
+        self.with_volumes.extend(queued.has_volumes.then_some(handle));
+        let queue = self.queues.entry(queued.group.tenant).or_default();
+        if let Some((shared, _)) = queue.groups.get_key_value(&queued.group) {
+            queued.group = Arc::clone(shared);
         }
-        let group =
-            GroupKey { tenant, class, bound, lacking: state.avoided_by(step), writes: state.writes(step) };
-        self.groups.entry(group.clone()).or_default().insert((behind, handle));
-        self.queued.insert(handle, Queued { group, behind, unbound: waits.then_some(step.run) });
+        queue.change(&queued.group, |steps| steps.insert((queued.behind, handle)));
+        self.queued.insert(handle, queued);
     }
 
     fn leave(&mut self, handle: StepHandle) {
         let Some(queued) = self.queued.remove(&handle) else { return };
         self.with_volumes.remove(&handle);
-        let group = self.groups.get_mut(&queued.group).expect("a queued step is in its group");
-        group.remove(&(queued.behind, handle));
-        if group.is_empty() {
-            self.groups.remove(&queued.group);
+        let queue = self.queues.get_mut(&queued.group.tenant).expect("a queued step is in a queue");
+        queue.change(&queued.group, |steps| steps.remove(&(queued.behind, handle)));
+        if queue.groups.is_empty() {
+            self.queues.remove(&queued.group.tenant);
         }
         let Some(run) = queued.unbound else { return };
         if let Some(steps) = self.unbound.get_mut(&run) {
@@ -129,7 +146,39 @@ impl Demand {
     /// Compares the groups only, for tests.
     #[cfg(test)]
     pub(super) fn same_as(&self, other: &Demand) -> bool {
-        self.groups == other.groups && self.queued == other.queued
+        self.queues == other.queues && self.queued == other.queued
+    }
+}
+
+impl Queue {
+    fn change(&mut self, group: &Arc<Group>, change: impl FnOnce(&mut BTreeSet<Position>) -> bool) {
+        let steps = self.groups.entry(Arc::clone(group)).or_default();
+        if let Some(head) = steps.first() {
+            self.heads.remove(head);
+        }
+        change(steps);
+        match steps.first() {
+            Some(head) => drop(self.heads.insert(*head, Arc::clone(group))),
+            None => drop(self.groups.remove(group)),
+        }
+    }
+}
+
+impl Queued {
+    fn of(state: &State, key: QueueKey) -> Queued {
+        let step = state.step(key.step);
+        let group = Group {
+            tenant: key.tenant,
+            class: state.step_class(step),
+            bound: bound_of(state, step),
+            lacking: state.avoided_by(step),
+            writes: state.writes(step),
+            timeout: state.task_spec(step).handling.timeout,
+            together: state.placed_together(step),
+        };
+        let unbound = (group.bound == Bound::Free && group.writes.run_dir).then_some(step.run);
+        let has_volumes = state.volumes_for(step).next().is_some();
+        Queued { group: Arc::new(group), behind: key.behind, unbound, has_volumes }
     }
 }
 

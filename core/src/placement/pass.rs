@@ -1,190 +1,172 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::fit::Fit;
-use super::problem::{Class, Pin, Tenant};
-use super::share::Share;
+use super::board::{Ask, Board};
+use super::demand::Group;
+use super::node_set::{NodeSet, Slot};
+use super::turns::{self, Served};
+use crate::id::{StepHandle, TenantHandle};
+use crate::model::{Reservation, ReservationKind};
+use crate::resources::Resources;
+use crate::time::Timestamp;
 
-/// One placement pass. During a pass, free resources only shrink and usage only grows. So a task that finds
-/// no node once is not tried again.
-pub(super) struct Pass<'a, I> {
-    fit: &'a mut Fit,
-    classes: &'a [Class],
-    claims: Vec<Claim>,
-    groups: Vec<Queue<I>>,
-    /// Where the files of a run are, if its first task was placed in this pass.
-    pins: BTreeMap<u64, Pin>,
-    grants: Vec<Granted>,
-}
+/// How many of the last grants are looked at to see whether a task was passed.
+const GRANTS_LOOKED_AT: usize = 32;
+/// The most steps of a tenant that are noted as passed. Some of them may fit nowhere.
+const PASSED_MAX: usize = 4;
 
-/// What decides when a tenant is served.
-pub(super) struct Claim {
-    pub(super) weight: u32,
-    pub(super) used: Vec<u64>,
-    pub(super) limit: Vec<u64>,
-    pub(super) grants: u64,
-    pub(super) rank: usize,
-}
+/// Steps that had their turn and found no room, while a later task took room that they need. The first in line comes first.
+pub(super) type Passed = BTreeMap<TenantHandle, Vec<StepHandle>>;
 
-/// Tasks of one tenant that can go to the same nodes: they have the same class and the same pin. `asks` makes
-/// them one after the other, so tasks that are never reached cost nothing.
-pub(super) struct Group<I> {
-    pub(super) tenant: usize,
-    pub(super) class: usize,
-    pub(super) pin: Pin,
-    /// Nodes that lack the program or image of the tasks.
-    pub(super) except: Vec<usize>,
-    /// In ascending order of the keys.
-    pub(super) asks: I,
-}
-
-/// A number of equal tasks.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Ask {
-    /// The position in the tenant's queue. It also identifies the ask.
-    pub(super) key: (u8, u64),
-    /// The number of tasks; at least 1.
-    pub(super) count: u32,
-    /// The run whose directory the tasks use, if it is on no node yet.
-    pub(super) run: Option<u64>,
+/// One placement pass. Free room only shrinks in it, so a task that finds no node is not tried again.
+pub(super) struct Pass<'a> {
+    pub(super) grants: Vec<Grant<'a>>,
+    max: usize,
+    /// Reserved room that other tasks may use until an instant.
+    gaps: BTreeMap<Slot, (Timestamp, Resources)>,
+    /// The steps that found no room, each with the number of grants before it.
+    stuck: Vec<(StepHandle, &'a Group, usize)>,
 }
 
 /// A task for which the pass has found a node.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Granted {
-    pub(super) tenant: usize,
-    pub(super) key: (u8, u64),
-    pub(super) node: usize,
+pub(super) struct Grant<'a> {
+    pub(super) step: StepHandle,
+    pub(super) node: Slot,
+    group: &'a Group,
 }
 
-struct Queue<I> {
-    group: Group<I>,
-    head: Option<Ask>,
-}
-
-/// Why the first ask of a group finds no node.
-enum Stuck {
-    /// The same is true for all asks of the group.
-    Group,
-    /// The run of the ask is bound to full nodes. Other asks of the group may find a node.
-    Ask,
-}
-
-impl Claim {
-    pub(super) fn of(tenant: &Tenant) -> Claim {
-        Claim {
-            weight: tenant.weight,
-            used: tenant.used.clone(),
-            limit: tenant.limit.clone(),
-            grants: tenant.grants,
-            rank: tenant.rank,
-        }
-    }
-}
-
-impl<'a, I: Iterator<Item = Ask>> Pass<'a, I> {
-    pub(super) fn new(
-        fit: &'a mut Fit,
-        classes: &'a [Class],
-        claims: Vec<Claim>,
-        groups: Vec<Group<I>>,
-    ) -> Self {
-        let groups = groups
-            .into_iter()
-            .map(|mut group| {
-                let head = group.asks.next();
-                Queue { group, head }
-            })
-            .collect();
-        Pass { fit, classes, claims, groups, pins: BTreeMap::new(), grants: Vec::new() }
+impl<'a> Pass<'a> {
+    /// Places at most `max` tasks, or one gang.
+    pub(super) fn run(board: &mut Board<'a>, max: usize) -> Pass<'a> {
+        let mut pass = Pass { grants: Vec::new(), max, gaps: BTreeMap::new(), stuck: Vec::new() };
+        pass.serve_reservations(board);
+        turns::serve_all(
+            board,
+            |_| true,
+            |board, _, ask| {
+                let served = pass.serve(board, ask, &[]);
+                if let Served::Stuck = served {
+                    pass.stuck.push((ask.handle, ask.group, pass.grants.len()));
+                }
+                served
+            },
+        );
+        pass
     }
 
-    /// Places at most `max` tasks.
-    pub(super) fn run(mut self, max: usize) -> Vec<Granted> {
-        let mut heads = vec![BTreeSet::new(); self.claims.len()];
-        for (at, queue) in self.groups.iter().enumerate() {
-            heads[queue.group.tenant].extend(queue.head.map(|ask| (ask.key, at)));
-        }
-        let mut order: BTreeSet<_> = (0..self.claims.len()).map(|tenant| self.standing(tenant)).collect();
-        while self.grants.len() < max {
-            let Some((.., tenant)) = order.pop_first() else { break };
-            // If no task of a tenant can be placed, the tenant is not served again in this pass.
-            if self.serve(tenant, &mut heads[tenant]) {
-                order.insert(self.standing(tenant));
+    /// Serves the steps with a reservation, and keeps room for those that still wait. Room that comes from preemption
+    /// is kept from all others. Other room is kept only from later reservations, so that two never wait for each other.
+    fn serve_reservations(&mut self, board: &mut Board<'a>) {
+        let mut all = Vec::new();
+        for (step, reservation) in board.state.reservations() {
+            let Some(ask) = board.ask_of(step) else { continue };
+            let nodes: Vec<Slot> =
+                reservation.nodes.iter().filter_map(|node| board.hosts.slot(*node)).collect();
+            if reservation.kind == ReservationKind::Preempts {
+                nodes.iter().for_each(|node| board.hosts.take(*node, ask.request));
             }
+            all.push((ask, reservation, nodes));
         }
-        self.grants
+        for (mut ask, reservation, mut nodes) in all {
+            if reservation.kind == ReservationKind::Preempts {
+                nodes.iter().for_each(|node| board.hosts.give_back(*node, ask.request));
+            }
+            let mut tasks = reservation.tasks(ask.group.together).min(ask.left);
+            while tasks > 0 && matches!(self.serve(board, &mut ask, &nodes), Served::Seated) {
+                tasks = tasks.saturating_sub(ask.group.together);
+                if !nodes.is_empty() {
+                    nodes.remove(nodes.iter().position(|node| Some(node) == ask.seats.last()).unwrap_or(0));
+                }
+            }
+            if tasks > 0 {
+                board.charge(&ask, tasks);
+                nodes.iter().for_each(|node| self.keep(board, *node, ask.request, reservation));
+                ask.left = 0;
+            }
+            board.begun.insert(ask.handle, ask);
+        }
     }
 
-    /// The sort key of a tenant. The tenant with the smallest key is served next.
-    fn standing(&self, tenant: usize) -> (Share, u64, usize, usize) {
-        let claim = &self.claims[tenant];
-        let share = Share::dominant(&claim.used, self.fit.total(), claim.weight);
-        (share, claim.grants, claim.rank, tenant)
+    fn keep(&mut self, board: &mut Board<'a>, node: Slot, request: &Resources, reservation: &Reservation) {
+        board.hosts.take(node, request);
+        if let Some(free_at) = reservation.free_at {
+            self.gaps.entry(node).or_insert((free_at, Resources::NONE)).1.add(request);
+        }
     }
 
-    /// Places the first task in the tenant's queue that fits on a node. Returns false if none fits.
-    fn serve(&mut self, tenant: usize, heads: &mut BTreeSet<((u8, u64), usize)>) -> bool {
-        while let Some(&(key, at)) = heads.first() {
-            let placed = match self.place(at) {
-                Ok(node) => {
-                    self.grants.push(Granted { tenant, key, node });
-                    true
-                }
-                Err(Stuck::Group) => {
-                    heads.pop_first();
-                    continue;
-                }
-                Err(Stuck::Ask) => {
-                    self.groups[at].head = None;
-                    false
-                }
+    /// Places the next task of a step, or its whole gang. The `reserved` nodes are tried first.
+    fn serve(&mut self, board: &mut Board<'a>, ask: &mut Ask<'a>, reserved: &[Slot]) -> Served {
+        let (together, before) = (ask.group.together, ask.seats.len());
+        if !self.grants.is_empty() && self.grants.len() + together as usize > self.max {
+            return Served::Enough;
+        }
+        if board.excess(ask).is_some() {
+            return Served::Stuck;
+        }
+        for _ in 0..together {
+            let Some(node) = self.node_for(board, ask, reserved) else {
+                board.unseat(ask, before);
+                return Served::Stuck;
             };
-            let queue = &mut self.groups[at];
-            if queue.head.is_none() {
-                heads.pop_first();
-                queue.head = queue.group.asks.next();
-                heads.extend(queue.head.map(|ask| (ask.key, at)));
-            }
-            if placed {
-                return true;
-            }
+            board.seat(ask, node);
         }
-        false
+        board.charge(ask, together);
+        self.grants.extend(ask.seats[before..].iter().map(|&node| Grant {
+            step: ask.handle,
+            node,
+            group: ask.group,
+        }));
+        Served::Seated
     }
 
-    /// Places one task of the ask at the head of a group.
-    fn place(&mut self, at: usize) -> Result<usize, Stuck> {
-        let queue = &mut self.groups[at];
-        let group = &queue.group;
-        let ask = queue.head.as_mut().expect("a group in the order of heads has one");
-        let class = &self.classes[group.class];
-        let claim = &mut self.claims[group.tenant];
-
-        let over = class
-            .request
-            .iter()
-            .any(|&(resource, amount)| claim.used[resource].saturating_add(amount) > claim.limit[resource]);
-        if over {
-            return Err(Stuck::Group);
-        }
-        let bound = ask.run.and_then(|run| self.pins.get(&run)).copied();
-        let node = self
-            .fit
-            .best(group.class, class, bound.unwrap_or(group.pin), &group.except)
-            .ok_or(if bound.is_some() { Stuck::Ask } else { Stuck::Group })?;
-
-        self.fit.take(node, class);
-        if let (Some(run), None) = (ask.run, bound) {
-            self.pins.insert(run, self.fit.host(node).shared.map_or(Pin::Node(node), Pin::Shared));
-        }
-        for &(resource, amount) in &class.request {
-            claim.used[resource] = claim.used[resource].saturating_add(amount);
-        }
-        claim.grants += 1;
-        ask.count -= 1;
-        if ask.count == 0 {
-            queue.head = None;
-        }
-        Ok(node)
+    fn node_for(&self, board: &mut Board<'a>, ask: &mut Ask<'a>, reserved: &[Slot]) -> Option<Slot> {
+        let suitable = board.suitable(ask);
+        let mut own: NodeSet = reserved.iter().copied().filter(|node| suitable.contains(*node)).collect();
+        board.hosts.keep_fitting(&mut own, ask.request);
+        let own = own.iter().next();
+        own.or_else(|| board.choose(ask, suitable)).or_else(|| self.gap_for(board, ask))
     }
+
+    /// Finds reserved room in which the task is over before the room is needed.
+    fn gap_for(&self, board: &mut Board<'a>, ask: &Ask<'a>) -> Option<Slot> {
+        let over_at = board.state.time() + ask.group.timeout?;
+        let suitable = board.suitable(ask);
+        let mut in_time =
+            self.gaps.iter().filter(|(node, (until, _))| over_at <= *until && suitable.contains(**node));
+        let found = in_time.find(|(node, (_, kept))| {
+            let idle = |resource| board.hosts.free(**node, resource) + i128::from(kept.get(resource));
+            ask.request.iter().all(|(resource, amount)| idle(resource) >= amount.into())
+        });
+        found.map(|(node, _)| *node)
+    }
+
+    /// Adds the steps that were passed, for the tenants that have none yet.
+    pub(super) fn note_passed(&self, board: &mut Board<'a>, passed: &mut Passed) {
+        let mut found = Passed::new();
+        for &(step, group, before) in self.stuck.iter().take_while(|(.., before)| *before < self.grants.len())
+        {
+            let has_enough = found.get(&group.tenant).is_some_and(|steps| steps.len() >= PASSED_MAX);
+            if !has_enough
+                && !passed.contains_key(&group.tenant)
+                && was_passed(board, step, group, &self.grants[before..])
+            {
+                found.entry(group.tenant).or_default().push(step);
+            }
+        }
+        passed.extend(found);
+    }
+}
+
+fn was_passed<'a>(board: &mut Board<'a>, step: StepHandle, group: &'a Group, later: &[Grant<'a>]) -> bool {
+    let ask = board.ask(step, group);
+    let suitable = board.suitable(&ask);
+    let mut later = later.iter().rev().take(GRANTS_LOOKED_AT);
+    let Some(excess) = board.excess(&ask) else {
+        return later.any(|grant| suitable.contains(grant.node) && board.is_large_enough(&ask, grant.node));
+    };
+    let resource = board.state.index().resources.get(excess.resource);
+    later.any(|grant| {
+        let request = &board.state.class(grant.group.class).resources;
+        board.ledger.is_within(grant.group.tenant, excess.owner)
+            && resource.is_none_or(|resource| request.get(*resource) > 0)
+    })
 }

@@ -1,26 +1,48 @@
 use std::cmp::Ordering;
 
-/// A weighted dominant share, as an exact fraction: the largest used / total of all resources, divided by the
-/// weight.
+use crate::id::ResourceHandle;
+use crate::resources::Resources;
+use crate::state::{Balance, Party, State};
+
+/// An exact fraction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Share {
     parts: u128,
     of: u128,
 }
 
+/// The weight of a party, in thousandths. A parent's own jobs have the weight 1.
+pub(super) fn weight_of(state: &State, party: Party) -> u64 {
+    match party {
+        Party::Tree(tenant) => state.tenant(tenant).weight_milli(),
+        Party::Own(_) => 1000,
+    }
+}
+
 impl Share {
-    /// Returns the share of a tenant that uses `used` of `total`. Resources with a total of zero do not
-    /// count.
-    pub(super) fn dominant(used: &[u64], total: &[u64], weight: u32) -> Share {
-        used.iter()
-            .zip(total)
-            .filter(|(_, total)| **total > 0)
-            .map(|(used, total)| Share {
-                parts: u128::from(*used),
-                of: u128::from(*total) * u128::from(weight),
-            })
-            .max()
-            .unwrap_or(Share { parts: 0, of: 1 })
+    pub(super) fn new(parts: u64, of: u64) -> Share {
+        Share { parts: parts.into(), of: of.into() }
+    }
+
+    /// The weighted dominant share (Ghodsi et al., Dominant Resource Fairness, NSDI 2011): the largest part that the
+    /// amounts are of any total, divided by the weight.
+    pub(super) fn dominant(
+        amounts: impl Iterator<Item = (ResourceHandle, u64)>,
+        total: &Resources,
+        weight: u64,
+    ) -> Share {
+        let parts = amounts.map(|(resource, amount)| Share::new(amount, total.get(resource)));
+        let largest = parts.filter(|part| part.of > 0).max().unwrap_or(Share::new(0, 1));
+        Share { of: largest.of * u128::from(weight), ..largest }
+    }
+
+    /// The dominant share of what is used above the guarantee.
+    pub(super) fn borrowed(balance: &Balance, total: &Resources, weight: u64) -> Share {
+        Share::dominant(
+            balance.used.iter().map(|(resource, _)| (resource, balance.borrowed(resource))),
+            total,
+            weight,
+        )
     }
 }
 
@@ -79,21 +101,14 @@ mod tests {
             let (a, b, c, d) = (u128::from(a), u128::from(b), u128::from(c), u128::from(d));
             prop_assert_eq!(compare_large((a, b), (c, d)), (a * d).cmp(&(c * b)));
         }
-
-        #[test]
-        fn a_larger_weight_makes_a_smaller_share(used in 1u64.., total in 1u64.., weight in 1u32..u32::MAX) {
-            let light = Share::dominant(&[used], &[total], weight);
-            let heavy = Share::dominant(&[used], &[total], weight + 1);
-            prop_assert!(heavy < light);
-        }
     }
 
     #[test]
-    fn the_dominant_resource_decides() {
-        let share = |used: [u64; 2], weight| Share::dominant(&used, &[100, 50], weight);
-        assert!(share([10, 4], 1) > share([9, 4], 1));
-        assert_eq!(share([10, 4], 1), share([1, 5], 1));
-        assert_eq!(share([10, 4], 2), share([5, 1], 1));
-        assert_eq!(Share::dominant(&[7], &[0], 1), Share::dominant(&[0], &[9], 1));
+    fn d1_the_borrowed_share_is_that_of_the_dominant_resource() {
+        let amounts = |cpu, gpu| Resources::from_iter([(ResourceHandle(0), cpu), (ResourceHandle(1), gpu)]);
+        for (used, per_mille) in [(amounts(3, 7), 200), (amounts(3, 3), 100), (amounts(1, 2), 0)] {
+            let balance = Balance { guarantee: amounts(2, 5), used, running: 1 };
+            assert_eq!(Share::borrowed(&balance, &amounts(10, 10), 1), Share::new(per_mille, 1000));
+        }
     }
 }

@@ -8,15 +8,15 @@ use crate::id::{
 };
 use crate::job_spec::After;
 use crate::model::{
-    Attempt, Files, Node, NodeState, NoticeState, RequestClass, Run, RunState, RunWait, Step, StepState,
-    TaskState,
+    Attempt, AttemptState, Files, Node, NodeState, NoticeState, RequestClass, Run, RunState, RunWait, Step,
+    StepState, TaskState,
 };
 use crate::resources::Resources;
-use crate::state::{Details, End, History, Tables};
+use crate::state::{Details, End, History, Ledger, Tables};
 use crate::table::HandleSet;
 use crate::time::Timestamp;
 
-/// What a tenant or a node without an entry uses.
+/// What a node without an entry uses.
 static NOTHING: Resources = Resources::NONE;
 
 /// Everything that is derived from the tables, so that nothing has to be searched for. It is never
@@ -72,7 +72,9 @@ pub struct Index {
     /// Open steps by the handle of their first task.
     pub open_steps: OrdMap<TaskHandle, StepHandle>,
     /// What live attempts use, by tenant.
-    pub used_by_tenant: OrdMap<TenantHandle, Resources>,
+    pub ledger: Ledger,
+    /// Live attempts that were told to stop.
+    pub stopping: OrdSet<AttemptHandle>,
     /// Live attempts and what they use, by node. The attempts of one node often change together, so they
     /// share what a change has to copy.
     pub on_node: OrdMap<NodeHandle, Arc<OnNode>>,
@@ -98,7 +100,7 @@ pub struct QueueKey {
 impl Index {
     pub(super) fn of(tables: &Tables) -> Index {
         let mut index = Index::default();
-        for (handle, tenant) in tables.tenants.iter() {
+        for (handle, tenant) in tables.tenants.iter().filter(|(_, tenant)| !tenant.deleted) {
             index.tenants.insert(tenant.name.clone(), *handle);
         }
         for (handle, job) in tables.jobs.iter().filter(|(_, job)| !job.deleted) {
@@ -115,6 +117,7 @@ impl Index {
         for (handle, name) in tables.resources.iter() {
             index.resources.insert(name.clone(), *handle);
         }
+        index.ledger = Ledger::unused(tables, &index.resources);
         for (handle, class) in tables.classes.iter() {
             index.classes.insert(class.clone(), *handle);
         }
@@ -224,8 +227,9 @@ impl Index {
         tenant: TenantHandle,
     ) {
         let class = tables.classes.get(&attempt.class).expect("an attempt's class exists");
-        if !class.resources.is_empty() {
-            self.used_by_tenant.entry(tenant).or_default().add(&class.resources);
+        self.ledger.take(tenant, &class.resources, 1);
+        if let AttemptState::Stopping(_) = attempt.state {
+            self.stopping.insert(handle);
         }
         let on_node = Arc::make_mut(self.on_node.entry(attempt.node).or_default());
         on_node.attempts.insert(handle);
@@ -248,12 +252,17 @@ impl Index {
         if on_node.attempts.is_empty() {
             self.on_node.remove(&attempt.node);
         }
-        if !class.resources.is_empty() {
-            let used = self.used_by_tenant.get_mut(&tenant).expect("what is given back was taken before");
-            used.sub(&class.resources);
-            if used.is_empty() {
-                self.used_by_tenant.remove(&tenant);
-            }
+        self.ledger.give_back(tenant, &class.resources, 1);
+        if let AttemptState::Stopping(_) = attempt.state {
+            self.stopping.remove(&handle);
+        }
+    }
+
+    /// Derives the ledger again, because parents or terms have changed.
+    pub(crate) fn rebuild_ledger(&mut self, tables: &Tables) {
+        let before = std::mem::replace(&mut self.ledger, Ledger::unused(tables, &self.resources));
+        for (tenant, account) in before.accounts().filter(|(_, account)| account.own.running > 0) {
+            self.ledger.take(tenant, &account.own.used, account.own.running);
         }
     }
 
@@ -371,9 +380,9 @@ impl Index {
         self.notices.range(first..=last).map(|(_, notice)| *notice)
     }
 
-    /// What the live attempts of a tenant use.
+    /// What the live attempts of a tenant and of those below it use.
     pub fn used_by(&self, tenant: TenantHandle) -> &Resources {
-        self.used_by_tenant.get(&tenant).unwrap_or(&NOTHING)
+        &self.ledger.account(tenant).tree.used
     }
 
     /// What the live attempts on a node use.
@@ -387,7 +396,7 @@ impl Index {
     }
 }
 
-fn queue_key(tables: &Tables, handle: StepHandle, step: &Step) -> QueueKey {
+pub(super) fn queue_key(tables: &Tables, handle: StepHandle, step: &Step) -> QueueKey {
     let run = tables.runs.get(step.run).expect("a step's run exists");
     let tenant = tables.jobs.get(run.job).expect("a run's job exists").tenant;
     let priority = tables.specs.get(run.spec).expect("a run's spec exists").spec.priority;

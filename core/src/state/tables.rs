@@ -9,9 +9,9 @@ use crate::id::{
 };
 use crate::job_spec::JobSpec;
 use crate::model::{
-    Attempt, Backfill, DeedRecord, DoneTask, Job, Machine, Node, Notice, Outcome, Outputs, Pool, Progress,
-    Published, Removed, RequestClass, Run, RunSummary, Secret, SpecRecord, Step, Task, Tenant, Timer, Token,
-    Upload, Usage, Volume,
+    Attempt, Backfill, DeedRecord, DoneTask, Job, Machine, Node, Notice, Outcome, Outputs, Pool, Preemption,
+    Progress, Published, Removed, RequestClass, Reservation, Run, RunSummary, Secret, SpecRecord, Step, Task,
+    Tenant, TenantDay, Timer, Token, Upload, Usage, Volume,
 };
 use crate::reply::Reply;
 use crate::state::header::{Header, STOP_AFTER_S};
@@ -135,6 +135,11 @@ tables! {
     18: removed: ColdTable<JournalId, Removed>,
     /// Which of the jobs that a job follows have succeeded for an instant, with one bit for each.
     19: joins: ColdTable<(JobHandle, Timestamp), u64>,
+    20: reservations: ColdTable<StepHandle, Reservation>,
+    /// Attempts that were stopped for other tenants.
+    21: preemptions: ColdTable<AttemptHandle, Preemption>,
+    /// By the number of the day since 1970.
+    22: tenant_days: ColdTable<(u64, TenantHandle), TenantDay>,
     /// What people are to be told, and what they were told last.
     30: notices: ColdTable<NoticeHandle, Arc<Notice>>,
     40: backfills: ColdTable<u64, Backfill>,

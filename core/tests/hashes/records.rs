@@ -363,6 +363,8 @@ fn outputs() -> Outputs {
 
 pub(crate) fn a_tenant() -> Tenant {
     Tenant {
+        terms: Default::default(),
+        deleted: false,
         name: "acme".into(),
         parent: Some(TenantHandle(1)),
         weight: 2,

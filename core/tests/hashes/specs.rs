@@ -150,6 +150,7 @@ fn a_task(name: &str) -> TaskSpec {
         container: Container::default(),
         files: Vec::new(),
         one_per_node: false,
+        placing: Default::default(),
         cpu_max: None,
         disk_max: None,
         rights: Rights::default(),

@@ -74,7 +74,7 @@ impl Query {
                 [part] if part.starts_with("until:") => query.time_ms.end = time(part, now_ms)?,
                 [part] if printed_name(part).is_some() => {
                     for (field, value) in printed_name(part).into_iter().flatten() {
-                        query.require(field, value);
+                        query.require(field, [value]);
                     }
                 }
                 _ => query.clauses.push(clause(choice)?),

@@ -8,7 +8,10 @@ use super::{Choice, Error, Fault};
 use crate::v1;
 
 /// Converts a list of channels, and checks it. `field` is the name of the list in errors.
-pub(super) fn from_proto(list: Vec<v1::Notify>, field: &str) -> Result<Vec<Notify>, Error> {
+///
+/// # Errors
+/// When a channel or an occasion is not legal, or is there twice.
+pub fn from_proto(list: Vec<v1::Notify>, field: &str) -> Result<Vec<Notify>, Error> {
     within(list.len() as u64, 0, CHANNELS_MAX as u64, field)?;
     let list = each(list, field, one)?;
     for (place, notify) in list.iter().enumerate() {

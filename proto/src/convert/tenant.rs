@@ -1,24 +1,38 @@
 //! Conversions of a tenant as an operator wants it.
 
-use berth_core::command::TenantSpec;
+use std::collections::BTreeSet;
+
+use berth_core::command::{TenantInTree, TenantSpec};
+use berth_core::model::Terms;
 use berth_core::name::Named;
+use berth_core::resources::{MEMORY, NamedResources};
 
 use super::facts::resources_from_proto;
-use super::field::{name, within};
-use super::{Error, notify};
+use super::field::{each, name, narrow, required, within};
+use super::{Error, Fault, notify};
 use crate::v1;
+
+/// The most tenants of one request.
+const TENANTS_MAX: u64 = 2_000;
+/// The largest amount: 10^12 things in thousandths, and 1,000 petabytes of memory.
+const AMOUNT_MAX: u64 = 10u64.pow(15);
+const MEMORY_MAX: u64 = 10u64.pow(18);
 
 /// Converts a message to a tenant, and checks it.
 ///
 /// # Errors
 /// When the name of the tenant or of a resource is not legal, or when the weight is 0.
 pub fn from_proto(tenant: v1::TenantSpec) -> Result<TenantSpec, Error> {
+    spec_from_proto(tenant, 1)
+}
+
+fn spec_from_proto(tenant: v1::TenantSpec, weight_min: u64) -> Result<TenantSpec, Error> {
     name(&tenant.name, Named::Ours, "name")?;
-    within(u64::from(tenant.weight), 1, u64::from(u32::MAX), "weight")?;
+    within(u64::from(tenant.weight), weight_min, u64::from(u32::MAX), "weight")?;
     Ok(TenantSpec {
         name: tenant.name,
         weight: tenant.weight,
-        limit: resources_from_proto(tenant.limit, "limit")?,
+        limit: amounts(tenant.limit, "limit")?,
         notify: notify::from_proto(tenant.notify, "notify")?,
     })
 }
@@ -29,5 +43,84 @@ pub fn to_proto(tenant: &TenantSpec) -> v1::TenantSpec {
         weight: tenant.weight,
         limit: tenant.limit.clone(),
         notify: notify::to_proto(&tenant.notify),
+    }
+}
+
+/// Converts the tenants of one request, and checks them.
+///
+/// # Errors
+/// As [`from_proto`]; also when an amount is too large, or a name is there twice.
+pub fn all_from_proto(tenants: Vec<v1::TenantInTree>) -> Result<Vec<TenantInTree>, Error> {
+    within(tenants.len() as u64, 1, TENANTS_MAX, "tenants")?;
+    let (tenants, mut seen) = (each(tenants, "tenants", in_tree_from_proto)?, BTreeSet::new());
+    match tenants.iter().position(|tenant| !seen.insert(&tenant.spec.name)) {
+        Some(at) => {
+            Err(Error::at("name", Fault::Twice(tenants[at].spec.name.clone())).element(at).inside("tenants"))
+        }
+        None => Ok(tenants),
+    }
+}
+
+fn in_tree_from_proto(tenant: v1::TenantInTree) -> Result<TenantInTree, Error> {
+    if !tenant.parent.is_empty() {
+        name(&tenant.parent, Named::Ours, "parent")?;
+    }
+    let terms = terms_from_proto(tenant.terms.unwrap_or_default())?;
+    let spec = spec_from_proto(required(tenant.spec, "spec")?, (terms.weight_thousandths == 0).into())?;
+    Ok(TenantInTree { spec, parent: tenant.parent, terms })
+}
+
+/// The settings of a tenant that a server has described.
+///
+/// # Errors
+/// When its terms or its channels are not legal.
+pub fn of_view(view: v1::TenantView) -> Result<TenantInTree, Error> {
+    let spec = TenantSpec {
+        name: view.name,
+        weight: view.weight,
+        limit: view.limit,
+        notify: notify::from_proto(view.notify, "notify")?,
+    };
+    Ok(TenantInTree { spec, parent: view.parent, terms: terms_from_proto(view.terms.unwrap_or_default())? })
+}
+
+fn terms_from_proto(terms: v1::TenantTerms) -> Result<Terms, Error> {
+    within(terms.submissions_per_second.unwrap_or(1).into(), 1, u32::MAX.into(), "submissions_per_second")?;
+    Ok(Terms {
+        guarantee: amounts(terms.guarantee, "guarantee")?,
+        borrowing_limit: amounts(terms.borrowing_limit, "borrowing_limit")?,
+        lending_limit: amounts(terms.lending_limit, "lending_limit")?,
+        running_max: terms.max_running,
+        queued_max: terms.max_queued,
+        submissions_per_second: terms.submissions_per_second,
+        weight_thousandths: narrow(terms.weight_thousandths, 999, "weight_thousandths")?,
+    })
+}
+
+fn amounts(amounts: NamedResources, field: &str) -> Result<NamedResources, Error> {
+    let amounts = resources_from_proto(amounts, field)?;
+    for (name, amount) in &amounts {
+        within(*amount, 0, if name == MEMORY { MEMORY_MAX } else { AMOUNT_MAX }, &format!("{field}.{name}"))?;
+    }
+    Ok(amounts)
+}
+
+pub fn in_tree_to_proto(tenant: &TenantInTree) -> v1::TenantInTree {
+    v1::TenantInTree {
+        spec: Some(to_proto(&tenant.spec)),
+        parent: tenant.parent.clone(),
+        terms: Some(terms_to_proto(&tenant.terms)),
+    }
+}
+
+pub fn terms_to_proto(terms: &Terms) -> v1::TenantTerms {
+    v1::TenantTerms {
+        guarantee: terms.guarantee.clone(),
+        borrowing_limit: terms.borrowing_limit.clone(),
+        lending_limit: terms.lending_limit.clone(),
+        max_running: terms.running_max,
+        max_queued: terms.queued_max,
+        submissions_per_second: terms.submissions_per_second,
+        weight_thousandths: terms.weight_thousandths,
     }
 }

@@ -162,6 +162,13 @@ fn task(place: u16) -> impl Strategy<Value = TaskSpec> {
                 container,
                 files: files(place, in_container),
                 one_per_node: place == 1,
+                placing: berth_core::job_spec::Placing {
+                    gang: (place == 2).then_some(Millis(90_000)),
+                    spread: (place == 1).then(|| berth_core::job_spec::Spread {
+                        over: "dc".into(),
+                        shares: [("a b".into(), 7)].into(),
+                    }),
+                },
                 cpu_max: (place == 2).then_some(1_500),
                 disk_max: (place == 2).then_some(1 << 30),
                 rights: match place {

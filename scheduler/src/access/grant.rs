@@ -43,7 +43,9 @@ pub fn authorize(caller: &Caller, action: Action, resource: Resource<'_>) -> Res
             return Err(Denied::Tenant { subject: subject(), tenant: tenant.to_owned() });
         }
         (Scope::Everything, Resource::Cluster) => Scope::Everything,
-        (Scope::Tenant(_), Resource::Cluster) => return Err(Denied::Cluster { subject: subject() }),
+        (Scope::Tenant(_) | Scope::Tree(..), Resource::Cluster) => {
+            return Err(Denied::Cluster { subject: subject() });
+        }
     };
     Ok(Grant { caller: caller.clone(), action, scope })
 }

@@ -93,6 +93,11 @@ impl<S> Admitted<'_, S> {
         }
     }
 
+    /// All tenants that the caller sees, whichever the request names.
+    pub(super) fn whole_scope(&self) -> &Scope {
+        &self.grant.caller().scope
+    }
+
     /// The tenants that the answer may include.
     pub(super) fn scope(&self) -> &Scope {
         self.grant.scope()
@@ -105,15 +110,20 @@ impl<S: AsRef<Log>> Admitted<'_, S> {
         self.behind.as_ref().read_within(self.bounds, stale_ok).await.map_err(|error| failed(&error))
     }
 
-    /// Ends when the caller's token has been revoked or has expired. Answers that go on for long end with it.
+    /// Ends when the caller's token has been revoked or has expired, or no longer sees a tenant. Answers that go on for
+    /// long end with it.
     pub(super) fn revoked(&self) -> BoxFuture<'static, ()> {
         let (log, token) = (self.behind.as_ref().clone(), self.grant.caller().token);
+        let granted = self.scope().clone();
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let is_valid = || {
                 let (view, now) = (log.latest(), log.time().time);
                 let token = view.state.tables().tokens.get(&token);
-                token.is_some_and(|token| token.expires.is_none_or(|at| at > now))
+                let scope = token
+                    .filter(|token| token.expires.is_none_or(|at| at > now))
+                    .map(|token| Scope::of(&view.state, token.tenant));
+                scope.is_some_and(|scope| granted.names().all(|name| scope.sees(name)))
             };
             while is_valid() {
                 tokio::time::sleep(LOOK_AT_TOKENS_EVERY).await;

@@ -13,7 +13,7 @@ use berth_proto::v1::{self, ErrorCode};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{Api, backfill, failed, invalid, job_list, key, render, unknown};
+use super::{Api, backfill, failed, invalid, job_list, key, render, spec_text, unknown};
 use crate::access::{Resource, Scope};
 use crate::{admission, courier};
 
@@ -82,7 +82,7 @@ impl Jobs for Api {
 
     async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
         let (_, request) = self.gate.admit(request, |_| Resource::Visible)?;
-        self.parser.parse(request).await.map(Response::new)
+        spec_text::parse(&self.parsing, request).await.map(Response::new)
     }
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {
@@ -199,9 +199,9 @@ impl Jobs for Api {
     }
 }
 
-/// The job with this name. `scope` must be a single tenant.
+/// The job with this name. It is of the top tenant of `scope`.
 pub(super) fn job_named(state: &State, scope: &Scope, job: &str) -> Result<JobHandle, Status> {
-    let Scope::Tenant(tenant) = scope else {
+    let (Scope::Tenant(tenant) | Scope::Tree(tenant, _)) = scope else {
         return Err(invalid("tenant", "is needed with the name of a job"));
     };
     let owner = state
@@ -214,7 +214,7 @@ pub(super) fn job_named(state: &State, scope: &Scope, job: &str) -> Result<JobHa
 
 /// The latest job of this name that was deleted and of which runs are left.
 pub(super) fn deleted_job(state: &State, scope: &Scope, job: &str) -> Option<JobHandle> {
-    let Scope::Tenant(tenant) = scope else { return None };
+    let (Scope::Tenant(tenant) | Scope::Tree(tenant, _)) = scope else { return None };
     let owner = state.tenant_named(tenant)?;
     let jobs = state.tables().jobs.iter().filter(|(_, known)| known.deleted && known.tenant == owner);
     jobs.filter(|(_, known)| known.name == job).map(|(handle, _)| handle).max()

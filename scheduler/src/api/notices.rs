@@ -81,7 +81,7 @@ impl Notices for Api {
         check_channel(&request.channel, "channel").map_err(|error| failed(&of_invalid(&error)))?;
         let tenant = match admitted.scope() {
             Scope::Everything => String::new(),
-            Scope::Tenant(own) => own.clone(),
+            Scope::Tenant(own) | Scope::Tree(own, _) => own.clone(),
         };
         match admitted.write(key, Command::TestChannel { channel: request.channel, tenant }).await? {
             (_, Reply::Posted { notice }) => Ok(Response::new(v1::TestChannelReply { id: notice.into() })),

@@ -8,6 +8,7 @@ mod pool;
 mod run;
 mod task;
 mod tenant;
+mod why;
 
 pub(super) use event::run_event;
 pub(super) use job::{backfills, job, next_instants, outcomes};
@@ -16,7 +17,8 @@ pub(super) use notice::notice;
 pub(super) use pool::{machines, pools};
 pub(super) use run::{found_run, run, run_with_steps, step, summary};
 pub(super) use task::task;
-pub(super) use tenant::tenant;
+pub(super) use tenant::{tenant, tenant_usage};
+pub(super) use why::{plan, why};
 
 use berth_core::resources::Resources;
 use berth_core::state::State;

@@ -34,10 +34,9 @@ impl Search for Api {
         let Parts { log, task_logs, .. } = admitted.behind;
         let query = Query::parse(&request.query, log.time().time.0);
         let mut query = query.map_err(|error| unknown(ErrorCode::Invalid, error.to_string()))?;
-        let mut lane = "";
-        if let Scope::Tenant(tenant) = admitted.scope() {
-            query.require(Field::Tenant, tenant);
-            lane = tenant;
+        let lane = admitted.scope().names().next().unwrap_or_default();
+        if *admitted.scope() != Scope::Everything {
+            query.require(Field::Tenant, admitted.scope().names());
         }
         if !admitted.may(Action::Manage) {
             query.exclude(Field::Kind, Kind::Audit.word());

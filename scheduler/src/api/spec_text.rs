@@ -1,39 +1,21 @@
 //! Reads the text of a spec for clients in other languages, so that there is one parser (`docs/adr/0037`).
 
-use std::sync::Arc;
-
 use berth_proto::convert::job_spec;
-use berth_proto::v1::{self, ErrorCode};
+use berth_proto::v1::{self};
 use berth_spec::{Diagnostic, Severity};
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::{invalid, unknown};
+use super::invalid;
+use super::lane::Lane;
 
 /// The report repeats the name for each mistake.
 const NAME_BYTES_MAX: usize = 4_096;
 
-/// Reads one text at a time, because the largest ones take much memory. Other requests wait until their callers give up.
-#[derive(Debug)]
-pub(super) struct Parser(Arc<Semaphore>);
-
-impl Parser {
-    pub(super) fn new() -> Parser {
-        Parser(Arc::new(Semaphore::new(1)))
+pub(super) async fn parse(lane: &Lane, request: v1::ParseRequest) -> Result<v1::ParseReply, Status> {
+    if request.name.len() > NAME_BYTES_MAX {
+        return Err(invalid("name", "is too long: write at most 4,096 bytes"));
     }
-
-    pub(super) async fn parse(&self, request: v1::ParseRequest) -> Result<v1::ParseReply, Status> {
-        if request.name.len() > NAME_BYTES_MAX {
-            return Err(invalid("name", "is too long: write at most 4,096 bytes"));
-        }
-        let turn = Arc::clone(&self.0).acquire_owned().await;
-        let parsed = spawn_blocking(move || {
-            let _turn = turn;
-            reply(request)
-        });
-        parsed.await.map_err(|error| unknown(ErrorCode::Internal, error.to_string()))
-    }
+    lane.run(move || reply(request)).await
 }
 
 fn reply(request: v1::ParseRequest) -> v1::ParseReply {

@@ -1,5 +1,6 @@
 use berth_core::command::Command;
 use berth_core::id::TenantHandle;
+use berth_core::metering::{self, DAYS_KEPT};
 use berth_core::model::Files;
 use berth_proto::convert::status::of_invalid;
 use berth_proto::convert::tenant;
@@ -22,6 +23,50 @@ impl Tenants for Api {
         let spec = tenant::from_proto(spec).map_err(|error| failed(&of_invalid(&error)))?;
         let (index, _) = admitted.write(key, Command::ApplyTenant(spec)).await?;
         Ok(Response::new(v1::ApplyTenantReply { index }))
+    }
+
+    async fn apply_all(
+        &self,
+        request: Request<v1::ApplyTenantsRequest>,
+    ) -> Result<Response<v1::ApplyTenantReply>, Status> {
+        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let tenants = tenant::all_from_proto(request.tenants).map_err(|error| failed(&of_invalid(&error)))?;
+        let (index, _) = admitted
+            .write(key(&request.key)?, Command::ApplyTenants { tenants, force: request.force })
+            .await?;
+        Ok(Response::new(v1::ApplyTenantReply { index }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteTenantRequest>,
+    ) -> Result<Response<v1::DeleteTenantReply>, Status> {
+        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (index, _) =
+            admitted.write(key(&request.key)?, Command::DeleteTenant { name: request.name }).await?;
+        Ok(Response::new(v1::DeleteTenantReply { index }))
+    }
+
+    async fn usage(
+        &self,
+        request: Request<v1::TenantUsageRequest>,
+    ) -> Result<Response<v1::TenantUsageReply>, Status> {
+        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let days = match request.days.into() {
+            0 => 7,
+            days @ 1..=DAYS_KEPT => days,
+            _ => return Err(invalid("days", "is too large: the servers keep 35 days")),
+        };
+        let view = admitted.read(request.stale_ok).await?;
+        if !request.tenant.is_empty() && view.state.tenant_named(&request.tenant).is_none() {
+            return Err(unknown(ErrorCode::UnknownTenant, format!("no tenant `{}`", request.tenant)));
+        }
+        let (mut sums, since) = metering::sums(&view.state, days, admitted.behind.log.time().time);
+        let seen = view.state.index().tenants.iter().filter(|(name, _)| admitted.scope().sees(name));
+        let tenants = seen.map(|(_, tenant)| {
+            render::tenant_usage(&view.state, *tenant, &sums.remove(tenant).unwrap_or_default())
+        });
+        Ok(Response::new(v1::TenantUsageReply { tenants: tenants.collect(), since_ms: since.0 }))
     }
 
     async fn get(

@@ -54,11 +54,7 @@ impl Tokens for Api {
         let view = admitted.read(request.stale_ok).await?;
         let tokens = view.state.tables().tokens.iter().filter_map(|(_, token)| {
             let tenant = token.tenant.map(|tenant| view.state.tenant(tenant).name.clone());
-            let is_seen = match (admitted.scope(), &tenant) {
-                (Scope::Everything, _) => true,
-                (Scope::Tenant(own), Some(tenant)) => own == tenant,
-                (Scope::Tenant(_), None) => false,
-            };
+            let is_seen = admitted.scope().sees(tenant.as_deref().unwrap_or_default());
             is_seen.then(|| v1::TokenView {
                 tenant: tenant.unwrap_or_default(),
                 name: token.name.clone(),
@@ -90,7 +86,7 @@ impl Tokens for Api {
         let (admitted, _) = self.gate.admit(request, |_| Resource::Visible)?;
         let tenant = match admitted.scope() {
             Scope::Everything => String::new(),
-            Scope::Tenant(tenant) => tenant.clone(),
+            Scope::Tenant(tenant) | Scope::Tree(tenant, _) => tenant.clone(),
         };
         let (subject, role) = (admitted.subject().to_owned(), admitted.role().to_proto());
         let servers = admitted.behind.addresses().await;

@@ -126,7 +126,9 @@ impl Admitted<'_, Parts> {
         must_lead(&self.behind.log).await?;
         let view = self.read(false).await?;
         let scope = match self.scope() {
-            Scope::Everything if !task.tenant.is_empty() => &Scope::Tenant(task.tenant.clone()),
+            scope if !task.tenant.is_empty() && scope.sees(&task.tenant) => {
+                &Scope::Tenant(task.tenant.clone())
+            }
             scope => scope,
         };
         let source = find(&view.state, &task, scope)?;

@@ -177,9 +177,7 @@ fn of_token(state: &State, token: &Token, now: Timestamp) -> Result<Caller, Stra
     }
     Ok(Caller {
         subject: state.token_name(token.tenant, &token.name),
-        scope: token
-            .tenant
-            .map_or(Scope::Everything, |tenant| Scope::Tenant(state.tenant(tenant).name.clone())),
+        scope: Scope::of(state, token.tenant),
         role: token.role,
         certificate: None,
         stranger: false,

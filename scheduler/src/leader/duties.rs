@@ -20,6 +20,8 @@ use crate::publish::{Past, View};
 const PAUSE: Millis = Millis(50);
 /// How long a duty pauses after a proposal that can never succeed in this form.
 const LONG_PAUSE: Millis = Millis::from_secs(10);
+/// The time between two reviews of reservations and preemptions.
+const REVIEW_EVERY: Millis = Millis(500);
 
 macro_rules! duties {
     ($($duty:ident),+ $(,)?) => {
@@ -59,6 +61,7 @@ pub(super) struct Duties {
     nothing_fits: bool,
     /// The most placements in one pass. Halved after a pass that did not fit into an entry.
     placements_max: usize,
+    next_review: Millis,
     /// The index of the last hash that was proposed.
     hash_checked: u64,
     /// The node that is being declared lost.
@@ -80,6 +83,7 @@ impl Duties {
             turns: [Turn::Free; DUTIES.len()],
             nothing_fits: false,
             placements_max: TRANSITIONS_MAX,
+            next_review: Millis(now.steady.0 + REVIEW_EVERY.0),
             hash_checked: view.applied.index,
             losing: None,
             giving_up: None,
@@ -182,7 +186,7 @@ impl Duties {
             {
                 None
             }
-            Duty::Place => self.place(view),
+            Duty::Place => self.review(view, now).or_else(|| self.place(view)),
             Duty::Fire => self.fire(view, now),
             // The state's time may be ahead of `now`, if a former leader's clock was. What is due by the
             // state's time must still go on.
@@ -229,11 +233,22 @@ impl Duties {
         Some(command)
     }
 
+    /// It shares the duty of passes, so that each sees what the other has decided.
+    fn review(&mut self, view: &View, now: Now) -> Option<Command> {
+        if now.steady < self.next_review {
+            return None;
+        }
+        self.next_review = Millis(now.steady.0 + REVIEW_EVERY.0);
+        let changes = self.planner.review(&view.state, now.time);
+        self.nothing_fits &= changes.is_empty();
+        (!changes.is_empty()).then_some(Command::Reserve(changes))
+    }
+
     fn place(&mut self, view: &View) -> Option<Command> {
         if self.nothing_fits {
             return None;
         }
-        let placements = self.planner.pass(&view.state, self.placements_max);
+        let placements = self.planner.pass(&view.state, self.placements_max.min(self.planner.pass_size()));
         self.nothing_fits = placements.is_empty();
         (!placements.is_empty()).then_some(Command::Place(placements))
     }

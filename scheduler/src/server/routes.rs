@@ -15,6 +15,7 @@ use berth_proto::v1::nodes_server::NodesServer;
 use berth_proto::v1::notices_server::NoticesServer;
 use berth_proto::v1::operator_server::OperatorServer;
 use berth_proto::v1::packs_server::PacksServer;
+use berth_proto::v1::placement_server::PlacementServer;
 use berth_proto::v1::pools_server::PoolsServer;
 use berth_proto::v1::recovery_server::RecoveryServer;
 use berth_proto::v1::runs_server::RunsServer;
@@ -71,6 +72,7 @@ pub(super) fn routes(
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
         .add_service(NoticesServer::from_arc(Arc::clone(&api)))
         .add_service(NodesServer::from_arc(Arc::clone(&api)))
+        .add_service(PlacementServer::from_arc(Arc::clone(&api)))
         .add_service(PoolsServer::from_arc(Arc::clone(&api)))
         .add_service(LogsServer::from_arc(Arc::clone(&api)))
         .add_service(PacksServer::from_arc(Arc::clone(&api)))

@@ -1,6 +1,6 @@
 //! Checks between the fields of one task.
 
-use berth_core::job_spec::{ExecutorKind, TaskFile, Trigger};
+use berth_core::job_spec::{ExecutorKind, GANG_MAX, TaskFile, Trigger};
 use berth_core::template::Variable;
 
 use crate::code::Code;
@@ -21,6 +21,7 @@ pub(super) fn check(task: &At<TaskFields>, reader: &mut Reader<'_>) {
     }
     fits_executor(&task.value, reader);
     values(&task.value, reader);
+    gang(&task.value, reader);
     if let Some(retry) = task.value.retry.value() {
         backoff(retry, reader);
     }
@@ -37,6 +38,29 @@ fn when(task: &TaskFields, reader: &mut Reader<'_>) {
         let message = format!("{} has `when`, but comes after no task", called(task));
         let found = when.mistake(Code::IllegalValue, message);
         reader.note(found.help("name the tasks before it: `after: [NAME]`"));
+    }
+}
+
+fn gang(task: &TaskFields, reader: &mut Reader<'_>) {
+    let size = match task.count.value() {
+        Some(CountShape::Fixed(count)) => *count as usize,
+        Some(CountShape::Each(values)) => values.len(),
+        Some(CountShape::LengthOf { .. }) | None => 1,
+    };
+    match (task.gang.good().filter(|gang| gang.value.0), task.gang_timeout.good()) {
+        (Some(gang), _) if size > GANG_MAX as usize => {
+            let found = gang.mistake(
+                Code::IllegalValue,
+                format!("a gang has at most {GANG_MAX} tasks, and `count` gives {size}"),
+            );
+            reader.note(found.help("make fewer tasks, each with more resources"));
+        }
+        (None, Some(timeout)) if !matches!(task.gang, Slot::Bad) => {
+            let found = timeout
+                .mistake(Code::IllegalValue, format!("{} has `gang_timeout`, but is no gang", called(task)));
+            reader.note(found.help("add `gang: true`"));
+        }
+        _ => {}
     }
 }
 

@@ -14,10 +14,11 @@ use crate::shape::file::FileMap;
 use crate::shape::number::{Factor, IntIn};
 use crate::shape::one_or_more::OneOrMore;
 use crate::shape::remote::RemoteShape;
+use crate::shape::spread::{Attribute, Shares};
 use crate::shape::text::{FreeText, Name};
 use crate::shape::volume::VolumeList;
 use crate::shape::wait::WaitShape;
-use crate::shape::word::{DistinctWord, NetworkWord, TriggerWord};
+use crate::shape::word::{DistinctWord, Flag, NetworkWord, TriggerWord};
 
 /// How long a wait may be.
 pub(crate) type Wait = DurationIn<1, { 7 * DAY }>;
@@ -87,7 +88,14 @@ object! {
         optional files: FileMap, aka "file", aka "templates", aka "template", aka "artifacts", aka "artifact",
             aka "configs";
         /// `node`: no node runs two tasks of the array at a time.
-        optional distinct: DistinctWord, aka "spread", aka "distinct_hosts", aka "anti_affinity";
+        optional distinct: DistinctWord, aka "distinct_hosts", aka "anti_affinity";
+        /// Divides the running tasks of the array among the values of an attribute of nodes, as far as there is room:
+        /// `{ over: rack }`, or `{ over: dc, shares: { dc1: 70, dc2: 30 } }`.
+        optional spread: SpreadFields, aka "topologyspreadconstraints";
+        /// `true`: all tasks of the array get their nodes at once, or none does. It has at most 1,000 tasks.
+        optional gang: Flag, aka "coscheduling", aka "all_at_once";
+        /// How long a gang waits for room before it fails; `1h` without it.
+        optional gang_timeout: Timeout;
         /// What it may do beyond the usual. Only nodes whose policy allows that take it.
         optional rights: RightsFields = "{}", aka "security", aka "securitycontext", aka "privileges",
             aka "capabilities", aka "privileged", aka "user";
@@ -96,6 +104,17 @@ object! {
         /// What must be true when it has ended, or it counts as failed for all that come after it. A task of its own looks:
         /// `NAME-check`.
         optional postconditions: WaitShape, aka "postcondition", aka "post", aka "ensures";
+    }
+}
+
+object! {
+    /// How the tasks of an array are divided among nodes.
+    SpreadFields, "spread" {
+        /// An attribute of nodes, as in `constraints`.
+        required over: Attribute, aka "attribute", aka "by", aka "topologykey";
+        /// A number for each value of the attribute. Nodes with other values come last. Without it, all values have the same
+        /// share.
+        optional shares: Shares, aka "targets", aka "target", aka "percent", aka "weights";
     }
 }
 

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_client::round::{GivenUp, Options as Ways, Passed, Round};
-use berth_core::command::{Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantSpec};
+use berth_core::command::{
+    Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, TenantSpec,
+};
 use berth_core::id::{RequestId, RunId};
 use berth_core::job_spec::{Pattern, When};
+use berth_core::level;
 use berth_core::model::RunState;
 use berth_core::reply::{Refusal, Reply};
 use berth_core::resources::CPU;
@@ -226,6 +229,17 @@ fn limit(tenant: &str, cpu: u64) -> Command {
     Command::ApplyTenant(TenantSpec { name: tenant.to_owned(), weight: 1, limit, notify: Vec::new() })
 }
 
+/// Two tenants have a guarantee, and the third one only borrows.
+fn guarantees() -> Command {
+    let tenants = TENANTS[1..].iter().map(|name| {
+        let mut tenant = TenantInTree::new(name);
+        tenant.terms.guarantee.insert(CPU.to_owned(), CPU_MAX);
+        tenant.spec.limit.insert(CPU.to_owned(), 6_000);
+        tenant
+    });
+    Command::ApplyTenants { tenants: tenants.collect(), force: true }
+}
+
 impl Simulation {
     /// Makes the tenants, with the first requests.
     pub(crate) fn client_begins(&mut self) {
@@ -234,6 +248,11 @@ impl Simulation {
         }
         let seconds = u32::try_from(self.client.random.between(5, 9)).expect("a few");
         self.client_asks(Command::SetStopAfter { seconds }, 100);
+        // The other clusters stay as they are before an upgrade is finalized.
+        if seconds % 2 == 1 {
+            self.client_asks(Command::RaiseLevel(level::KNOWN), 100);
+            self.client_asks(guarantees(), 3_000);
+        }
         self.agenda.plan(3_000, Event::ClientThinks);
     }
 

@@ -48,6 +48,7 @@ mod monitoring;
 mod nodes;
 mod notices;
 mod pools;
+mod fair_shares;
 mod refusals;
 mod retries;
 mod run_dirs;

@@ -9,6 +9,7 @@ import { html } from "../ui.js";
 import { counted, instant, runState, shortId } from "../words.js";
 import { Cause, NotStarted, Waits } from "./run/notes.js";
 import { Task } from "./run/task.js";
+import { Why } from "./run/why.js";
 
 const FILTERS = { "": "All", running: "Running", failed: "Failed" };
 const SPANS = { "": "Last repetition", whole: "Whole run" };
@@ -93,5 +94,6 @@ function Details({ run, query }) {
     <${Card} title="Tasks" tools=${tools}>
       ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}
     <//>
+    <${Why} run=${run} />
     <${Task} run=${run} selected=${selected} query=${query} />`;
 }

@@ -3,14 +3,16 @@ import { TenantFilter } from "../parts/filters.js";
 import { QUEUE_COLUMNS, TENANT_COLUMN, resourceColumns } from "../parts/shares.js";
 import { PagedTable } from "../parts/table.js";
 import { html } from "../ui.js";
-import { number } from "../words.js";
+import { amounts, number } from "../words.js";
 
 const COLUMNS = [
   TENANT_COLUMN,
+  { name: "Parent", width: "9rem", cell: (tenant) => tenant.parent },
   ...resourceColumns("limit"),
-  { name: "Weight", width: "8rem", cell: (tenant) => tenant.weight },
-  { name: "Jobs", width: "8rem", cell: (tenant) => number(tenant.jobs) },
-  { name: "Active runs", width: "8rem", cell: (tenant) => number(tenant.active_runs) },
+  { name: "Guarantee", cell: (tenant) => amounts(tenant.terms.guarantee) },
+  { name: "Weight", width: "6.5rem", cell: (tenant) => number(tenant.weight + tenant.terms.weight_thousandths / 1000) },
+  { name: "Jobs", width: "6.5rem", cell: (tenant) => number(tenant.jobs) },
+  { name: "Active runs", width: "6.5rem", cell: (tenant) => number(tenant.active_runs) },
 ];
 
 export const Tenants = ({ query: { tenant } }) => html`

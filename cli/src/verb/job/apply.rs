@@ -11,12 +11,13 @@ use super::specs::{self, Spec};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::view;
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
     #[command(flatten)]
     specs: SpecFiles,
-    /// Only say what it would change of what is registered; exits 10 if anything
+    /// Only say what it would change, and what a run would start and preempt now; exits 10 if the job would change
     #[arg(long)]
     plan: bool,
     /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
@@ -104,6 +105,7 @@ async fn plan(client: &Client, spec: &Spec, answer: &Validation) -> Result<(Stri
         }
         (true, Some(_)) => "would change",
     };
+    let run = client.plan(spec).await?;
     let lines: String = changes.iter().map(|change| format!("  {}\n", change.line())).collect();
     let json = json!({
         "tenant": spec.tenant,
@@ -111,6 +113,7 @@ async fn plan(client: &Client, spec: &Spec, answer: &Validation) -> Result<(Stri
         "changes": answer.changes,
         "registered": registered.is_some(),
         "differences": changes.iter().map(Change::to_json).collect::<Vec<Value>>(),
+        "run": run,
     });
-    Ok((format!("{}/{}: {what}\n{lines}", spec.tenant, spec.name), json))
+    Ok((format!("{}/{}: {what}\n{lines}{}", spec.tenant, spec.name, view::why::plan(&run)), json))
 }

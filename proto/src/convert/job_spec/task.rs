@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use berth_core::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Cause, Constraint, Container, Count,
-    Handling, Network, OnDisconnect, Retry, Rights, TASKS_MAX, TaskFile, TaskSpec, Trigger, VOLUMES_MAX,
-    VolumeUse,
+    Handling, Network, OnDisconnect, Placing, Retry, Rights, SHARES_MAX, Spread, TASKS_MAX, TaskFile,
+    TaskSpec, Trigger, VOLUMES_MAX, VolumeUse,
 };
 use berth_core::name::Named;
 use berth_core::resources::MEMORY;
@@ -69,6 +69,10 @@ pub(super) fn from_proto(task: v1::TaskSpec, place: u16) -> Result<TaskSpec, Err
         cpu_max: task.cpu_max_milli,
         disk_max: task.disk_max_bytes,
         rights: rights_from_proto(task.rights.unwrap_or_default()),
+        placing: Placing {
+            gang: task.gang_timeout_ms.map(|span| span_of(span, 1, "gang_timeout_ms")).transpose()?,
+            spread: task.spread.map(spread_from_proto).transpose()?,
+        },
     };
     let kind = task.executor();
     let mistakes = [
@@ -119,10 +123,22 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         volumes: task.volumes.iter().map(volume_to_proto).collect(),
         files: task.files.iter().map(file::to_proto).collect(),
         one_per_node: task.one_per_node,
+        gang_timeout_ms: task.placing.gang.map(|span| span.0),
+        spread: task.placing.spread.clone().map(|Spread { over, shares }| v1::Spread { over, shares }),
         cpu_max_milli: task.cpu_max,
         disk_max_bytes: task.disk_max,
         rights: (!task.rights.is_usual()).then(|| rights_to_proto(&task.rights)),
     }
+}
+
+fn spread_from_proto(spread: v1::Spread) -> Result<Spread, Error> {
+    length(spread.shares.len(), SHARES_MAX, "spread.shares")?;
+    for (value, share) in &spread.shares {
+        text(value, CONSTRAINT_BYTES_MAX, "spread.shares")?;
+        within((*share).into(), 1, u32::MAX.into(), "spread.shares")?;
+    }
+    let wrong = || Error::at("spread.over", Fault::Wrong("is no name of an attribute"));
+    Ok(Spread { over: Spread::attribute(&spread.over).ok_or_else(wrong)?, shares: spread.shares })
 }
 
 fn rights_from_proto(rights: v1::Rights) -> Rights {

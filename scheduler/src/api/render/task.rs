@@ -78,6 +78,8 @@ fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
         let said = next.and_then(|handle| state.tables().progress.get(&handle));
         view.progress = said.map(|said| progress::to_proto(said));
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
+        let preemption = next.and_then(|handle| state.tables().preemptions.get(&handle));
+        view.preemption = preemption.map(|record| record.cause.words().to_owned()).unwrap_or_default();
         views.push(view);
         next = attempt.previous.get();
     }
@@ -102,11 +104,12 @@ fn first_attempt(state: &State, run: &Run, done: &DoneTask) -> v1::AttemptView {
         cpu_ms: None,
         ports: Vec::new(),
         progress: None,
+        preemption: String::new(),
     }
 }
 
 /// The name of a node; empty if it was removed before its attempts.
-fn node_name(state: &State, node: NodeHandle) -> String {
+pub(super) fn node_name(state: &State, node: NodeHandle) -> String {
     state.tables().nodes.get(node).map(|node| node.name.clone()).unwrap_or_default()
 }
 
@@ -133,5 +136,6 @@ fn attempt_view(state: &State, attempt: &Attempt, usage: Usage) -> v1::AttemptVi
         cpu_ms: Some(usage.cpu_ms.into()).filter(|ms| *ms > 0),
         ports: Vec::new(),
         progress: None,
+        preemption: String::new(),
     }
 }

@@ -49,6 +49,9 @@ class SharedFields(TypedDict, total=False):
     volumes: Sequence[str]
     files: Table
     distinct: str
+    spread: Table
+    gang: bool
+    gang_timeout: Span
     rights: Table
     preconditions: str | Table | Sequence[str | Table]
     postconditions: str | Table | Sequence[str | Table]

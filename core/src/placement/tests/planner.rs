@@ -1,111 +1,22 @@
+//! The planner follows the events of the state.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::apply::tests::cluster::{Cluster, a_job, a_node, a_task, submit};
-use crate::command::{AttemptUpdate, Command, DrainRequest, Registration, TenantSpec};
-use crate::id::RequestId;
-use crate::job_spec::{Count, ExecutorKind, JobSpec, ProgramSpec, Retry, TaskSpec, VolumeUse};
+use crate::command::{DrainRequest, TenantSpec};
+use crate::job_spec::{ExecutorKind, ProgramSpec, Retry, VolumeUse};
 use crate::model::Files;
-use crate::reason::{EndReason, Fault};
-use crate::reply::Reply;
 use crate::template::Template;
-use crate::time::Millis;
 
 impl Planner {
     /// Asserts that this planner, once it is up to date, is the same as a new one.
     fn assert_as_if_new(&mut self, state: &State) {
-        self.refresh(state);
-        let fresh = Planner::new(state);
-        assert_eq!(self.nodes, fresh.nodes);
-        assert_eq!(self.offered, fresh.offered);
-        assert_eq!(self.classes, fresh.classes);
+        let mut fresh = Planner::new(state);
+        assert_eq!(self.pass(state, 100), fresh.pass(state, 100));
         assert!(self.demand.same_as(&fresh.demand), "{:#?}\n{:#?}", self.demand, fresh.demand);
-        assert!(!self.fit.is_off_scale());
-        assert!(self.fit.rankings_made_anew());
-        let name = |planner: &Planner, host: &Host| {
-            let named = planner.shared.iter().find(|(_, number)| Some(**number) == host.shared);
-            named.map(|(name, _)| name.clone())
-        };
-        for place in 0..self.nodes.len() {
-            let (kept, new) = (self.fit.host(place).clone(), fresh.fit.host(place).clone());
-            assert_eq!(name(self, &kept), name(&fresh, &new));
-            assert_eq!(Host { shared: None, ..kept }, Host { shared: None, ..new });
-        }
     }
-}
-
-/// A cluster, and its leader's planner.
-struct Led {
-    cluster: Cluster,
-    planner: Planner,
-    /// Every event so far.
-    events: Vec<Event>,
-}
-
-impl Led {
-    fn new() -> Led {
-        let cluster = Cluster::new();
-        let planner = Planner::new(&cluster.state);
-        Led { cluster, planner, events: Vec::new() }
-    }
-
-    fn ask(&mut self, command: Command) -> Reply {
-        let applied = self.cluster.apply(None, command);
-        self.planner.observe(&self.cluster.state, &applied.events);
-        self.events.extend(&applied.events);
-        applied.reply
-    }
-
-    /// Makes a pass and applies it. Returns the names of the nodes. No placement may be refused.
-    fn pass(&mut self, max: usize) -> Vec<String> {
-        let placements = self.planner.pass(&self.cluster.state, max);
-        let state = &self.cluster.state;
-        let nodes = placements.iter().map(|placement| state.node(placement.node).name.clone()).collect();
-        let reply = self.ask(Command::Place(placements));
-        assert_eq!(reply, Reply::Placed { refused: vec![] });
-        nodes
-    }
-
-    fn run(&mut self, spec: JobSpec) {
-        let key = RequestId(u128::from(self.cluster.index) + 1);
-        let reply = self.ask(submit(spec, Some(key)));
-        assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
-    }
-
-    fn node(&mut self, registration: Registration) {
-        self.ask(Command::RegisterNode(registration));
-    }
-
-    fn end_all(&mut self) {
-        let live: Vec<_> = self.cluster.state.index().live_attempts().collect();
-        for attempt in live {
-            self.end(attempt, EndReason::Succeeded);
-        }
-    }
-
-    fn end(&mut self, attempt: AttemptHandle, reason: EndReason) {
-        let (node, at) = (self.cluster.state.attempt(attempt).node, self.cluster.now);
-        let update = AttemptUpdate::Ended {
-            reason,
-            started: Some(at),
-            at,
-            output: Vec::new(),
-            usage: crate::model::Usage::default(),
-            fault: Fault::Task,
-            stopped: false,
-            progress: None,
-        };
-        let record = self.cluster.state.node(node);
-        let (epoch, journal, sequence) = (record.epoch, record.journal, record.reported + 1);
-        let reports = vec![crate::command::AttemptReport { sequence, attempt, update }];
-        self.ask(Command::Report(crate::command::NodeReport { node, epoch, journal, reports }));
-    }
-}
-
-fn array(name: &str, count: u32) -> TaskSpec {
-    TaskSpec { count: Count::Fixed(count), ..a_task(name, &[]) }
 }
 
 fn with_files(task: TaskSpec) -> TaskSpec {
@@ -339,6 +250,7 @@ fn take(led: &mut Led, turn: &Turn) {
         Turn::Time => {
             led.cluster.pass(Millis::from_secs(20));
             led.ask(Command::Advance);
+            led.review();
         }
     }
 }
@@ -384,7 +296,7 @@ fn an_array_with_one_task_on_each_node_waits_for_a_node_that_is_free_of_it() {
     assert_eq!(nodes, ["n1", "n2"]);
     let run = led.cluster.state.index().active_runs.iter().next().map(|(_, run)| *run);
     let step = led.cluster.step(run.unwrap(), 0);
-    let why = crate::explain::step_waits(&led.cluster.state, step).unwrap().to_string();
+    let why = explain::step_waits(&led.cluster.state, step).unwrap().to_string();
     assert!(why.contains("2 run another task of the array"), "{why}");
     let first = led.cluster.state.index().live_attempts().next().unwrap();
     let free = led.cluster.state.node(led.cluster.state.attempt(first).node).name.clone();

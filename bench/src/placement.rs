@@ -1,0 +1,178 @@
+//! The planner alone, on one core: 10,000 nodes, 1,000 tenants in a tree, and 1,000,000 waiting tasks in 2,000 classes.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+use berth_core::apply::apply;
+use berth_core::command::{Command, Envelope, Origin, Submit, TenantInTree};
+use berth_core::event::Event;
+use berth_core::fixtures::{a_job, a_node, a_task};
+use berth_core::id::{EntryId, RequestId};
+use berth_core::job_spec::{Constraint, Count, JobSpec, TaskSpec};
+use berth_core::level;
+use berth_core::placement::Planner;
+use berth_core::reply::Reply;
+use berth_core::state::State;
+
+use crate::report::Report;
+use crate::row::Row;
+use crate::size::Size;
+use crate::yardstick::{self, Yardstick};
+
+const TENANTS: u64 = 1_000;
+const PARENTS: u64 = 20;
+const CLASSES: u64 = 2_000;
+/// Each tenant has jobs of this number of classes.
+const CLASSES_OF_TENANT: u64 = 10;
+const FEW: u64 = 10_000;
+
+pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
+    let (nodes, jobs) = size.pick((10_000, 100_000), (2_000, 20_000));
+    let (changes, idle) = (yardstick::changes(), cluster(nodes)?);
+    let (few, many) = (with_jobs(&idle, FEW, 1)?, with_jobs(&idle, jobs, 10)?);
+    report.section(&format!(
+        "{nodes} nodes, {TENANTS} tenants, {} tasks of {jobs} jobs in {CLASSES} classes",
+        jobs * 10
+    ));
+
+    let mut leader = Leader::new(&many);
+    let (placed, seconds) = leader.place(usize::MAX)?;
+    report.tell("placed until the nodes are full", &placed.to_string());
+    report.limit(Row::rate("placements", placed as f64 / seconds, &changes), 100_000.0);
+    report.row(Row::time("a pass in which nothing fits", leader.place(1)?.1, &changes));
+    let began = Instant::now();
+    leader.planner.review(&leader.state, leader.state.time());
+    report.row(Row::time("a review of the full cluster", began.elapsed().as_secs_f64(), &changes));
+
+    let (with_few, with_many) = (second_pass(&few)?, second_pass(&many)?);
+    let yardstick = Yardstick::took("the same with 10,000 waiting", with_few);
+    report.limit(Row::time("1,000 placements of a pass", with_many, &yardstick), 1.5 * with_few);
+    Ok(())
+}
+
+/// The seconds for 1,000 placements, as the best of five. The first pass also compares all nodes with all constraints,
+/// which would hide a difference.
+fn second_pass(state: &State) -> Result<f64> {
+    (0..5).try_fold(f64::MAX, |best, _| {
+        let mut leader = Leader::new(state);
+        leader.place(1)?;
+        let (placed, seconds) = leader.place(1)?;
+        Ok(best.min(1000.0 * seconds / placed as f64))
+    })
+}
+
+struct Leader {
+    state: State,
+    planner: Planner,
+    events: Vec<Event>,
+}
+
+impl Leader {
+    fn new(state: &State) -> Leader {
+        Leader { state: state.clone(), planner: Planner::new(state), events: Vec::new() }
+    }
+
+    /// Returns the placements of at most this number of passes, and the seconds of the planner. The time of `apply` is
+    /// left out: `bench state` has it.
+    fn place(&mut self, passes: usize) -> Result<(usize, f64)> {
+        let (mut placed, mut seconds) = (0, 0.0);
+        for _ in 0..passes {
+            let began = Instant::now();
+            self.planner.observe(&self.state, &std::mem::take(&mut self.events));
+            let placements = self.planner.pass(&self.state, self.planner.pass_size());
+            seconds += began.elapsed().as_secs_f64();
+            if placements.is_empty() {
+                break;
+            }
+            placed += placements.len();
+            self.events = ask(&mut self.state, Command::Place(placements))?;
+        }
+        Ok((placed, seconds))
+    }
+}
+
+fn cluster(nodes: u64) -> Result<State> {
+    let mut state = State::new();
+    ask(&mut state, Command::RaiseLevel(level::KNOWN))?;
+    for at in 0..nodes {
+        let (mut node, cores) = (a_node(&format!("n{at}")), 8u64 << (at % 5));
+        node.facts.capacity =
+            [("cpu".into(), cores * 1000), ("memory".into(), cores << (31 + at % 3))].into();
+        let attributes = [("zone", at % 7), ("rack", at * 100 / nodes), ("generation", at % 11)];
+        node.facts.attributes = attributes.map(|(name, value)| (name.to_owned(), value.to_string())).into();
+        ask(&mut state, Command::RegisterNode(node))?;
+    }
+    let children = (0..TENANTS).map(|at| {
+        let mut tenant =
+            TenantInTree { parent: format!("p{}", at % PARENTS), ..TenantInTree::new(&format!("t{at}")) };
+        tenant.set_weight_milli(1000 * (1 + at % 3));
+        tenant.terms.guarantee.extend((at % 2 == 0).then(|| ("cpu".into(), nodes * 20)));
+        tenant.spec.limit.extend((at % 7 == 0).then(|| ("cpu".into(), nodes * 50)));
+        tenant
+    });
+    let tenants = children.chain((0..PARENTS).map(|at| TenantInTree::new(&format!("p{at}")))).collect();
+    ask(&mut state, Command::ApplyTenants { tenants, force: false })?;
+    Ok(state)
+}
+
+fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
+    let mut state = idle.clone();
+    for at in 0..jobs {
+        let (tenant, job) = (format!("t{}", at % TENANTS), format!("j{at}"));
+        let class = (at % TENANTS * 2 + at / TENANTS % CLASSES_OF_TENANT * 201) % CLASSES;
+        let task = TaskSpec { count: Count::Fixed(tasks), ..task_of(class)? };
+        let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..a_job(&job, vec![task]) }));
+        ask(
+            &mut state,
+            Command::Submit(Submit {
+                tenant,
+                job,
+                spec,
+                start: Some(RequestId(at.into())),
+                ..Submit::default()
+            }),
+        )?;
+    }
+    ensure!(state.tables().classes.len() as u64 == CLASSES, "some classes are the same");
+    Ok(state)
+}
+
+fn task_of(class: u64) -> Result<TaskSpec> {
+    let texts = match class % 3 {
+        0 => vec![format!("zone == {}", class % 7)],
+        1 => vec![format!("generation >= {}", class % 10), format!("rack != {}", class % 97)],
+        _ => vec![format!("rack in ({}, {})", class % 100, (class + 50) % 100)],
+    };
+    let constraints = texts.iter().map(|text| Constraint::parse(text).map_err(anyhow::Error::msg));
+    let resources =
+        [("cpu".into(), 100 * (1 + class % 40)), ("memory".into(), (1 + class / 40) * (200 << 20))];
+    Ok(TaskSpec {
+        constraints: constraints.collect::<Result<_>>()?,
+        resources: resources.into(),
+        ..a_task("work", &[])
+    })
+}
+
+fn ask(state: &mut State, command: Command) -> Result<Vec<Event>> {
+    let envelope = Envelope {
+        feature_level: level::KNOWN,
+        cluster_epoch: state.tables().header.cluster_epoch,
+        term: 0,
+        time: state.time(),
+        request: None,
+        actor: String::new(),
+        origin: Origin::Leader,
+        command,
+        from: String::new(),
+        deed: None,
+    };
+    let applied = apply(state, EntryId::default(), envelope);
+    match applied.reply {
+        Reply::Refused(refusal) => bail!(refusal),
+        Reply::Placed { refused } if !refused.is_empty() => {
+            bail!("a placement was refused: {}", refused[0].1)
+        }
+        _ => Ok(applied.events),
+    }
+}

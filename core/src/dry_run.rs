@@ -1,0 +1,75 @@
+//! Says what would happen if a job ran now. The real scheduler works on a copy of the state, so there are no rules here
+//! that could differ from its own.
+
+use std::sync::Arc;
+
+use crate::command::{AttemptReport, AttemptUpdate, Command, NodeReport, Submit, TRANSITIONS_MAX};
+use crate::forecast::try_out;
+use crate::id::{AttemptHandle, RequestId, RunHandle};
+use crate::job_spec::JobSpec;
+use crate::model::Usage;
+use crate::placement::Planner;
+use crate::reason::{EndReason, Fault};
+use crate::reply::{Refusal, Reply};
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// The most passes and reviews. Tasks that they do not reach are shown as waiting.
+const ROUNDS_MAX: usize = 32;
+
+/// Returns the run of a spec, and the state in which its first tasks are placed as far as they can be. No attempt ends
+/// there, except those that are told to stop.
+///
+/// # Errors
+/// When the run would be refused.
+pub fn of_job(state: &State, spec: JobSpec, now: Timestamp) -> Result<(State, RunHandle), Refusal> {
+    let mut state = state.clone();
+    // Neither matters to placement, and the caller has neither the values nor the folder at hand.
+    let spec = JobSpec { params: Vec::new(), upload: None, ..spec };
+    let (tenant, job, start) = (spec.tenant.clone(), spec.name.clone(), Some(RequestId(state.hash())));
+    let submit = Submit { tenant, job, spec: Some(Arc::new(spec)), start, alone: true, ..Submit::default() };
+    let run = match try_out(&mut state, Command::Submit(submit), now).reply {
+        Reply::Refused(refusal) => return Err(refusal),
+        Reply::Submitted { run, .. } => run.and_then(|run| state.run_with_id(run)),
+        _ => None,
+    };
+    let run = run.ok_or(Refusal::KeyReused)?;
+    let mut planner = Planner::new(&state);
+    for _ in 0..ROUNDS_MAX {
+        if state.stands_still() || state.run(run).step_handles().all(|step| state.queue_key(step).is_none()) {
+            break;
+        }
+        let command = match planner.pass(&state, TRANSITIONS_MAX) {
+            placements if placements.is_empty() => Command::Reserve(planner.review(&state, now)),
+            placements => Command::Place(placements),
+        };
+        let is_last = command == Command::Reserve(Vec::new());
+        let mut events = try_out(&mut state, command, now).events;
+        for attempt in state.index.stopping.clone() {
+            let report = report_of_stop(&state, attempt, now);
+            events.extend(try_out(&mut state, report, now).events);
+        }
+        if is_last && events.is_empty() {
+            break;
+        }
+        planner.observe(&state, &events);
+    }
+    Ok((state, run))
+}
+
+fn report_of_stop(state: &State, attempt: AttemptHandle, at: Timestamp) -> Command {
+    let node = state.attempt(attempt).node;
+    let update = AttemptUpdate::Ended {
+        reason: EndReason::Preempted,
+        started: None,
+        at,
+        output: Vec::new(),
+        usage: Usage::default(),
+        fault: Fault::Task,
+        stopped: true,
+        progress: None,
+    };
+    let record = state.node(node);
+    let reports = vec![AttemptReport { sequence: record.reported + 1, attempt, update }];
+    Command::Report(NodeReport { node, epoch: record.epoch, journal: record.journal, reports })
+}

@@ -1,0 +1,169 @@
+use std::collections::BTreeMap;
+
+use super::demand::{Bound, Demand, Group};
+use super::hosts::{Hosts, Trait};
+use super::node_set::{NodeSet, Slot};
+use super::spread::Spreading;
+use crate::id::{RunHandle, StepHandle};
+use crate::job_spec::TaskSpec;
+use crate::model::Step;
+use crate::quota::{Excess, Quota};
+use crate::resources::Resources;
+use crate::state::{Ledger, State};
+
+/// The cluster as it would be after the decisions of one pass or review.
+pub(super) struct Board<'a> {
+    pub(super) state: &'a State,
+    pub(super) demand: &'a Demand,
+    pub(super) hosts: &'a mut Hosts,
+    pub(super) ledger: Ledger,
+    /// Steps that were served before their turn, because they have a reservation.
+    pub(super) begun: BTreeMap<StepHandle, Ask<'a>>,
+    /// What is used or free in all, for lending limits.
+    cluster: Resources,
+    /// Where the files of a run will be, and which step has decided that.
+    pins: BTreeMap<RunHandle, (Bound, StepHandle)>,
+}
+
+/// The waiting tasks of one step.
+pub(super) struct Ask<'a> {
+    pub(super) handle: StepHandle,
+    pub(super) step: &'a Step,
+    pub(super) spec: &'a TaskSpec,
+    pub(super) group: &'a Group,
+    /// What each task asks for.
+    pub(super) request: &'a Resources,
+    /// The nodes of the tasks that have got room on this board.
+    pub(super) seats: Vec<Slot>,
+    /// How many tasks have none.
+    pub(super) left: u32,
+    spreading: Option<Spreading>,
+}
+
+impl<'a> Ask<'a> {
+    pub(super) fn new(state: &'a State, handle: StepHandle, group: &'a Group) -> Ask<'a> {
+        let step = state.step(handle);
+        let (spec, request) = (state.task_spec(step), &state.class(group.class).resources);
+        Ask { handle, step, spec, group, request, seats: Vec::new(), left: step.ready(), spreading: None }
+    }
+
+    /// True if the first such task of a run decides where the others go.
+    fn binds(&self) -> bool {
+        self.group.bound == Bound::Free && (self.group.writes.run_dir || !self.spec.volumes.is_empty())
+    }
+}
+
+impl<'a> Board<'a> {
+    pub(super) fn new(state: &'a State, demand: &'a Demand, hosts: &'a mut Hosts) -> Board<'a> {
+        let ledger = state.index().ledger.clone();
+        let mut cluster = hosts.total().clone();
+        for (resource, _) in ledger.unlent().iter() {
+            cluster.set(resource, ledger.used().get(resource).saturating_add(hosts.free_in_all(resource)));
+        }
+        Board { state, demand, hosts, ledger, begun: BTreeMap::new(), cluster, pins: BTreeMap::new() }
+    }
+
+    pub(super) fn ask(&mut self, handle: StepHandle, group: &'a Group) -> Ask<'a> {
+        self.begun.remove(&handle).unwrap_or_else(|| Ask::new(self.state, handle, group))
+    }
+
+    /// `None` if the step does not wait.
+    pub(super) fn ask_of(&mut self, handle: StepHandle) -> Option<Ask<'a>> {
+        Some(self.ask(handle, self.demand.group_of(handle)?))
+    }
+
+    /// The first limit that has no room for the next task, or for the whole gang.
+    pub(super) fn excess(&self, ask: &Ask<'_>) -> Option<Excess<'_>> {
+        self.excess_of(ask, ask.group.together)
+    }
+
+    pub(super) fn excess_of(&self, ask: &Ask<'_>, tasks: u32) -> Option<Excess<'_>> {
+        Quota::of(self.state, ask.group.tenant).within(&self.ledger, &self.cluster).excess(ask.request, tasks)
+    }
+
+    /// The nodes that take the next task if they have room.
+    pub(super) fn suitable(&mut self, ask: &Ask<'_>) -> NodeSet {
+        let group = ask.group;
+        let mut nodes = self.hosts.for_class(self.state, group.class);
+        match self.pin(ask).unwrap_or(&group.bound).clone() {
+            Bound::Free => {}
+            Bound::Node(node) => nodes.keep(&self.hosts.slot(node).into_iter().collect()),
+            Bound::Shared(name) => nodes.keep(self.hosts.with_trait(Trait::SharedDir(name))),
+            Bound::Nowhere => return NodeSet::default(),
+        }
+        let lacking =
+            group.lacking.iter().flat_map(|nodes| nodes.iter()).filter_map(|node| self.hosts.slot(*node));
+        let barred = self
+            .hosts
+            .over_budget()
+            .filter(|slot| self.state.budget_refusal(ask.step, self.hosts.node(*slot)).is_some());
+        let taken = ask.seats.iter().copied().take_while(|_| ask.spec.one_per_node);
+        lacking.chain(barred).chain(taken).for_each(|slot| nodes.set(slot, false));
+        nodes
+    }
+
+    /// True if fewer nodes suit the step than suit the others of its group.
+    pub(super) fn is_narrowed(&self, ask: &Ask<'_>) -> bool {
+        self.pin(ask).is_some()
+            || (ask.spec.one_per_node && (!ask.seats.is_empty() || ask.group.together > 1))
+    }
+
+    fn pin(&self, ask: &Ask<'_>) -> Option<&Bound> {
+        self.pins.get(&ask.step.run).filter(|_| ask.binds()).map(|(bound, _)| bound)
+    }
+
+    /// True if the node would have room for a task if it were empty.
+    pub(super) fn is_large_enough(&self, ask: &Ask<'_>, node: Slot) -> bool {
+        ask.request.fits_into(&self.hosts.node(node).capacity)
+    }
+
+    /// Chooses the best of these nodes that has room for the next task.
+    pub(super) fn choose(&mut self, ask: &mut Ask<'_>, mut nodes: NodeSet) -> Option<Slot> {
+        // The others of the gang have to follow the first task to its node, so a node for all is better.
+        if ask.group.together > 1 && ask.binds() && ask.seats.is_empty() {
+            let mut for_all = nodes.clone();
+            self.hosts.keep_fitting(&mut for_all, &ask.request.times(ask.group.together));
+            nodes = if for_all.is_empty() { nodes } else { for_all };
+        }
+        self.hosts.keep_fitting(&mut nodes, ask.request);
+        if nodes.is_empty() {
+            return None;
+        }
+        let Some(spread) = &ask.spec.placing.spread else { return self.hosts.best(nodes) };
+        let spreading = ask.spreading.get_or_insert_with(|| {
+            let seated: Vec<_> = ask.seats.iter().map(|slot| self.hosts.handle(*slot)).collect();
+            let running = self.state.nodes_of(ask.step).chain(seated).map(|node| self.state.node(node));
+            Spreading::new(self.hosts, spread, running)
+        });
+        spreading.choose(self.hosts, nodes)
+    }
+
+    /// Gives the next task room on a node. It does not count for the tenant before [`Board::charge`].
+    pub(super) fn seat(&mut self, ask: &mut Ask<'_>, node: Slot) {
+        self.hosts.take(node, ask.request);
+        ask.seats.push(node);
+        ask.left -= 1;
+        if ask.binds() {
+            let shared = self.hosts.node(node).facts.shared.clone().filter(|_| ask.spec.volumes.is_empty());
+            let bound = shared.map_or(Bound::Node(self.hosts.handle(node)), Bound::Shared);
+            self.pins.entry(ask.step.run).or_insert((bound, ask.handle));
+        }
+    }
+
+    /// Takes back all seats of a step but the first `kept`.
+    pub(super) fn unseat(&mut self, ask: &mut Ask<'_>, kept: usize) {
+        for node in ask.seats.split_off(kept) {
+            self.hosts.give_back(node, ask.request);
+            ask.left += 1;
+            ask.spreading = None;
+        }
+        if kept == 0 && self.pins.get(&ask.step.run).is_some_and(|(_, step)| *step == ask.handle) {
+            self.pins.remove(&ask.step.run);
+        }
+    }
+
+    /// Counts this number of tasks as used by their tenant.
+    pub(super) fn charge(&mut self, ask: &Ask<'_>, tasks: u32) {
+        self.ledger.take(ask.group.tenant, &ask.request.times(tasks), tasks.into());
+    }
+}

@@ -1,0 +1,99 @@
+use std::cmp::Reverse;
+
+use super::node_set::{NO_NODES, NodeSet, Slot};
+
+/// Amounts are sorted into bands. Each doubling has 2 to the power of this number.
+const BAND_BITS: u32 = 3;
+/// How many nodes of the highest band are compared to find the one with the most room.
+const COMPARED_MAX: usize = 256;
+
+/// What each node has free of one resource. A change costs the same however many classes wait, and a question looks
+/// at 64 nodes at once.
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    /// Below 0 if room is reserved that is still in use.
+    free: Vec<i128>,
+    /// For each band, the nodes in higher bands.
+    above: Vec<NodeSet>,
+}
+
+impl Room {
+    pub(super) fn free(&self, node: Slot) -> i128 {
+        self.free.get(node).copied().unwrap_or(0)
+    }
+
+    pub(super) fn set(&mut self, node: Slot, free: i128) {
+        let (before, after) = (band(self.free(node)), band(free));
+        self.free.resize(self.free.len().max(node + 1), 0);
+        self.above.resize(self.above.len().max(after), NodeSet::default());
+        self.free[node] = free;
+        for set in &mut self.above[before.min(after)..before.max(after)] {
+            set.set(node, after > before);
+        }
+    }
+
+    /// Keeps the nodes that have at least this amount free. The amount is above 0.
+    pub(super) fn keep_fitting(&self, nodes: &mut NodeSet, amount: u64) {
+        let amount = i128::from(amount);
+        nodes.keep(self.above(band(amount) - 1));
+        if band(amount - 1) == band(amount) {
+            let in_same_band = nodes.outside(self.above(band(amount)));
+            let too_full: Vec<Slot> = in_same_band.filter(|node| self.free(*node) < amount).collect();
+            too_full.into_iter().for_each(|node| nodes.set(node, false));
+        }
+    }
+
+    /// Keeps the nodes of the lowest band that has any.
+    pub(super) fn keep_fullest(&self, nodes: &mut NodeSet) {
+        let lowest = if nodes.is_subset(self.above(0)) { nodes.count_supersets(&self.above) } else { 0 };
+        nodes.remove(self.above(lowest));
+    }
+
+    pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
+        if let Some(below) = self.above.partition_point(|set| set.intersects(&nodes)).checked_sub(1) {
+            nodes.keep(&self.above[below]);
+        }
+        nodes.iter().take(COMPARED_MAX).min_by_key(|node| Reverse(self.free(*node)))
+    }
+
+    fn above(&self, band: usize) -> &NodeSet {
+        self.above.get(band).unwrap_or(&NO_NODES)
+    }
+}
+
+/// The band rises with the amount, and is 0 only if nothing is free.
+fn band(amount: i128) -> usize {
+    let amount = amount.max(0).unsigned_abs();
+    let shift = amount.checked_ilog2().unwrap_or(0).saturating_sub(BAND_BITS);
+    usize::try_from(u128::from(shift << BAND_BITS) + (amount >> shift)).expect("there are few bands")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn answers_are_those_of_a_look_at_every_node(
+            changes in prop::collection::vec((0usize..200, -50i128..3000), 1..400),
+            asked in 1u64..3000,
+        ) {
+            let (mut room, mut free) = (Room::default(), [0; 200]);
+            for (node, amount) in changes {
+                room.set(node, amount);
+                free[node] = amount;
+            }
+            let mut nodes: NodeSet = (0..200).collect();
+            room.keep_fitting(&mut nodes, asked);
+            let fitting: Vec<Slot> = (0..200).filter(|node| free[*node] >= asked.into()).collect();
+            prop_assert_eq!(&nodes.iter().collect::<Vec<_>>(), &fitting);
+            let amounts = || fitting.iter().map(|node| free[*node]);
+            prop_assert_eq!(room.emptiest(nodes.clone()).map(|node| free[node]), amounts().max());
+            room.keep_fullest(&mut nodes);
+            prop_assert_eq!(nodes.is_empty(), fitting.is_empty());
+            prop_assert!(nodes.iter().all(|node| amounts().all(|other| free[node] * 8 <= other * 9)));
+        }
+    }
+}
