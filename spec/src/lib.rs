@@ -54,6 +54,7 @@ pub use crate::parse::{Parsed, parse, too_long};
 pub use crate::quote::escape;
 pub use crate::report::Report;
 pub use crate::schema::{json_schema, reference};
+pub use crate::shape::secret::looks_like_secret;
 pub use crate::source::{Source, Span};
 pub use crate::suggest::nearest;
 pub use crate::typed::{NotTyped, parse_amount, parse_span};

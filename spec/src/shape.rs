@@ -32,7 +32,7 @@ pub(crate) mod params;
 pub(crate) mod ports;
 pub(crate) mod remote;
 pub(crate) mod schedule;
-mod secret;
+pub(crate) mod secret;
 pub(crate) mod task_list;
 pub(crate) mod template;
 pub(crate) mod transfer;

@@ -52,13 +52,7 @@ pub(crate) fn named(name: &str, node: &Node, reader: &mut Reader<'_>) -> Option<
 pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
     let Some(text) = entry.value.scalar().map(|scalar| scalar.text.as_str()) else { return };
     let literal = value.variables().next().is_none();
-    let why = if is_known_secret(text) {
-        "the value has the form of an access key"
-    } else if literal && is_telling(&entry.key) && could_be_secret(text) {
-        "the name speaks of a secret, and the value stands in the text"
-    } else {
-        return;
-    };
+    let Some(why) = suspicion(&entry.key, text, literal) else { return };
     let message = format!("{} looks like a secret", quote(&entry.key));
     reader.note(
         Diagnostic::new(Code::LiteralSecret, entry.key_span, message)
@@ -67,6 +61,27 @@ pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
             .help(format!("`berth secret set NAME` keeps it; write `{}: {{ secret: NAME }}`", entry.key))
             .hiding(entry.value.span),
     );
+}
+
+/// Whether a variable with this name and this plain value gets the warning about secrets.
+pub fn looks_like_secret(name: &str, value: &str) -> bool {
+    suspicion(name, value, true).is_some()
+}
+
+fn suspicion(name: &str, text: &str, is_literal: bool) -> Option<&'static str> {
+    if is_known_secret(text) {
+        Some("the value has the form of an access key")
+    } else if is_literal && is_telling(name) && could_be_secret(text) {
+        Some("the name speaks of a secret, and the value stands in the text")
+    } else {
+        (is_literal && url_password(text).is_some()).then_some("the value is a URL with a password")
+    }
+}
+
+fn url_password(text: &str) -> Option<&str> {
+    let authority = text.split_once("://")?.1.split(['/', '?', ' ']).next()?;
+    let password = authority.rsplit_once('@')?.0.split_once(':')?.1;
+    (!password.is_empty() && !password.starts_with('$')).then_some(password)
 }
 
 fn is_telling(name: &str) -> bool {
@@ -105,6 +120,14 @@ fn is_known_secret(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_url_is_a_secret_only_with_a_password() {
+        assert!(looks_like_secret("DB", "postgres://u:pw@h/d"));
+        for url in ["postgres://u@h:5432/d", "https://h:80/@ann", "postgres://u:$PW@h/d"] {
+            assert!(!looks_like_secret("DB", url), "{url}");
+        }
+    }
 
     #[test]
     fn names_that_announce_a_secret_are_told_from_those_that_point_to_one() {

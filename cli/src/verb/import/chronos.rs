@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::draft::{DOWNLOAD, Draft, Lost, NETWORK, NODES, NOTIFY, USER, VOLUMES, literal, variables};
-use super::fields::{Reasons, forget, is, rest, take, text, translate};
+use super::fields::{Reasons, forget, rest, take, take_if_equal, text, translate};
 use super::job_name::adapt;
 
 const STATISTICS: [&str; 5] =
@@ -33,24 +33,46 @@ pub(super) fn read(source: &str, prefix: &str) -> Result<Vec<Draft>, String> {
         Value::Array(jobs) => jobs,
         job => vec![job],
     };
+    // Of the jobs that would get one name, the first gets it.
+    let names = jobs.iter().rev().filter_map(|job| job["name"].as_str());
+    let owners = names.map(|name| (adapt(name), name.to_owned())).collect();
     let draft = |mut job: Value| {
         let name = text(&mut job, "/name").ok_or("a job has no `name`")?;
-        let command = job["command"].as_str().unwrap_or_default();
-        let unset = ["CHRONOS_", "MESOS_"].into_iter().flat_map(|prefix| variables(command, prefix));
-        let mut lost: Vec<Lost> =
-            unset.map(|name| Lost::new(name, "it is not set: write it in `env`")).collect();
-        let fields = fields(&mut job, &name, prefix);
+        let mut lost = surroundings(&job);
+        let fields = check_parents(&job, &owners).and_then(|()| fields(&mut job, &name, prefix));
         lost.extend(rest(&job, "", REASONS));
         Ok(Draft { name, fields, lost })
     };
     jobs.into_iter().map(draft).collect()
 }
 
+/// Refuses a job that would follow another job than its parent.
+fn check_parents(job: &Value, owners: &BTreeMap<String, String>) -> Result<(), String> {
+    for parent in job["parents"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        if let Some(other) = owners.get(&adapt(parent)).filter(|owner| *owner != parent) {
+            return Err(format!("its parent `{parent}` would get the name of `{other}`: rename one of them"));
+        }
+    }
+    Ok(())
+}
+
+/// What Chronos gives to a job that does not ask for it.
+fn surroundings(job: &Value) -> Vec<Lost> {
+    let words = job["arguments"].as_array().into_iter().flatten().chain([&job["command"]]);
+    let line = words.filter_map(Value::as_str).collect::<Vec<_>>().join(" ");
+    let unset =
+        ["CHRONOS_", "MESOS_", "mesos_task_id"].into_iter().flat_map(|prefix| variables(&line, prefix));
+    let unset = unset.chain(variables(&line, "HOST").take("HOST"));
+    let has_host_network = job["container"].is_object() && job["container"]["network"].is_null();
+    let network = has_host_network.then(|| Lost::new("the network of the host", NETWORK));
+    unset.map(|name| Lost::new(name, "it is not set: write it in `env`")).chain(network).collect()
+}
+
 fn fields(job: &mut Value, name: &str, prefix: &str) -> Result<Value, String> {
     forget(job, &STATISTICS);
     let priority = (take(job, "/highPriority") == Some(true)).then_some(75);
     let mut fields = json!({ "priority": priority, "tasks": [task(job, name)?] });
-    if take(job, "/disabled") != Some(true) {
+    if take(job, "/disabled") != Some(true) && !take_if_equal(job, "/disabled", "true") {
         fields["schedule"] = json!(schedule(job));
         let parents =
             translate(job, "parents", |parent| Some(format!("{prefix}{}", adapt(parent.as_str()?))));
@@ -101,8 +123,8 @@ fn task(job: &mut Value, name: &str) -> Result<Value, String> {
     }
     match text(job, "/container/image") {
         Some(image) => {
-            is(job, "/container/type", "docker");
-            is(job, "/container/network", "bridge");
+            take_if_equal(job, "/container/type", "docker");
+            take_if_equal(job, "/container/network", "bridge");
             let entrypoint = has_shell.then(|| [words.remove(0)]);
             let command = (!words.is_empty()).then_some(words);
             task["docker"] =

@@ -27,7 +27,7 @@ pub(super) fn positive(from: &mut Value, pointer: &str) -> Option<u64> {
 }
 
 /// Takes a value if it is this text, and says whether it was.
-pub(super) fn is(from: &mut Value, pointer: &str, wanted: &str) -> bool {
+pub(super) fn take_if_equal(from: &mut Value, pointer: &str, wanted: &str) -> bool {
     let is_wanted = |place: &&mut Value| place.as_str().is_some_and(|text| text.eq_ignore_ascii_case(wanted));
     from.pointer_mut(pointer).filter(is_wanted).map(Value::take).is_some()
 }

@@ -1,12 +1,14 @@
 //! Reads a batch job of Nomad as JSON. Nomad's own program makes that of HCL, and puts the variables in.
 
+mod env;
 mod task;
 
 use serde_json::{Map, Value, json};
 
+use self::env::{is_secret, meta_variable};
 use self::task::{Scope, task};
 use super::draft::{DOWNLOAD, Draft, Lost, NETWORK, NODES, USER, VOLUMES};
-use super::fields::{Reasons, forget, is, items, rest, take, text};
+use super::fields::{Reasons, forget, items, rest, take, take_if_equal, text};
 use super::job_name::adapt;
 
 /// What the servers of Nomad note about a job.
@@ -28,7 +30,10 @@ const REASONS: &Reasons = &[
     (&["RestartPolicy", "ReschedulePolicy"], "`retry` has only the attempts and the delay of `restart`"),
     (&["EphemeralDisk"], "space is not reserved; `resources.disk_max` sets a limit"),
     (&["LogConfig"], "the agent decides how long logs stay"),
-    (&["Periodic"], "it is not enabled, so the spec has no schedule"),
+    (
+        &["Periodic"],
+        "it is not enabled, or the job is stopped or waits for a dispatch, so the spec has no schedule",
+    ),
 ];
 
 /// When a task runs within its group.
@@ -51,17 +56,19 @@ pub(super) fn read(source: &str) -> Result<Vec<Draft>, String> {
 }
 
 fn fields(job: &mut Value, name: &str, lost: &mut Vec<Lost>) -> Result<Value, String> {
-    if !is(job, "/Type", "batch") {
+    if !take_if_equal(job, "/Type", "batch") {
         return Err("its type is not `batch`, and the runs of Berth must end by themselves".to_owned());
     }
     forget(job, &STATE);
     let usual =
         [("/Region", "global"), ("/Namespace", "default"), ("/NodePool", "default"), ("/Datacenters/0", "*")];
     for (pointer, value) in usual {
-        is(job, pointer, value);
+        take_if_equal(job, pointer, value);
     }
     let mut scope = Scope::of_job(name).within(job);
-    let params = params(job, &mut scope);
+    let is_idle = take(job, "/Stop") == Some(true) || job["ParameterizedJob"].is_object();
+    let schedule = if is_idle { None } else { schedule(job) };
+    let params = params(job, &mut scope, lost);
     let has_groups = items(job, "TaskGroups").count() > 1;
     let mut tasks = Vec::new();
     for one in items(job, "TaskGroups") {
@@ -70,17 +77,23 @@ fn fields(job: &mut Value, name: &str, lost: &mut Vec<Lost>) -> Result<Value, St
         tasks.extend(group(one, &prefix, &scope, lost)?);
     }
     let priority = take::<u32>(job, "/Priority");
-    Ok(json!({ "priority": priority, "schedule": schedule(job), "params": params, "tasks": tasks }))
+    Ok(json!({ "priority": priority, "schedule": schedule, "params": params, "tasks": tasks }))
 }
 
-fn params(job: &mut Value, scope: &mut Scope) -> Map<String, Value> {
-    is(job, "/ParameterizedJob/Payload", "forbidden");
+fn params(job: &mut Value, scope: &mut Scope, lost: &mut Vec<Lost>) -> Map<String, Value> {
+    take_if_equal(job, "/ParameterizedJob/Payload", "forbidden");
     let mut params = Map::new();
     for (list, is_optional) in [("MetaRequired", false), ("MetaOptional", true)] {
         for key in take::<Vec<String>>(job, &format!("/ParameterizedJob/{list}")).unwrap_or_default() {
             let default = scope.set_meta(&key, format!("${{params.{}}}", adapt(&key)));
-            params
-                .insert(adapt(&key), json!({ "default": is_optional.then(|| default.unwrap_or_default()) }));
+            let default = default
+                .filter(|value| is_optional && !value.is_empty() && !is_secret(&meta_variable(&key), value));
+            if is_optional && default.is_none() {
+                let why =
+                    "it is empty or looks like a secret: write a `default`, or give a value to each run";
+                lost.push(Lost::new(format!("the default of {key}"), why));
+            }
+            params.insert(adapt(&key), json!({ "default": default }));
         }
     }
     params
@@ -105,17 +118,18 @@ fn group(group: &mut Value, prefix: &str, scope: &Scope, lost: &mut Vec<Lost>) -
     let (scope, count) = (scope.within(group), take::<u32>(group, "/Count").filter(|count| *count != 1));
     let mut tasks = Vec::new();
     for source in items(group, "Tasks") {
-        let name = adapt(&format!("{prefix}{}", text(source, "/Name").unwrap_or_default()));
+        let name = adapt(&format!("{prefix}{}", source["Name"].as_str().unwrap_or_default()));
         if source["Lifecycle"]["Sidecar"] == true || count == Some(0) {
-            lost.push(Lost::new(
-                format!("task {name}"),
-                "it is a sidecar that never ends, or its count is 0",
-            ));
+            let why = match count {
+                Some(0) => "its count is 0: raise it, and import the job again",
+                _ => "a sidecar never ends: start its program within the main task",
+            };
+            lost.push(Lost::new(format!("task {name}"), why));
             source.take();
             continue;
         }
         let hooks = [("prestart", Phase::Before), ("poststop", Phase::After)];
-        let hook = hooks.into_iter().find(|(hook, _)| is(source, "/Lifecycle/Hook", hook));
+        let hook = hooks.into_iter().find(|(hook, _)| take_if_equal(source, "/Lifecycle/Hook", hook));
         tasks.push((hook.map_or(Phase::Main, |(_, phase)| phase), task(source, &name, &scope, lost)?, name));
     }
     if tasks.len() > 1 {

@@ -13,6 +13,8 @@ use super::job_name::adapt;
 
 const ONE_NODE: &str =
     "a task runs on one node, and tasks do not start together: use `count` for independent parts";
+const FOLDER: &str =
+    "a task begins in a directory of its own: bring files with --upload, and keep results in `volumes`";
 
 /// `name` is for a script without `--job-name`.
 pub(super) fn read(script: &str, name: &str) -> Result<Vec<Draft>, String> {
@@ -28,14 +30,13 @@ pub(super) fn read(script: &str, name: &str) -> Result<Vec<Draft>, String> {
     let fields = task(script, &name, &mut options, &mut lost).map(|task| json!({ "tasks": [task] }));
     lost.extend(options.rest().map(|name| Lost::new(format!("--{name}"), reason(&name))));
     lost.extend(commands(script));
+    lost.push(Lost::new("the folder of the submission", FOLDER));
     Ok(vec![Draft { name, fields, lost }])
 }
 
 fn task(script: &str, name: &str, options: &mut Options, lost: &mut Vec<Lost>) -> Result<Value, String> {
-    for option in ["nodes", "ntasks", "ntasks-per-node"] {
-        options.take_if(option, |number| (number == "1").then_some(()));
-    }
-    let cores: u64 = options.parse("cpus-per-task", |text| text.parse().ok())?.unwrap_or(1);
+    let cores_each: u64 = options.parse("cpus-per-task", |text| text.parse().ok())?.unwrap_or(1);
+    let cores = cores_each.saturating_mul(processes(options, lost));
     let of_cores = options.parse("mem-per-cpu", |text| values::mebibytes(text)?.checked_mul(cores))?;
     let memory = options.parse("mem", values::mebibytes)?.or(of_cores).filter(|memory| *memory > 0);
     if memory.is_none() {
@@ -58,7 +59,7 @@ fn task(script: &str, name: &str, options: &mut Options, lost: &mut Vec<Lost>) -
     let mut known = BTreeMap::from([
         ("SLURM_JOB_ID", "${run.id}".to_owned()),
         ("SLURM_JOB_NAME", literal(name)),
-        ("SLURM_CPUS_PER_TASK", cores.to_string()),
+        ("SLURM_CPUS_PER_TASK", cores_each.to_string()),
     ]);
     let count = indexes.map(|indexes| {
         let is_plain = (0..).zip(&indexes).all(|(place, index)| place == *index);
@@ -70,7 +71,8 @@ fn task(script: &str, name: &str, options: &mut Options, lost: &mut Vec<Lost>) -
         known.insert("SLURM_JOB_ID", "${run.id}_${task.index}".to_owned());
         if is_plain { json!(indexes.len()) } else { json!(indexes) }
     });
-    let unset = variables(script, "SLURM_").into_iter().filter(|name| !known.contains_key(name));
+    let unset = ["SLURM_", "SLURMD_"].into_iter().flat_map(|prefix| variables(script, prefix));
+    let unset = unset.filter(|name| !known.contains_key(name));
     lost.extend(unset.map(|name| Lost::new(name, "it is not set: write it in `env`")));
     Ok(json!({
         "name": adapt(name),
@@ -79,8 +81,20 @@ fn task(script: &str, name: &str, options: &mut Options, lost: &mut Vec<Lost>) -
         "files": { "script": { "text": literal(script), "executable": true } },
         "env": known,
         "resources": { "cpu": cores, "memory": memory.map(|memory| format!("{memory}Mi")), "gpu": gpus },
-        "timeout": seconds.map(|seconds| format!("{seconds}s")),
+        "timeout": seconds.map(|seconds| format!("{}m", seconds.div_ceil(60))),
     }))
+}
+
+/// The number of Slurm's tasks, if all are on one node. Otherwise their options stay, and are listed.
+fn processes(options: &mut Options, lost: &mut Vec<Lost>) -> u64 {
+    let has_one_node = options.take_if("nodes", |number| (number == "1").then_some(())).is_some();
+    let read = |text: &str| text.parse().ok().filter(|number| has_one_node || *number == 1);
+    let processes = options.take_if("ntasks", read).or(options.take_if("ntasks-per-node", read)).unwrap_or(1);
+    if processes > 1 {
+        let why = "one task gets their cores and memory: let the script start the processes";
+        lost.push(Lost::new(format!("{processes} tasks"), why));
+    }
+    processes
 }
 
 fn gpus(options: &mut Options, lost: &mut Vec<Lost>) -> Option<u32> {
@@ -111,15 +125,15 @@ fn reason(option: &str) -> &'static str {
 /// Commands of the script that need Slurm or its surroundings.
 fn commands(script: &str) -> impl Iterator<Item = Lost> {
     (1..).zip(script.lines()).filter_map(|(number, line)| {
-        let mut words = line.split('#').next()?.split([' ', '\t', ';', '(', '&', '|']);
+        let mut words = line.split('#').next()?.split([' ', '\t', ';', '(', '&', '|', '`']);
         words.find_map(|word| {
-            let why = match word {
+            let why = match word.rsplit_once("bin/").map_or(word, |(_, program)| program) {
                 "srun" => "start the program without it",
                 "mpirun" | "mpiexec" => ONE_NODE,
                 "sbatch" | "scontrol" | "scancel" => {
                     "it needs Slurm: write further steps as tasks with `after`"
                 }
-                "module" => "no login shell sets it up: source its script first, or use an image",
+                "module" | "ml" => "no login shell sets it up: source its script first, or use an image",
                 _ => return None,
             };
             Some(Lost::new(format!("{word} in line {number}"), why))

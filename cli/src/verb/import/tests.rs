@@ -109,3 +109,61 @@ fn no_value_of_another_type_causes_a_panic() {
         }
     }
 }
+
+#[test]
+fn a_secret_that_is_left_out_is_nowhere_in_the_spec() {
+    let meta = json!({ "token": "hunter2", "api-key": "hunter2" });
+    let job = json!({ "Meta": meta, "ParameterizedJob": { "MetaOptional": ["api-key"] } });
+    let env = json!({ "DB_PASSWORD": "hunter2", "DB": "pg://u:hunter2@h", "COPY": "${NOMAD_META_token}" });
+    let config = json!({ "command": "x", "args": ["--pw=${DB_PASSWORD}", "${DB}", "${NOMAD_META_api_key}"] });
+    let spec = nomad(job, json!([{ "Name": "t", "Driver": "exec", "Env": env, "Config": config }]));
+    assert!(!spec.contains("hunter2"), "{spec}");
+    assert_has(
+        &spec,
+        &["#   ${DB_PASSWORD} in task t", r#""--pw=$${DB_PASSWORD}", "$${DB}", "${params.api-key}""#],
+    );
+}
+
+#[test]
+fn a_job_that_nomad_does_not_start_gets_no_schedule() {
+    for mut job in [json!({ "Stop": true }), json!({ "ParameterizedJob": { "MetaOptional": ["a"] } })] {
+        job["Periodic"] = json!({ "Spec": "@daily" });
+        let spec = nomad(job, json!([{ "Driver": "exec", "Config": { "command": "x" } }]));
+        assert!(spec.contains("#   Periodic:") && !spec.contains("\nschedule:"), "{spec}");
+    }
+}
+
+#[test]
+fn the_variables_of_nomad_are_kept_or_listed() {
+    let entrypoint = ["${NOMAD_TASK_NAME}", "${NOMAD_TASK_DIR}", "${NOMAD_ALLOC_DIR}", "/local/c"];
+    let (config, env) = (json!({ "image": "x", "entrypoint": entrypoint }), json!({ "PATH": "/a:${PATH}" }));
+    let spec =
+        nomad(json!({}), json!([{ "Name": "My.Task", "Driver": "docker", "Config": config, "Env": env }]));
+    assert_has(
+        &spec,
+        &[r#"["My.Task", "local""#, "local/.keep", "indexes share", "within PATH", "no /local"],
+    );
+}
+
+#[test]
+fn a_child_never_follows_a_job_with_a_similar_name() {
+    let job = |name: &str, parents: &[&str]| json!({ "name": name, "command": "x", "parents": parents });
+    let jobs = json!([job("A b", &[]), job("a.b", &[]), job("wrong", &["a.b"]), job("right", &["A b"])]);
+    assert_has(&imported("chronos", &jobs.to_string()), &["wrong: no spec", "\"old-right\""]);
+}
+
+#[test]
+fn what_chronos_gives_unasked_is_listed() {
+    let job = r#"{"name": "a", "command": "x $HOST", "arguments": ["$CHRONOS_JOB_NAME"],
+        "container": {"image": "x"}, "disabled": "true", "schedule": "R//PT1H"}"#;
+    assert_has(&imported("chronos", job), &["#   HOST", "#   CHRONOS_JOB", "of the host", "is disabled"]);
+}
+
+#[test]
+fn the_tasks_of_slurm_on_one_node_add_up() {
+    let script = "#!/bin/sh\n#SBATCH -N 1 -n 8 --mem-per-cpu=2G -t 0:30\n/usr/bin/srun x $SLURMD_NODENAME";
+    assert_has(
+        &imported("slurm", script),
+        &["cpu: 8, memory: 16Gi", "timeout: 1m", "srun in line 3", "#   SLURMD_"],
+    );
+}

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::verb::import::draft::{Lost, literal, variables};
-use crate::verb::import::fields::{is, positive, take, text, translate};
+use super::env::{Texts, complete, interpolate, meta_variable};
+use crate::verb::import::draft::{Lost, literal};
+use crate::verb::import::fields::{positive, take, take_if_equal, text, translate};
 
 /// Nomad counts megahertz, and specs count cores.
 const MEGAHERTZ_OF_CORE: u64 = 2_000;
 const NANOS_OF_MILLI: u64 = 1_000_000;
-
-type Texts = BTreeMap<String, String>;
 
 /// Settings that a job, a group and a task can each have.
 #[derive(Debug, Clone)]
@@ -40,13 +39,13 @@ impl Scope {
         scope.constraints.extend(translate(part, "Constraints", constraint));
         scope.restarts = take(part, "/RestartPolicy/Attempts").unwrap_or(self.restarts);
         scope.delay_ns = take(part, "/RestartPolicy/Delay").unwrap_or(self.delay_ns);
-        is(part, "/RestartPolicy/Mode", "fail");
+        take_if_equal(part, "/RestartPolicy/Mode", "fail");
         scope
     }
 
     /// Sets the variables of a key, also the one in capitals. Returns the value before.
     pub(super) fn set_meta(&mut self, key: &str, template: String) -> Option<String> {
-        let name = format!("NOMAD_META_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+        let name = meta_variable(key);
         let before = self.env.insert(name.clone(), template.clone());
         self.env.insert(name.to_uppercase(), template);
         before
@@ -60,26 +59,17 @@ pub(super) fn task(
     lost: &mut Vec<Lost>,
 ) -> Result<Value, String> {
     let Scope { mut env, constraints, restarts, delay_ns } = scope.within(source);
-    let written = source.to_string();
-    for used in variables(&written, "NOMAD_") {
-        let value = match used {
-            "NOMAD_ALLOC_DIR" => "${run.dir}",
-            "NOMAD_TASK_DIR" => "local",
-            "NOMAD_TASK_NAME" => "${task.name}",
-            _ if env.contains_key(used) => continue,
-            _ => {
-                lost.push(Lost::new(format!("{used} in task {name}"), "it is not set: write it in `env`"));
-                continue;
-            }
-        };
-        env.insert(used.to_owned(), value.to_owned());
+    complete(&mut env, source, name, lost);
+    let mut files = BTreeMap::from_iter(translate(source, "Templates", file));
+    if source["Driver"] == "docker"
+        && (!files.is_empty() || source["Config"].to_string().contains("\"/local"))
+    {
+        let why = "a container has no /local: `berth explain tasks.files` says where files are";
+        lost.push(Lost::new(format!("the paths of files in task {name}"), why));
     }
-    if ["${attr.", "${meta.", "${node."].iter().any(|fact| written.contains(fact)) {
-        lost.push(Lost::new(format!("facts of the node in task {name}"), "a task knows only `${node.name}`"));
+    if env.contains_key("NOMAD_TASK_DIR") {
+        files.insert("local/.keep".to_owned(), json!({ "text": "This file makes NOMAD_TASK_DIR." }));
     }
-    let own = take::<Texts>(source, "/Env").into_iter().flatten();
-    let own: Texts = own.map(|(name, value)| (name, interpolate(&value, &env))).collect();
-    env.extend(own);
     let (executor, program) = program(source, name, &env)?;
     let span = |nanos: u64| format!("{}ms", nanos / NANOS_OF_MILLI);
     let backoff = json!({ "initial": span(delay_ns), "factor": 1, "max": span(delay_ns) });
@@ -87,7 +77,7 @@ pub(super) fn task(
         "name": name,
         executor: program,
         "env": env,
-        "files": BTreeMap::from_iter(translate(source, "Templates", file)),
+        "files": files,
         "resources": resources(source, name, lost),
         "constraints": (!constraints.is_empty()).then_some(constraints),
         "retry": (restarts > 0).then(|| json!({ "max_attempts": restarts.saturating_add(1), "backoff": backoff })),
@@ -104,10 +94,12 @@ fn program(source: &mut Value, name: &str, env: &Texts) -> Result<(&'static str,
     match text(source, "/Driver").unwrap_or_default().as_str() {
         "exec" | "exec2" | "raw_exec" => Ok(("exec", json!({ "command": command }))),
         "docker" => {
+            let entrypoint: Option<Vec<String>> = take::<Vec<String>>(source, "/Config/entrypoint")
+                .map(|words| words.iter().map(|word| interpolate(word, env)).collect());
             let container = json!({
                 "image": text(source, "/Config/image").map(|image| interpolate(&image, env)),
                 "command": (!command.is_empty()).then_some(command),
-                "entrypoint": take::<Vec<String>>(source, "/Config/entrypoint"),
+                "entrypoint": entrypoint,
                 "work_dir": text(source, "/Config/work_dir"),
                 "writable": take(source, "/Config/readonly_rootfs") != Some(true),
             });
@@ -128,18 +120,6 @@ fn resources(source: &mut Value, name: &str, lost: &mut Vec<Lost>) -> Value {
     let memory = positive(source, "/Resources/MemoryMB").unwrap_or(300);
     let most = positive(source, "/Resources/MemoryMaxMB");
     json!({ "cpu": cpu, "memory": format!("{memory}Mi"), "memory_max": most.map(|most| format!("{most}Mi")) })
-}
-
-/// Replaces the variables that Nomad would replace. Others stay for the shell.
-fn interpolate(text: &str, env: &Texts) -> String {
-    let mut parts = text.split("${");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |done, part| {
-        match part.split_once('}').and_then(|(name, rest)| Some((env.get(name)?, rest))) {
-            Some((value, rest)) => done + value + rest,
-            None => done + "$${" + part,
-        }
-    })
 }
 
 /// The path and the content of a template that is only text.
