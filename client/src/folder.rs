@@ -26,7 +26,7 @@ impl Folder {
     /// Where tasks see the folder.
     pub const SEEN_AT: &str = UPLOAD_DIR;
 
-    /// Reads a folder with all files in it, except for `.git` and what tools install. Links to files count as files.
+    /// Reads a folder with all files in it, except for `.git`, `.env` and what tools install. Links to files count as files.
     ///
     /// # Errors
     /// [`Error::Invalid`] when a file cannot be read, or when the folder is too large.
@@ -78,6 +78,10 @@ fn collect(
             }
             continue;
         }
+        // Such files usually have passwords.
+        if name == ".env" || name.starts_with(".env.") {
+            continue;
+        }
         let metadata = fs::metadata(entry.path()).map_err(cannot)?;
         if metadata.is_dir() {
             return Err(cannot(io::Error::other(
@@ -118,5 +122,21 @@ impl Client {
             self.write(key, call!(JobsClient::upload, request)).await?;
         }
         Ok(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_with_passwords_stay_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [".env", ".env.local", ".environment"] {
+            fs::write(dir.path().join(name), "x").unwrap();
+        }
+        let mut files = Vec::new();
+        collect(dir.path(), "", &mut files, &mut 0).unwrap();
+        assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), [".environment"]);
     }
 }

@@ -13,6 +13,8 @@ def test_a_folder_of_several_parts_reaches_the_task(client: berth.Client, tmp_pa
     for name, content in {"look": script, "data/größe": data, "empty": b"", ".git/config": b"x"}.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_bytes(content)
+    for name in [".env", ".env.local"]:
+        (tmp_path / name).write_text("PASSWORD=x")
     (tmp_path / "look").chmod(0o755)
     job = berth.Job("folder", upload=tmp_path)
     job.add("look", exec={"command": ["${spec.dir}/look"]})

@@ -44,7 +44,9 @@ def _pack(folder: Path) -> bytes:
 def _files(folder: Path) -> Iterator[Path]:
     for entry in sorted(folder.iterdir()):
         if entry.is_file():
-            yield entry
+            # Such files usually have passwords.
+            if entry.name != ".env" and not entry.name.startswith(".env."):
+                yield entry
         elif entry.name in _LEFT_OUT:
             continue
         elif entry.is_symlink():
