@@ -59,6 +59,12 @@ class Cluster:
         self.start_server(self.servers[0])
         for address in self.servers[1:]:
             self.start_server(address, BERTH_SERVER_JOIN=self.berth("operator join-token server")["join"])
+        self.start_agent()
+        until("the node", lambda: self.berth("node list")["nodes"])
+        self.berth("tenant apply acme")
+        self.token: str = self.berth("token create acme/ann --role submitter")["token"]
+
+    def start_agent(self) -> None:
         settings = {
             "BERTH_AGENT_JOIN": self.berth("operator join-token agent")["join"],
             "BERTH_AGENT_EXECUTORS": "exec,fake",
@@ -69,9 +75,6 @@ class Cluster:
             "BERTH_POLICY_WRITABLE_PATHS": str(self.dir),
         }
         self._start("agent", f"agent --name node --data-dir {self.dir}/node", settings, NOBODY)
-        until("the node", lambda: self.berth("node list")["nodes"])
-        self.berth("tenant apply acme")
-        self.token: str = self.berth("token create acme/ann --role submitter")["token"]
 
     def start_server(self, address: str, **env: str) -> None:
         number = self.servers.index(address)

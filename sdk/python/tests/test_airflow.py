@@ -4,7 +4,9 @@ import json
 import os
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cluster import Cluster, shell
@@ -53,3 +55,25 @@ def test_airflow_runs_jobs_shows_logs_and_cancels(
     for text in ["say | hello, 2026-01-31", "say | hello, 10", "work: failed(exit code 3)"]:
         assert text in done.stdout
     assert [client.wait(run, check=False).status for run in client.runs("slow")] == ["cancelled"]
+
+
+def test_a_try_without_an_answer_leaves_no_run_behind(
+    client: berth.Client, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path))
+    monkeypatch.setenv("BERTH_SERVER", ",".join(cluster.servers))
+    monkeypatch.setenv("BERTH_TOKEN", cluster.token)
+    start = berth.Client.start
+
+    def unanswered(*args: Any, **kwargs: Any) -> None:
+        monkeypatch.setattr(berth.Client, "start", start)
+        next(client.logs(start(*args, **kwargs), follow=True))
+        raise berth.OutcomeUnknown("the answer got lost")
+
+    monkeypatch.setattr(berth.Client, "start", unanswered)
+    job = shell("stubborn", f"trap '' TERM; echo up; {cluster.gate('never')}", stop_grace="2s")
+    # Airflow reads its settings when it is imported.
+    operator = import_module("berth.airflow").BerthOperator(task_id="a", job=job)
+    with pytest.raises(berth.OutcomeUnknown):
+        operator.execute({})
+    assert [run.status for run in client.runs("stubborn")] == ["cancelled"]

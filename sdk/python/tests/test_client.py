@@ -1,5 +1,4 @@
 import asyncio
-import json
 import pickle
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -117,7 +116,41 @@ def test_the_plain_client_has_all_methods_and_works_within_a_loop(client: berth.
     assert {name for name in vars(berth.AsyncClient) if name[0] != "_"} <= set(vars(berth.Client))
 
 
-def test_the_typed_fields_exist_in_specs(cluster: Cluster) -> None:
-    schema = json.dumps(cluster.berth("schema"))
-    for name in JobFields.__optional_keys__ | TaskFields.__optional_keys__:
-        assert f'"{name}": {{' in schema
+def test_the_typed_fields_are_those_of_specs(cluster: Cluster) -> None:
+    job = cluster.berth("schema")["properties"]
+    assert job.keys() ^ JobFields.__optional_keys__ == {
+        "apiVersion",
+        "kind",
+        "name",
+        "tasks",
+        "finally",
+        "on_failure",
+    }
+    assert job["tasks"]["items"]["properties"].keys() ^ TaskFields.__optional_keys__ == {"name"}
+
+
+def test_none_is_no_value_of_a_parameter(client: berth.Client) -> None:
+    job = berth.Job("none", params={"who": {"default": "ann"}})
+    job.add("work", fake={})
+    assert client.run(job, {"who": None}).params == {}
+    with pytest.raises(berth.Invalid, match="cannot be list"):
+        client.start(job, {"who": ["bo"]})
+
+
+def test_the_keys_of_two_runs_do_not_meet(client: berth.Client, cluster: Cluster) -> None:
+    for _ in range(2):
+        run = client.start(shell("keyed", cluster.gate("never")))
+        client.cancel(run, key="nightly")
+        assert client.wait(run, check=False).status == "cancelled"
+
+
+def test_a_reader_that_pauses_holds_up_no_other_call(client: berth.Client, cluster: Cluster) -> None:
+    run = client.run(shell("flood", "yes $(printf %0200d 0) | head -c 6000000", count=3))
+    # This client has time for only one try.
+    with berth.Client(cluster.leader_first()[0], token=cluster.token, timeout=5) as reader:
+        lines = reader.logs(run, follow=True)
+        next(lines)
+        # The paused streams fill up while another client reads as much.
+        count = sum(1 for _ in client.logs(run))
+        assert reader.get(run) == run
+        assert 1 + sum(1 for _ in lines) == count

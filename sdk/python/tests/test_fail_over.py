@@ -1,15 +1,19 @@
 import asyncio
 import signal
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
-from cluster import Cluster, free_address, shell
+from cluster import Cluster, free_address, shell, until
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 import berth
+from berth import _runs
+from berth._logs import Reading
+from berth._pool import Pool
 from berth._round import Broken, Next, Round
 from berth.v1.errors_pb2 import ErrorDetail
+from berth.v1.logs_pb2 import LogChunk, LogEnd
 
 
 @pytest.fixture
@@ -68,6 +72,62 @@ def test_a_write_without_an_answer_is_repeated_with_its_key(client: berth.Client
 def test_a_write_that_reached_nobody_is_not_in_doubt() -> None:
     with pytest.raises(berth.Unavailable, match="connection refused"):
         berth.Client(free_address(), timeout=0.5).cancel("0")
+
+
+def test_a_run_that_has_started_is_never_called_unavailable(
+    client: berth.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def outage(*_: object) -> None:
+        raise berth.Unavailable("no server has taken the request")
+
+    job = shell("unwatched", "true")
+    with monkeypatch.context() as patch, pytest.raises(berth.OutcomeUnknown) as raised:
+        patch.setattr(_runs, "end", outage)
+        client.run(job)
+    assert client.run(job, key=raised.value.key).id == raised.value.run
+
+
+def test_a_short_timeout_leaves_time_for_a_second_server(cluster: Cluster) -> None:
+    leader, _, follower = cluster.leader_first()
+    cluster.processes[follower].send_signal(signal.SIGSTOP)
+    try:
+        with pytest.raises(berth.NotFound):
+            berth.Client([follower, leader], token=cluster.token, timeout=2).get("0" * 26)
+    finally:
+        cluster.processes[follower].send_signal(signal.SIGCONT)
+
+
+def test_logs_wait_for_the_agent_while_the_attempt_runs(
+    client: berth.Client, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_running, answers = Reading._is_running, []
+
+    async def noted(reading: Reading, of: berth.Line) -> bool:
+        answers.append(await is_running(reading, of))
+        return answers[-1]
+
+    monkeypatch.setattr(Reading, "_is_running", noted)
+    run = client.start(shell("away", f"echo one; {cluster.gate('away')}; echo two"))
+    lines = berth.Client(cluster.leader_first()[0], token=cluster.token, timeout=3).logs(run, follow=True)
+    assert next(lines).text == "one"
+    cluster.kill("agent")
+    try:
+        until("the timeout of both streams", lambda: len(answers) >= 2)
+    finally:
+        cluster.start_agent()
+        cluster.open("away")
+    assert all(answers[:2])
+    assert [line.text for line in lines] == ["two"]
+
+
+def test_a_gap_of_unknown_size_names_no_size(client: berth.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def cut_off(*_: object) -> AsyncIterator[LogChunk]:
+        yield LogChunk(gap_bytes=1)
+        yield LogChunk(end=LogEnd())
+
+    run = client.run(shell("gap", "true"))
+    monkeypatch.setattr(Pool, "stream", cut_off)
+    assert "how much is not known" in next(client.logs(run)).text
 
 
 def answer(error: str, leader: str = "", after_ms: int = 0) -> GRPCError:

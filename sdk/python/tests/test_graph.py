@@ -76,7 +76,9 @@ def test_a_result_that_cannot_travel_fails_its_task(client: berth.Client) -> Non
         client.result(run, "odd")
 
 
-@pytest.mark.parametrize("use", [bool, list, str, lambda x: x == 1, lambda x: x["a"], lambda x: x.upper()])
+@pytest.mark.parametrize(
+    "use", [bool, list, str, repr, lambda x: x == 1, lambda x: x["a"], lambda x: x.upper()]
+)
 def test_a_job_cannot_look_at_a_result(use: Callable[[Any], object]) -> None:
     with pytest.raises(berth.GraphError, match="the result of `same` is known only when the job runs"):
         berth.job()(lambda: use(same(1)))
@@ -104,3 +106,60 @@ def test_the_helpers_of_tasks_load_nothing_heavy() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "a=1\na=2\nset()\n"
     with pytest.raises(ValueError, match="line break"):
         berth.output(a="1\nb=2")
+
+
+def test_exits_and_outputs_of_a_function_move_no_results(client: berth.Client) -> None:
+    @berth.task()
+    def noisy(value: Any) -> Any:
+        berth.output(item=["7"], result=5)
+        if value == 2:
+            raise SystemExit(0)
+        return value
+
+    run = client.run(berth.job("noisy")(lambda: same([noisy.map(noisy([1, 2, 3])), times.map([])])))
+    assert client.result(run, "same") == [[1, None, 3], []]
+
+
+def test_the_directory_of_the_run_also_follows_from_fields() -> None:
+    job = berth.job()(lambda: same(same.options(env={"OUT": "${run.dir}"})(1)))
+    assert "${run.dir}" in json.loads(job.text)["tasks"][1]["files"].values()
+
+
+def test_params_add_to_the_arguments() -> None:
+    def greet(who: str) -> None: ...
+
+    job = berth.job(params={"who": {"default": "ann"}})(greet)
+    assert json.loads(job.text)["params"] == {"who": {"type": "text", "default": "ann"}}
+    with pytest.raises(berth.GraphError, match="can only add"):
+        berth.job(params={"who": {"type": "date"}})(greet)
+
+
+@berth.task()
+def submits() -> None:
+    berth.Client()
+
+
+def priced(dollars: int) -> None:
+    same(f"${dollars}")
+
+
+def optional(who: str = None) -> None: ...  # type: ignore[assignment]  # noqa: RUF013
+
+
+@pytest.mark.parametrize(
+    ("function", "why"),
+    [
+        (lambda: same(berth.step("a", fake={})), "has no result"),
+        (lambda: bool(berth.step("a", fake={})), "the end of `a`"),
+        (lambda: same.options(when="all_done")(same(1)), "without the results"),
+        (lambda: same(1) >> same(2), "after="),
+        (lambda: same.map("text"), "needs a list"),
+        (lambda: same({(1, 2): 3}), "tuple as a key"),
+        (lambda: submits(), "uses berth.Client"),
+        (priced, "hides it"),
+        (optional, "cannot be None"),
+    ],
+)
+def test_what_would_go_wrong_on_a_node_is_refused_here(function: Callable[..., object], why: str) -> None:
+    with pytest.raises(berth.GraphError, match=why):
+        berth.job()(function)

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Self
 
 from . import _config, _folder, _runs
-from ._errors import Invalid, NotFound, RunFailed, SpecWarning
+from ._errors import Error, Invalid, NotFound, OutcomeUnknown, RunFailed, SpecWarning
 from ._logs import Line, Reading
 from ._passing import RESULT
 from ._pool import Pool, Reply
@@ -78,10 +78,12 @@ class AsyncClient:
         """Starts a run for the instant `as_of` or for now, and returns its id.
 
         `job` is a spec, which is also registered, or the name of a registered job: `NAME` or `TENANT/NAME`.
+        A parameter that is `None` counts as not given.
         """
+        given = {name: as_text(value) for name, value in (params or {}).items() if value is not None}
         request = await self._submission(job)
         request.start = True
-        request.params.update({name: as_text(value) for name, value in (params or {}).items()})
+        request.params.update(given)
         if as_of:
             request.as_of_ms = round(as_of.timestamp() * 1000)
         return (await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, key)).run
@@ -91,8 +93,10 @@ class AsyncClient:
 
         After `timeout` seconds it raises `TimeoutError`, and the run goes on.
         """
-        async with asyncio.timeout(timeout):
-            ended = await _runs.end(self._pool, _id(run))
+        try:
+            ended = await asyncio.wait_for(_runs.end(self._pool, _id(run)), timeout)
+        except TimeoutError:
+            raise TimeoutError(f"run {_id(run)} is not over after {timeout} s, and goes on") from None
         if check and ended.status != "succeeded":
             raise RunFailed(ended)
         return ended
@@ -100,8 +104,19 @@ class AsyncClient:
     async def run(
         self, job: Spec | Job | str, params: Mapping[str, object] | None = None, *, key: str | None = None
     ) -> Run:
-        """Starts a run and waits for its success: `start`, then `wait`."""
-        return await self.wait(await self.start(job, params, key=key))
+        """Starts a run and waits for its success: `start`, then `wait`.
+
+        Once the run has started, it raises only `RunFailed` or `OutcomeUnknown`.
+        """
+        key = key or secrets.token_hex(16)
+        run = await self.start(job, params, key=key)
+        try:
+            return await self.wait(run)
+        except RunFailed:
+            raise
+        except Error as error:
+            message = f"run {run} has started, but its end is not known; repeat the call with key={key!r}"
+            raise OutcomeUnknown(message, key, run) from error
 
     async def get(self, run: Run | str) -> Run:
         """The run as it is now."""
@@ -163,8 +178,9 @@ class AsyncClient:
 
     async def _write(self, method: str, request: _Write, reply: type[Reply], key: str | None) -> Reply:
         key = key or secrets.token_hex(16)
-        # People choose keys such as "nightly", and those of two tenants must not meet.
-        request.key = hashlib.sha256(f"{request.tenant}/{key}".encode()).digest()[:16]
+        # People choose keys such as "nightly", and those of two tenants or runs must not meet.
+        scope = request.tenant if isinstance(request, jobs_pb2.SubmitRequest) else f"{method}/{request.run}"
+        request.key = hashlib.sha256(f"{scope}/{key}".encode()).digest()[:16]
         return await self._pool.call(method, request, reply, key)
 
     async def _usual_tenant(self) -> str:
@@ -177,7 +193,7 @@ class AsyncClient:
 
     async def _named(self, job: str) -> tuple[str, str]:
         if job.endswith((".yaml", ".yml", ".json")):
-            raise Invalid(f"a text names a registered job: for a file, write berth.Spec.read({job!r})")
+            raise Invalid(f"a string is taken as a job name: for a file, write berth.Spec.read({job!r})")
         tenant, _, name = job.rpartition("/")
         return tenant or await self._usual_tenant(), name
 

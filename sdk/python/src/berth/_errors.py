@@ -77,9 +77,11 @@ class Unavailable(Error):
 class OutcomeUnknown(Error):
     """The request may have been applied. Repeat it with `key=error.key`: it counts only once."""
 
-    def __init__(self, message: str, key: str = "") -> None:
+    def __init__(self, message: str, key: str = "", run: str | None = None) -> None:
         super().__init__(message, "E504")
         self.key = key
+        self.run = run
+        """The id of the run, if it is known to have started."""
 
 
 class RunFailed(Error):

@@ -5,14 +5,14 @@ The function of a job runs here, once, and only records calls. The functions of 
 
 import functools
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import date
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ._errors import GraphError
-from ._later import Later, Result
+from ._later import Later, Result, Step
 from ._passing import ITEM, RESULT
 from ._script import COMMAND, Code, Script
 from ._spec import Job, JobFields, Location, SharedFields, TaskFields, as_text
@@ -27,6 +27,8 @@ _PARAM_TYPES = {
     date: ("date", "date"),
 }
 """For each type of Python: the type in specs, and the function of `_passing` that reads it."""
+_TO_RUN = {"exec", "docker", "constraints"}
+"""The fields that say where a function finds its Python."""
 
 
 @dataclass
@@ -43,10 +45,15 @@ class _Graph:
             raise GraphError(f"`after` of `{wanted}` must be a list")
         after = [one._task if isinstance(one, Result) else str(one) for one in earlier]
         if script:
+            if script.needs and fields.get("when", "all_success") != "all_success":
+                raise GraphError(
+                    f"with `when`, `{wanted}` could start without the results that it takes: "
+                    "name those tasks in `after`, and pass values in files"
+                )
             self.scripts[name] = script
             for needed in script.needs:
                 after.append(needed)
-                script.follow(self.scripts[needed])
+                script.follow(self.scripts[needed], self.tasks[needed])
         self.tasks[name] = {**fields, "after": list(dict.fromkeys(after))} if after else fields
         return name
 
@@ -86,6 +93,12 @@ class TaskFunction(Generic[P, R]):
         """Makes an array: one task for each value, which is its first argument."""
         if not (graph := _recording.get()):
             return [cast(Callable[..., R], self._function)(value, **others) for value in values]
+        if isinstance(values, str):
+            raise GraphError(f"`{self._name}.map` needs a list, and has got text")
+        if not isinstance(values, Later) and len(values) == 0:
+            # A spec cannot say `count: 0`, but an array can go over an empty result.
+            fields = cast(SharedFields, {key: value for key, value in self._fields.items() if key in _TO_RUN})
+            values = TaskFunction(_no_values, f"{self._name}-values", fields)()
         script = Script(self._function)
         own: object
         count: int | str
@@ -125,7 +138,7 @@ def step(name: str, **fields: Unpack[TaskFields]) -> str:
     """Adds a task that is no function to the job that is being recorded. Returns its name, for `after`."""
     if not (graph := _recording.get()):
         raise GraphError("`berth.step` works only in the function of a `berth.job`: use `Job.add` here")
-    return graph.add(name, fields)
+    return Step(graph.add(name, fields))
 
 
 def job(
@@ -137,7 +150,11 @@ def job(
     def record(function: Callable[..., object]) -> Job:
         params, arguments = dict(fields.get("params", {})), {}
         for param in inspect.signature(function, eval_str=True).parameters.values():
-            params[param.name], arguments[param.name] = _param(param)
+            declared, arguments[param.name] = _param(param)
+            more = params.get(param.name, {})
+            if not isinstance(more, Mapping) or declared.keys() & more.keys():
+                raise GraphError(f"`params` can only add fields to what the argument `{param.name}` says")
+            params[param.name] = {**declared, **more}
         all_fields = fields | {"params": params} if params else fields
         made = Job(name or function.__name__, upload=upload, **all_fields)
         before = _recording.set(graph := _Graph())
@@ -151,9 +168,15 @@ def job(
     return record
 
 
+def _no_values() -> list[object]:
+    return []
+
+
 def _param(param: inspect.Parameter) -> tuple[dict[str, str], Later]:
     if param.annotation not in _PARAM_TYPES:
         raise GraphError(f"the parameter `{param.name}` needs one of the types str, int, bool and date")
+    if param.default is None:
+        raise GraphError(f"the parameter `{param.name}` cannot be None: give it another default, or none")
     kind, reader = _PARAM_TYPES[param.annotation]
     default = {} if param.default is param.empty else {"default": as_text(param.default)}
     return {"type": kind, **default}, Later(f"params.{param.name}", reader)

@@ -6,19 +6,33 @@ from typing import NoReturn, cast
 from ._errors import GraphError
 
 
+def _refuse_arrow(*_: object) -> NoReturn:
+    raise GraphError("`>>` does not order tasks: write `b.options(after=[a()])()`")
+
+
+class Step(str):
+    """The name of a task that is no function."""
+
+    def __bool__(self) -> NoReturn:
+        raise GraphError(f"the end of `{self}` is known only when the job runs: use `after` and `when`")
+
+    __rshift__ = __rrshift__ = __lshift__ = __rlshift__ = _refuse_arrow
+
+
 class Later:
     """The value of a variable of specs. On the node, the function `reader` of `_passing` reads it."""
 
     def __init__(self, variable: str, reader: str) -> None:
         self._template, self._reader = f"${{{variable}}}", reader
+        self._label = self._template
 
     def __repr__(self) -> str:
         return self._template
 
     def _refuse(self, *_: object) -> NoReturn:
         raise GraphError(
-            f"{self!r} is known only when the job runs, and this code runs before that: "
-            "pass it to a task or to `map`, and look at it there"
+            f"{self._label} is known only when the job runs, and this code runs before that: "
+            "pass it to the function of a task or to `map`, and look at it there"
         )
 
     def __format__(self, form: str) -> str:
@@ -39,12 +53,12 @@ class Result(Later):
     def __init__(self, task: str, key: str, *, is_array: bool) -> None:
         super().__init__(f"tasks.{task}.outputs.{key}", "values" if is_array else "value")
         self._task, self._is_array = task, is_array
+        self._label = f"the result of `{task}`"
 
     def __repr__(self) -> str:
-        return f"the result of `{self._task}`"
-
-    def __str__(self) -> str:
         self._refuse()
+
+    __rshift__ = __rrshift__ = __lshift__ = __rlshift__ = _refuse_arrow
 
 
 RUN_DATE = cast(date, Later("run.date", "date"))

@@ -14,10 +14,12 @@ from ._pool import Pool
 from .v1 import logs_pb2 as wire
 
 _ATTEMPTS_MAX = 32
-"""So many attempts are read at a time. Others wait for their turn."""
+"""The most attempts that are read at once. Others wait for their turn."""
 _LINES_MAX = 1000
-"""So many lines wait for the caller. Then reading pauses."""
+"""The most lines that wait for the caller. Then reading pauses."""
 _LINE_LENGTH_MAX = 1 << 16
+_UNKNOWN_GAP = 1
+"""A gap of this size stands for one of unknown size."""
 _PAUSE_S = 0.3
 _PAUSE_MAX_S = 3.0
 
@@ -129,14 +131,16 @@ class Reading:
             stream=stream,
             follow=self._follow,
         )
-        failures = 0
+        failures, is_last_try = 0, not self._follow
         while True:
             began = monotonic()
             try:
                 async with aclosing(self._pool.stream("Logs/Read", request, wire.LogChunk)) as chunks:
                     async for chunk in chunks:
                         request.offset = chunk.offset + len(chunk.data) + chunk.gap_bytes
-                        if chunk.gap_bytes:
+                        if chunk.gap_bytes == _UNKNOWN_GAP:
+                            yield b"", "some output may be missing here; how much is not known"
+                        elif chunk.gap_bytes:
                             yield b"", f"{chunk.gap_bytes} bytes are no longer kept"
                         elif chunk.HasField("end"):
                             yield b"", ""
@@ -144,9 +148,17 @@ class Reading:
                         elif chunk.data:
                             yield chunk.data, ""
             except (LogsUnavailable, NotFound) as error:
-                # Nodes need a moment to find a new leader. A failure after a long time is another outage.
-                failures = 1 if monotonic() - began > self._pool.timeout_s else failures + 1
-                if not self._follow or failures * _PAUSE_S > self._pool.timeout_s:
+                if is_last_try:
                     yield b"", str(error)
                     return
+                # Nodes need a moment to find a new leader. A failure after a long time is another outage.
+                failures = 1 if monotonic() - began > self._pool.timeout_s else failures + 1
+                if failures * _PAUSE_S > self._pool.timeout_s:
+                    failures, is_last_try = 0, not await self._is_running(of)
                 await asyncio.sleep(_PAUSE_S)
+
+    async def _is_running(self, of: Line) -> bool:
+        async for task in _runs.tasks(self._pool, self._run, of.task, with_outputs=False):
+            if task.index == (of.index or 0):
+                return any(one.number == of.attempt and not one.HasField("ended_ms") for one in task.attempts)
+        return False

@@ -5,13 +5,14 @@ from __future__ import annotations
 import datetime
 import json
 import os
+from collections.abc import Callable
 from typing import Any
 
 import berth
 
-RESULT = "result"
+RESULT = "berth-result"
 """The output with what a function has returned, as JSON."""
-ITEM = "item"
+ITEM = "berth-item"
 """The output with each element of the result, if a later task runs once for each."""
 
 
@@ -46,7 +47,14 @@ def index() -> int:
     return int(os.environ["BERTH_TASK_INDEX"])
 
 
-def give(result: Any, *, with_items: bool) -> None:
+def give(call: Callable[[], Any], *, with_items: bool) -> None:
+    try:
+        result = call()
+    except SystemExit as end:
+        if end.code not in (None, 0):
+            raise
+        # Without a result, those of later indexes would move up.
+        result = None
     try:
         berth.output(**{RESULT: json.dumps(result)})
     except TypeError as error:

@@ -39,6 +39,8 @@ class Pool:
         self._servers = {server.address: server for server in servers}
         self._configured = list(self._servers)
         self._preferred = servers[0].address
+        # A server that hangs must leave time for the others.
+        self._try_s = min(_ANSWER_S, timeout_s / min(len(servers), 3))
 
     async def call(self, method: str, request: Message, reply: type[Reply], key: str | None = None) -> Reply:
         """Asks until a server answers. A request that changes something must have a `key`."""
@@ -60,7 +62,7 @@ class Pool:
         # A stream gets the whole time again whenever it has worked.
         deadline = monotonic() + self.timeout_s
         while True:
-            limit_s = min(_ANSWER_S, deadline - monotonic())
+            limit_s = min(self._try_s, deadline - monotonic())
             try:
                 async with aclosing(self._try(address, method, request, reply, limit_s, streams)) as replies:
                     async for message in replies:

@@ -10,10 +10,11 @@ from importlib.resources import files
 from typing import Any
 
 from ._errors import GraphError
-from ._later import Later, Result
+from ._later import Later, Result, Step
 
 COMMAND = ["python3", "-u", "berth_task.py"]
 _RUN_DIR = "${run.dir}"
+_HELPERS = {"output", "params", "progress"}
 _HEADER = "from __future__ import annotations\nimport berth\nimport berth_passing\n\n"
 
 
@@ -42,6 +43,16 @@ class Script:
                 if isinstance(value, Result):
                     self.needs.append(value._task)
                 return self._input(value._template, value._reader)
+            case Step():
+                raise GraphError(
+                    f"the step `{value}` has no result: write `{self._name}.options(after=[...])`"
+                )
+            case str() if "$${params." in value:
+                raise GraphError(
+                    f"the `$` before the parameter in {value!r} hides it: add it within the task"
+                )
+            case dict() if any(isinstance(key, tuple) for key in value):
+                raise GraphError(f"`{self._name}` cannot take a tuple as a key along: use text")
             case str() if "${" in value:
                 return self._input(value, "text")
             case list() | tuple():
@@ -57,15 +68,14 @@ class Script:
             f"`{self._name}` cannot take {type(value).__name__} along: pass text, numbers, lists and dicts"
         )
 
-    def follow(self, earlier: "Script") -> None:
+    def follow(self, earlier: "Script", its_fields: object) -> None:
         """A result may be a path in the run's directory, and only tasks that name that directory see it."""
-        if any(_RUN_DIR in template for template in earlier._inputs):
+        if any(_RUN_DIR in template for template in [*earlier._inputs, str(its_fields)]):
             self._input(_RUN_DIR, "text")
 
     def files(self) -> dict[str, str]:
-        call = (
-            f"berth_passing.give({self._name}({', '.join(self._arguments)}), with_items={self.gives_items})"
-        )
+        arguments = ", ".join(self._arguments)
+        call = f"berth_passing.give(lambda: {self._name}({arguments}), with_items={self.gives_items})"
         sources = {
             COMMAND[-1]: f"{_HEADER}{self._source}\n\nif __name__ == '__main__':\n    {call}\n",
             "berth.py": files("berth").joinpath("_inside.py").read_text("utf-8"),
@@ -102,6 +112,13 @@ def _source(function: Callable[..., Any]) -> str:
             f"`{name}` uses {', '.join(lacking)} from outside, and only its own source goes to the node: "
             "import modules within the function, and pass values as arguments"
         )
+    for node in ast.walk(definition):
+        match node:
+            case ast.Attribute(ast.Name("berth"), used) if used not in _HELPERS:
+                raise GraphError(
+                    f"`{name}` uses berth.{used}, but nodes get only {', '.join(sorted(_HELPERS))}: "
+                    "run a program of your own with `berth.step`"
+                )
     return source
 
 

@@ -14,7 +14,12 @@ from ._errors import ConfigError
 from ._trust import SERVER_NAME, Token, trusting
 from .v1.errors_pb2 import ErrorDetail
 
-_SETTINGS = Configuration(ssl_target_name_override=SERVER_NAME)
+# Streams whose reader pauses must not use up the window of the connection, which other calls need.
+_SETTINGS = Configuration(
+    ssl_target_name_override=SERVER_NAME,
+    http2_connection_window_size=1 << 30,
+    http2_stream_window_size=1 << 19,
+)
 
 
 class Details(StatusDetailsCodecBase):

@@ -126,6 +126,10 @@ def as_text(value: object) -> str:
             return f"{value // timedelta(milliseconds=1)}ms"
         case date():
             return value.isoformat()
+        case None | list() | tuple() | set() | Mapping() | bytes():
+            raise Invalid(
+                f"a parameter cannot be {type(value).__name__}: give text, a number, a bool or a date"
+            )
         case _:
             return str(value)
 

@@ -1,11 +1,13 @@
 """An operator for Airflow 3."""
 
-from collections.abc import Mapping
+import secrets
+from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Any
 
 from airflow.sdk import BaseOperator, Connection, Context
 
-from ._errors import Conflict, Error, RunFailed
+from ._errors import Conflict, Error, OutcomeUnknown, RunFailed
 from ._plain import Client
 from ._spec import Job, Spec
 
@@ -33,13 +35,13 @@ class BerthOperator(BaseOperator):
     ) -> None:
         super().__init__(**others)
         self.job, self.job_params, self.conn_id = job, job_params, conn_id
-        self._active: tuple[Client, str] | None = None
+        self._active: tuple[Client, Callable[[], str]] | None = None
+        """The client, and a function that gives the id of the run that may be active."""
 
     def execute(self, context: Context) -> dict[str, dict[str, list[str]]]:
         with self._connect() as client:
-            run = client.start(self.job, self.job_params, as_of=context.get("logical_date"))
-            self._active = client, run
             try:
+                run = self._start(client, context)
                 self.log.info("Berth has started run %s", run)
                 context["ti"].xcom_push("run", run)
                 for line in client.logs(run, follow=True):
@@ -51,18 +53,32 @@ class BerthOperator(BaseOperator):
                 self.on_kill()
             if ended.status != "succeeded":
                 raise RunFailed(ended)
-            return {step.name: client.outputs(run, step.name) for step in ended.view.steps}
+            steps = list(ended.view.steps) if self.do_xcom_push else []
+            return {step.name: client.outputs(run, step.name) for step in steps}
 
     def on_kill(self) -> None:
         if not self._active:
             return
         (client, run), self._active = self._active, None
         try:
-            client.cancel(run)
-        except Conflict:
-            self.log.info("Run %s is over already", run)
+            client.cancel(run())
+            client.wait(run(), timeout=_TIMEOUT_S, check=False)
+        except Conflict as error:
+            self.log.info("The run was not cancelled: %s", error)
+        except (Error, TimeoutError) as error:
+            self.log.error("The run may go on beside the next try: %s", error)
+
+    def _start(self, client: Client, context: Context) -> str:
+        """If the answer gets lost, `on_kill` repeats the request under its key, and so finds the run."""
+        key, as_of = secrets.token_hex(16), context.get("logical_date")
+        run = cache(lambda: client.start(self.job, self.job_params, as_of=as_of, key=key))
+        self._active = client, run
+        try:
+            return run()
         except Error as error:
-            self.log.error("Run %s may go on, because it could not be cancelled: %s", run, error)
+            if not isinstance(error, OutcomeUnknown):
+                self._active = None
+            raise
 
     def _connect(self) -> Client:
         if not self.conn_id:
