@@ -55,6 +55,7 @@ pub use crate::parse::{Parsed, parse, too_long};
 pub use crate::quote::escape;
 pub use crate::report::Report;
 pub use crate::schema::{json_schema, reference};
+pub use crate::shape::secret::looks_like_secret;
 pub use crate::source::{Source, Span};
 pub use crate::suggest::nearest;
 pub use crate::tenants::parse_tenants;
