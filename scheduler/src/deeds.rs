@@ -276,6 +276,6 @@ mod tests {
         };
         let deed = of(&state, &Command::ApplyTenant(spec)).unwrap();
         assert_eq!(deed.action, "change tenant");
-        assert_eq!(deed.difference, ["~ weight: 1 -> 3", "~ limit of cpu: none -> 4"]);
+        assert_eq!(deed.difference, ["~ limit of cpu: none -> 4", "~ weight: 1 -> 3"]);
     }
 }

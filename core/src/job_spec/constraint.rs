@@ -111,7 +111,11 @@ impl Constraint {
     /// True if a node with this name and these attributes meets the constraint. An attribute that the node does not
     /// have is equal to nothing.
     pub fn holds(&self, name: &str, attributes: &BTreeMap<String, String>) -> bool {
-        let found = Constraint::value_of(&self.attribute, name, attributes);
+        self.accepts(Constraint::value_of(&self.attribute, name, attributes))
+    }
+
+    /// As [`Constraint::holds`], for the value of the attribute.
+    pub(crate) fn accepts(&self, found: Option<&str>) -> bool {
         let order = || Some(by_version(found?, self.values.first()?));
         match self.test {
             Test::Present => found.is_some(),

@@ -161,9 +161,29 @@ impl Hosts {
     }
 
     pub(super) fn with_trait(&mut self, wanted: Trait) -> &NodeSet {
-        self.with_trait.entry(wanted).or_insert_with_key(|wanted| {
-            in_contact(&self.records).filter(|(_, node)| wanted.is_of(node)).map(|(slot, _)| slot).collect()
-        })
+        if !self.with_trait.contains_key(&wanted) {
+            let nodes = match &wanted {
+                Trait::Meets(constraint) => self.meeting(constraint),
+                Trait::Executor(_) | Trait::SharedDir(_) => in_contact(&self.records)
+                    .filter(|(_, node)| wanted.is_of(node))
+                    .map(|(slot, _)| slot)
+                    .collect(),
+            };
+            self.with_trait.insert(wanted.clone(), nodes);
+        }
+        &self.with_trait[&wanted]
+    }
+
+    /// Tests each value of the attribute once, because many nodes have the same.
+    fn meeting(&mut self, constraint: &Constraint) -> NodeSet {
+        let without = constraint.accepts(None);
+        let mut nodes: NodeSet = self.in_contact().take_while(|_| without).collect();
+        for (value, with_value) in self.by_value(&constraint.attribute).iter() {
+            if constraint.accepts(Some(value)) != without {
+                with_value.iter().for_each(|node| nodes.set(node, !without));
+            }
+        }
+        nodes
     }
 
     /// The nodes that take tasks of a class if they have room.

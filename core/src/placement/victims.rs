@@ -13,7 +13,7 @@ use crate::state::Party;
 use crate::time::Timestamp;
 
 /// The most work of one review, in looks at an attempt. The leader does nothing else meanwhile.
-const WORK_MAX: usize = 500_000;
+const WORK_MAX: usize = 300_000;
 /// The work of reading an attempt from the state, of comparing two tenants, and of beginning a search.
 const READ_WORK: usize = 10;
 const JUDGE_WORK: usize = 20;
