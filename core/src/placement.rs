@@ -6,7 +6,7 @@
 //!                                                       └─> review ─> Reserve   every second
 //! ```
 //! A pass gives out room that is free. A review makes room: it preempts for tenants with a guarantee, and keeps a
-//! node for a task that smaller ones have passed. Both try their decisions on a board, and serve tenants in the
+//! node for a task that smaller ones have overtaken. Both try their decisions on a board, and serve tenants in the
 //! same turns.
 //!
 //! Tasks of a tenant that can go to the same nodes are one group. If the first one finds no node, the others cost nothing.
@@ -21,7 +21,9 @@ mod board;
 mod line;
 mod turns;
 mod pass;
+mod occupant;
 mod victims;
+mod lapses;
 mod waiting;
 mod review;
 mod planner;

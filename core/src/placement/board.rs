@@ -1,15 +1,16 @@
 use std::collections::BTreeMap;
 
 use super::demand::{Bound, Demand, Group};
-use super::hosts::{Hosts, Trait};
+use super::hosts::{Hosts, Need};
 use super::node_set::{NodeSet, Slot};
 use super::spread::Spreading;
-use crate::id::{RunHandle, StepHandle};
+use crate::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
 use crate::job_spec::TaskSpec;
 use crate::model::Step;
 use crate::quota::{Excess, Quota};
 use crate::resources::Resources;
 use crate::state::{Ledger, State};
+use crate::time::Millis;
 
 /// The cluster as it would be after the decisions of one pass or review.
 pub(super) struct Board<'a> {
@@ -47,6 +48,11 @@ impl<'a> Ask<'a> {
         Ask { handle, step, spec, group, request, seats: Vec::new(), left: step.ready(), spreading: None }
     }
 
+    /// True if the others of a gang have to follow the next task to its files.
+    fn leads_gang(&self) -> bool {
+        self.group.together > 1 && self.binds() && self.seats.is_empty()
+    }
+
     /// True if the first such task of a run decides where the others go.
     fn binds(&self) -> bool {
         self.group.bound == Bound::Free && (self.group.writes.run_dir || !self.spec.volumes.is_empty())
@@ -55,12 +61,37 @@ impl<'a> Ask<'a> {
 
 impl<'a> Board<'a> {
     pub(super) fn new(state: &'a State, demand: &'a Demand, hosts: &'a mut Hosts) -> Board<'a> {
-        let ledger = state.index().ledger.clone();
-        let mut cluster = hosts.total().clone();
-        for (resource, _) in ledger.unlent().iter() {
-            cluster.set(resource, ledger.used().get(resource).saturating_add(hosts.free_in_all(resource)));
+        Board::with_ledger(state, demand, hosts, state.index().ledger.clone())
+    }
+
+    /// The board of the time when all attempts have ended that were told to stop. So nothing is preempted twice for one task.
+    pub(super) fn after_stops(state: &'a State, demand: &'a Demand, hosts: &'a mut Hosts) -> Board<'a> {
+        // Nobody waits for a slow stop that was not made for them.
+        let counts = |attempt: &&_| {
+            !stops_slowly(state, **attempt) || state.tables().preemptions.get(attempt).is_some()
+        };
+        for attempt in state.index().stopping.iter().filter(counts).map(|attempt| state.attempt(*attempt)) {
+            if let Some(node) = hosts.slot(attempt.node) {
+                hosts.give_back(node, &state.class(attempt.class).resources);
+            }
         }
+        Board::with_ledger(state, demand, hosts, state.ledger_after_stops())
+    }
+
+    fn with_ledger(state: &'a State, demand: &'a Demand, hosts: &'a mut Hosts, ledger: Ledger) -> Board<'a> {
+        let size = |(resource, _)| {
+            (resource, ledger.used().get(resource).saturating_add(hosts.free_in_all(resource)))
+        };
+        let cluster = ledger.kept().iter().map(size).collect();
         Board { state, demand, hosts, ledger, begun: BTreeMap::new(), cluster, pins: BTreeMap::new() }
+    }
+
+    /// True if the next task, or the whole gang, is within a guarantee that its tenant or one above it has for itself.
+    pub(super) fn is_covered(&self, ask: &Ask<'_>) -> bool {
+        let asked = ask.request.times(ask.group.together);
+        self.ledger
+            .path(ask.group.tenant)
+            .any(|(_, account)| account.tree.covers(&asked) && !account.own.guarantee.is_empty())
     }
 
     pub(super) fn ask(&mut self, handle: StepHandle, group: &'a Group) -> Ask<'a> {
@@ -74,11 +105,11 @@ impl<'a> Board<'a> {
 
     /// The first limit that has no room for the next task, or for the whole gang.
     pub(super) fn excess(&self, ask: &Ask<'_>) -> Option<Excess<'_>> {
-        self.excess_of(ask, ask.group.together)
+        self.quota(ask.group.tenant).excess(ask.request, ask.group.together)
     }
 
-    pub(super) fn excess_of(&self, ask: &Ask<'_>, tasks: u32) -> Option<Excess<'_>> {
-        Quota::of(self.state, ask.group.tenant).within(&self.ledger, &self.cluster).excess(ask.request, tasks)
+    pub(super) fn quota(&self, tenant: TenantHandle) -> Quota<'_> {
+        Quota::of(self.state, tenant).within(&self.ledger, &self.cluster)
     }
 
     /// The nodes that take the next task if they have room.
@@ -87,9 +118,16 @@ impl<'a> Board<'a> {
         let mut nodes = self.hosts.for_class(self.state, group.class);
         match self.pin(ask).unwrap_or(&group.bound).clone() {
             Bound::Free => {}
-            Bound::Node(node) => nodes.keep(&self.hosts.slot(node).into_iter().collect()),
-            Bound::Shared(name) => nodes.keep(self.hosts.with_trait(Trait::SharedDir(name))),
+            Bound::Node(node) => nodes.intersect(&self.hosts.slot(node).into_iter().collect()),
+            Bound::Shared(name) => nodes.intersect(self.hosts.with_need(Need::SharedDir(name))),
             Bound::Nowhere => return NodeSet::default(),
+        }
+        if ask.leads_gang() {
+            let whole = ask.request.times(group.together);
+            let takes_all = |node: &Slot| {
+                self.shared_dir(ask, *node).is_some() || whole.fits_into(&self.hosts.node(*node).capacity)
+            };
+            nodes = nodes.iter().filter(takes_all).collect();
         }
         let lacking =
             group.lacking.iter().flat_map(|nodes| nodes.iter()).filter_map(|node| self.hosts.slot(*node));
@@ -108,6 +146,11 @@ impl<'a> Board<'a> {
             || (ask.spec.one_per_node && (!ask.seats.is_empty() || ask.group.together > 1))
     }
 
+    /// The shared directory in which a task on this node would leave all its files.
+    fn shared_dir(&self, ask: &Ask<'_>, node: Slot) -> Option<&String> {
+        self.hosts.node(node).facts.shared.as_ref().filter(|_| ask.spec.volumes.is_empty())
+    }
+
     fn pin(&self, ask: &Ask<'_>) -> Option<&Bound> {
         self.pins.get(&ask.step.run).filter(|_| ask.binds()).map(|(bound, _)| bound)
     }
@@ -119,8 +162,7 @@ impl<'a> Board<'a> {
 
     /// Chooses the best of these nodes that has room for the next task.
     pub(super) fn choose(&mut self, ask: &mut Ask<'_>, mut nodes: NodeSet) -> Option<Slot> {
-        // The others of the gang have to follow the first task to its node, so a node for all is better.
-        if ask.group.together > 1 && ask.binds() && ask.seats.is_empty() {
+        if ask.leads_gang() {
             let mut for_all = nodes.clone();
             self.hosts.keep_fitting(&mut for_all, &ask.request.times(ask.group.together));
             nodes = if for_all.is_empty() { nodes } else { for_all };
@@ -144,7 +186,7 @@ impl<'a> Board<'a> {
         ask.seats.push(node);
         ask.left -= 1;
         if ask.binds() {
-            let shared = self.hosts.node(node).facts.shared.clone().filter(|_| ask.spec.volumes.is_empty());
+            let shared = self.shared_dir(ask, node).cloned();
             let bound = shared.map_or(Bound::Node(self.hosts.handle(node)), Bound::Shared);
             self.pins.entry(ask.step.run).or_insert((bound, ask.handle));
         }
@@ -166,4 +208,9 @@ impl<'a> Board<'a> {
     pub(super) fn charge(&mut self, ask: &Ask<'_>, tasks: u32) {
         self.ledger.take(ask.group.tenant, &ask.request.times(tasks), tasks.into());
     }
+}
+
+/// True if an attempt may keep its room for more than a minute after it is told to stop.
+pub(super) fn stops_slowly(state: &State, attempt: AttemptHandle) -> bool {
+    state.task_spec(state.step_of_attempt(attempt)).handling.stop_grace > Millis::from_secs(60)
 }

@@ -28,8 +28,8 @@ pub(super) struct Hosts {
     spreading: NodeSet,
     /// The nodes on which some tenant is over its disk budget.
     over_budget: BTreeSet<Slot>,
-    with_trait: BTreeMap<Trait, NodeSet>,
-    /// The open nodes that have all traits of a class.
+    with_need: BTreeMap<Need, NodeSet>,
+    /// The open nodes that meet all needs of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
     /// For an attribute, the nodes with each of its values.
     by_value: BTreeMap<String, Arc<Vec<(String, NodeSet)>>>,
@@ -41,18 +41,18 @@ pub(super) struct Hosts {
 
 /// Something that a task needs of its node, other than room.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Trait {
+pub(super) enum Need {
     Executor(ExecutorKind),
     Meets(Constraint),
     SharedDir(String),
 }
 
-impl Trait {
+impl Need {
     fn is_of(&self, node: &Node) -> bool {
         match self {
-            Trait::Executor(kind) => node.facts.executors.get(kind).is_some_and(|offer| offer.ready),
-            Trait::Meets(constraint) => constraint.holds(&node.name, &node.facts.attributes),
-            Trait::SharedDir(name) => node.facts.shared.as_ref() == Some(name),
+            Need::Executor(kind) => node.facts.executors.get(kind).is_some_and(|offer| offer.ready),
+            Need::Meets(constraint) => constraint.holds(&node.name, &node.facts.attributes),
+            Need::SharedDir(name) => node.facts.shared.as_ref() == Some(name),
         }
     }
 }
@@ -75,7 +75,7 @@ impl Hosts {
     /// Reads all marked nodes again.
     pub(super) fn refresh(&mut self, state: &State) {
         [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources.get(name).copied());
-        let sets = self.with_trait.len().max(self.for_class.len()).max(self.by_value.len());
+        let sets = self.with_need.len().max(self.for_class.len()).max(self.by_value.len());
         let mut starts_anew = self.handles.len() > 2 * state.tables().nodes.len() || sets > SETS_MAX;
         for handle in std::mem::take(&mut self.dirty) {
             if self.handles.last().is_none_or(|last| *last < handle) {
@@ -121,7 +121,7 @@ impl Hosts {
             self.over_budget.extend((!node.facts.over_budget.is_empty()).then_some(slot));
         }
         self.open.set(slot, node.is_some_and(|node| node.closed().is_none()));
-        for (wanted, nodes) in &mut self.with_trait {
+        for (wanted, nodes) in &mut self.with_need {
             nodes.set(slot, node.is_some_and(|node| wanted.is_of(node)));
         }
         self.for_class.clear();
@@ -152,6 +152,10 @@ impl Hosts {
         total
     }
 
+    pub(super) fn is_open(&self, node: Slot) -> bool {
+        self.open.contains(node)
+    }
+
     pub(super) fn in_contact(&self) -> impl Iterator<Item = Slot> {
         in_contact(&self.records).map(|(slot, _)| slot)
     }
@@ -160,18 +164,18 @@ impl Hosts {
         self.over_budget.iter().copied()
     }
 
-    pub(super) fn with_trait(&mut self, wanted: Trait) -> &NodeSet {
-        if !self.with_trait.contains_key(&wanted) {
+    pub(super) fn with_need(&mut self, wanted: Need) -> &NodeSet {
+        if !self.with_need.contains_key(&wanted) {
             let nodes = match &wanted {
-                Trait::Meets(constraint) => self.meeting(constraint),
-                Trait::Executor(_) | Trait::SharedDir(_) => in_contact(&self.records)
+                Need::Meets(constraint) => self.meeting(constraint),
+                Need::Executor(_) | Need::SharedDir(_) => in_contact(&self.records)
                     .filter(|(_, node)| wanted.is_of(node))
                     .map(|(slot, _)| slot)
                     .collect(),
             };
-            self.with_trait.insert(wanted.clone(), nodes);
+            self.with_need.insert(wanted.clone(), nodes);
         }
-        &self.with_trait[&wanted]
+        &self.with_need[&wanted]
     }
 
     /// Tests each value of the attribute once, because many nodes have the same.
@@ -193,9 +197,9 @@ impl Hosts {
         }
         let (class, mut nodes) = (state.class(handle), self.open.clone());
         for wanted in
-            class.constraints.iter().cloned().map(Trait::Meets).chain([Trait::Executor(class.executor)])
+            class.constraints.iter().cloned().map(Need::Meets).chain([Need::Executor(class.executor)])
         {
-            nodes.keep(self.with_trait(wanted));
+            nodes.intersect(self.with_need(wanted));
         }
         self.for_class.insert(handle, nodes.clone());
         nodes

@@ -31,7 +31,7 @@ impl NodeSet {
     }
 
     /// Keeps the nodes that are in `other` too.
-    pub(super) fn keep(&mut self, other: &NodeSet) {
+    pub(super) fn intersect(&mut self, other: &NodeSet) {
         self.0.truncate(other.0.len());
         self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word &= other);
     }

@@ -9,13 +9,13 @@ use crate::model::{Reservation, ReservationKind};
 use crate::resources::Resources;
 use crate::time::Timestamp;
 
-/// How many of the last grants are looked at to see whether a task was passed.
+/// How many of the last grants are looked at to see whether a task was overtaken.
 const GRANTS_LOOKED_AT: usize = 32;
-/// The most steps of a tenant that are noted as passed. Some of them may fit nowhere.
-const PASSED_MAX: usize = 4;
+/// The most steps of a tenant that are noted as overtaken. Some of them may fit nowhere.
+const OVERTAKEN_MAX: usize = 4;
 
 /// Steps that had their turn and found no room, while a later task took room that they need. The first in line comes first.
-pub(super) type Passed = BTreeMap<TenantHandle, Vec<StepHandle>>;
+pub(super) type Overtaken = BTreeMap<TenantHandle, Vec<StepHandle>>;
 
 /// One placement pass. Free room only shrinks in it, so a task that finds no node is not tried again.
 pub(super) struct Pass<'a> {
@@ -79,14 +79,14 @@ impl<'a> Pass<'a> {
             }
             if tasks > 0 {
                 board.charge(&ask, tasks);
-                nodes.iter().for_each(|node| self.keep(board, *node, ask.request, reservation));
+                nodes.iter().for_each(|node| self.hold(board, *node, ask.request, reservation));
                 ask.left = 0;
             }
             board.begun.insert(ask.handle, ask);
         }
     }
 
-    fn keep(&mut self, board: &mut Board<'a>, node: Slot, request: &Resources, reservation: &Reservation) {
+    fn hold(&mut self, board: &mut Board<'a>, node: Slot, request: &Resources, reservation: &Reservation) {
         board.hosts.take(node, request);
         if let Some(free_at) = reservation.free_at {
             self.gaps.entry(node).or_insert((free_at, Resources::NONE)).1.add(request);
@@ -139,24 +139,24 @@ impl<'a> Pass<'a> {
         found.map(|(node, _)| *node)
     }
 
-    /// Adds the steps that were passed, for the tenants that have none yet.
-    pub(super) fn note_passed(&self, board: &mut Board<'a>, passed: &mut Passed) {
-        let mut found = Passed::new();
+    /// Adds the steps that were overtaken, for the tenants that have none yet.
+    pub(super) fn note_overtaken(&self, board: &mut Board<'a>, overtaken: &mut Overtaken) {
+        let mut found = Overtaken::new();
         for &(step, group, before) in self.stuck.iter().take_while(|(.., before)| *before < self.grants.len())
         {
-            let has_enough = found.get(&group.tenant).is_some_and(|steps| steps.len() >= PASSED_MAX);
+            let has_enough = found.get(&group.tenant).is_some_and(|steps| steps.len() >= OVERTAKEN_MAX);
             if !has_enough
-                && !passed.contains_key(&group.tenant)
-                && was_passed(board, step, group, &self.grants[before..])
+                && !overtaken.contains_key(&group.tenant)
+                && was_overtaken(board, step, group, &self.grants[before..])
             {
                 found.entry(group.tenant).or_default().push(step);
             }
         }
-        passed.extend(found);
+        overtaken.extend(found);
     }
 }
 
-fn was_passed<'a>(board: &mut Board<'a>, step: StepHandle, group: &'a Group, later: &[Grant<'a>]) -> bool {
+fn was_overtaken<'a>(board: &mut Board<'a>, step: StepHandle, group: &'a Group, later: &[Grant<'a>]) -> bool {
     let ask = board.ask(step, group);
     let suitable = board.suitable(&ask);
     let mut later = later.iter().rev().take(GRANTS_LOOKED_AT);

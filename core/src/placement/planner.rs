@@ -89,7 +89,7 @@ impl Planner {
         self.refresh(state);
         let mut board = Board::new(state, &self.demand, &mut self.hosts);
         let pass = Pass::run(&mut board, max.min(TRANSITIONS_MAX));
-        pass.note_passed(&mut board, &mut self.notes.passed);
+        pass.note_overtaken(&mut board, &mut self.notes.overtaken);
         let mut taken: BTreeMap<StepHandle, Taken> = BTreeMap::new();
         let placements = pass.grants.iter().map(|grant| {
             let step = state.step(grant.step);
@@ -110,7 +110,7 @@ impl Planner {
             return Vec::new();
         }
         self.refresh(state);
-        Review::run(&mut Board::new(state, &self.demand, &mut self.hosts), &mut self.notes, now)
+        Review::run(&mut Board::after_stops(state, &self.demand, &mut self.hosts), &mut self.notes, now)
     }
 
     fn touch_task(&mut self, state: &State, task: TaskHandle) {

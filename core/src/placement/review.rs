@@ -2,27 +2,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::board::{Ask, Board};
 use super::demand::Position;
+use super::lapses::Lapses;
 use super::node_set::{NO_NODES, Slot};
-use super::pass::Passed;
+use super::pass::Overtaken;
 use super::turns::{self, Served};
 use super::victims::{Search, short_on};
 use super::waiting::Waiting;
 use crate::command::Reserve;
 use crate::id::{StepHandle, TenantHandle};
 use crate::model::{Reservation, ReservationKind};
-use crate::time::Timestamp;
+use crate::time::{Millis, Timestamp};
 
 /// For so many tenants one review looks for room to wait for.
 const NEW_WAITS_MAX: usize = 8;
+/// How long a step is skipped at most.
+const SKIPPED_MAX: Millis = Millis::from_secs(30);
 
 /// What passes and reviews leave for the next review. A new leader begins without it, and loses only a moment.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    pub(super) passed: Passed,
-    /// The tenant at which the next review begins to read `passed`.
-    next_passed: u32,
-    /// Tenants that found no victims in a review that used up its work. They pause until all others have had their turn.
-    paused: BTreeSet<TenantHandle>,
+    pub(super) overtaken: Overtaken,
+    /// The tenant at which the next review begins to read `overtaken`.
+    next_overtaken: u32,
+    /// Steps that found no victims in a review that used up its work. They are skipped, so that the others have a turn.
+    skipped: BTreeSet<StepHandle>,
+    skipped_until: Timestamp,
+    lapses: Lapses,
     start: Slot,
 }
 
@@ -31,29 +36,21 @@ pub(super) struct Review {
     now: Timestamp,
     changes: Vec<Reserve>,
     waiting: Waiting,
-    /// The step for which each tenant has a reservation that waits.
-    waits_for: BTreeMap<TenantHandle, Position>,
+    /// The step for which each tenant has a reservation that waits, and whether a guarantee covers that step.
+    waits_for: BTreeMap<TenantHandle, (Position, bool)>,
 }
 
 impl Review {
     pub(super) fn run(board: &mut Board<'_>, notes: &mut Notes, now: Timestamp) -> Vec<Reserve> {
         let mut review =
             Review { now, changes: Vec::new(), waiting: Waiting::default(), waits_for: BTreeMap::new() };
-        let state = board.state;
-        // The board shows the time after all stops, so that nothing is preempted twice for one task.
-        board.ledger = state.ledger_after_stops();
-        for attempt in state.index().stopping.iter().map(|attempt| state.attempt(*attempt)) {
-            if let Some(node) = board.hosts.slot(attempt.node) {
-                board.hosts.give_back(node, &state.class(attempt.class).resources);
-            }
-        }
-        review.check_reservations(board, &mut notes.passed);
+        review.check_reservations(board, notes);
         review.preempt(board, notes);
-        review.reserve_for_passed(board, notes);
+        review.reserve_for_overtaken(board, notes);
         review.changes
     }
 
-    fn check_reservations(&mut self, board: &mut Board<'_>, passed: &mut Passed) {
+    fn check_reservations(&mut self, board: &mut Board<'_>, notes: &mut Notes) {
         for (step, _) in board.state.tables().reservations.iter() {
             if board.demand.group_of(*step).is_none() {
                 self.set(*step, None);
@@ -68,12 +65,18 @@ impl Review {
                 }
                 ReservationKind::Preempts => self.set(step, None),
                 ReservationKind::Waits => {
-                    passed.remove(&ask.group.tenant);
-                    if !Waiting::is_wanted(board, &ask, reservation, self.now) {
+                    notes.overtaken.remove(&ask.group.tenant);
+                    if notes.lapses.lapse(ask.group.tenant, step, reservation, self.now)
+                        || self.waiting.blocks_higher_priority(board, &ask, reservation)
+                    {
                         self.set(step, None);
                     } else if self.waiting.keep(board, &ask, reservation) {
-                        self.waits_for
-                            .extend(board.state.queue_key(step).map(|key| (key.tenant, (key.behind, step))));
+                        self.waits_for.extend(
+                            board
+                                .state
+                                .queue_key(step)
+                                .map(|key| (key.tenant, ((key.behind, step), board.is_covered(&ask)))),
+                        );
                     } else {
                         to_renew.push((ask, reservation.since));
                     }
@@ -88,33 +91,34 @@ impl Review {
 
     /// Makes room for the tenants that have a guarantee.
     fn preempt(&mut self, board: &mut Board<'_>, notes: &mut Notes) {
-        let (mut search, mut in_vain) = (Search::new(notes.start), BTreeSet::new());
+        let (mut search, mut in_vain) = (Search::new(notes.start, self.now), BTreeSet::new());
         let mut found: Vec<Reserve> = Vec::new();
         let ledger = &board.state.index().ledger;
-        let wanted = |tenant| ledger.is_guaranteed(tenant) && !notes.paused.contains(&tenant);
+        // Room that seems free may then be reserved, or still in use. A pass would not give it to the task.
+        let is_contended = !self.waits_for.is_empty() || !board.state.index().stopping.is_empty();
+        let wanted = |tenant| ledger.is_guaranteed(tenant);
         turns::serve_all(board, wanted, |board, position, ask| {
             if search.is_used_up() {
                 return Served::Enough;
             }
-            let tenant = ask.group.tenant;
-            if self.waits_for.get(&tenant).is_some_and(|reserved| *reserved < position) {
+            let (own, is_covered) = (self.waits_for.get(&ask.group.tenant).copied(), board.is_covered(ask));
+            let is_behind_own =
+                own.is_some_and(|(reserved, covered)| reserved < position && (covered || !is_covered));
+            if is_behind_own || notes.skipped.contains(&ask.handle) {
                 return Served::Stuck;
             }
-            // A guarantee also goes before the reservations of others.
-            let asked = ask.request.times(ask.group.together);
-            let is_covered = board
-                .ledger
-                .path(tenant)
-                .any(|(_, account)| account.tree.covers(&asked) && !account.own.guarantee.is_empty());
-            let is_own = self.waits_for.get(&tenant) == Some(&position);
+            // A guarantee goes before reservations.
+            let is_own = own.is_some_and(|(reserved, _)| reserved == position);
             let except = if is_covered || is_own { &NO_NODES } else { &self.waiting.nodes };
+            let has_time = !search.is_half_used();
             let Some(victims) = search.make_room(board, ask, except) else {
-                in_vain.insert(tenant);
+                in_vain.extend(
+                    (ask.seats.is_empty() && (has_time || !search.is_used_up())).then_some(ask.handle),
+                );
                 return Served::Stuck;
             };
-            in_vain.remove(&tenant);
             let known = found.iter().rposition(|change| change.step == ask.handle);
-            if known.is_some() || !victims.is_empty() || (is_covered && !self.waits_for.is_empty()) {
+            if known.is_some() || !victims.is_empty() || (is_covered && is_contended) {
                 let nodes = ask.seats.iter().map(|node| board.hosts.handle(*node)).collect();
                 let reservation = Some(Reservation {
                     kind: ReservationKind::Preempts,
@@ -132,16 +136,28 @@ impl Review {
             }
             Served::Seated
         });
-        self.changes.extend(found);
         notes.start = search.start;
-        if search.is_used_up() { notes.paused.extend(in_vain) } else { notes.paused.clear() }
+        if search.is_used_up() && self.now < notes.skipped_until {
+            notes.skipped.extend(in_vain);
+        } else {
+            (notes.skipped, notes.skipped_until) = (BTreeSet::new(), self.now + SKIPPED_MAX);
+        }
+        let needed = search.needed(board);
+        found.iter_mut().for_each(|change| change.victims.retain(|(attempt, _)| needed.contains(attempt)));
+        self.changes.extend(found);
     }
 
-    fn reserve_for_passed(&mut self, board: &mut Board<'_>, notes: &mut Notes) {
-        let mut earlier = std::mem::take(&mut notes.passed);
-        let later = earlier.split_off(&TenantHandle(notes.next_passed));
-        for (tenant, steps) in later.into_iter().chain(earlier).take(NEW_WAITS_MAX) {
-            notes.next_passed = tenant.0 + 1;
+    fn reserve_for_overtaken(&mut self, board: &mut Board<'_>, notes: &mut Notes) {
+        let now = self.now;
+        let mut earlier = std::mem::take(&mut notes.overtaken);
+        let later = earlier.split_off(&TenantHandle(notes.next_overtaken));
+        for (tenant, steps) in later
+            .into_iter()
+            .chain(earlier)
+            .filter(|(tenant, _)| !notes.lapses.pauses(*tenant, now))
+            .take(NEW_WAITS_MAX)
+        {
+            notes.next_overtaken = tenant.0 + 1;
             for step in steps {
                 let has_one = board.state.tables().reservations.get(&step).is_some()
                     || self.changes.iter().any(|change| change.step == step);
@@ -166,7 +182,7 @@ fn seat_again(board: &mut Board<'_>, ask: &mut Ask<'_>, reservation: &Reservatio
     let tasks = reservation.tasks(ask.group.together);
     let fits = tasks <= ask.left
         && tasks as usize == reservation.nodes.len()
-        && board.excess_of(ask, tasks).is_none()
+        && board.quota(ask.group.tenant).excess(ask.request, tasks).is_none()
         && reservation.nodes.iter().all(|node| {
             let node = board.hosts.slot(*node).filter(|node| board.suitable(ask).contains(*node));
             node.inspect(|node| board.seat(ask, *node))

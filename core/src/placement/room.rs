@@ -35,7 +35,7 @@ impl Room {
     /// Keeps the nodes that have at least this amount free. The amount is above 0.
     pub(super) fn keep_fitting(&self, nodes: &mut NodeSet, amount: u64) {
         let amount = i128::from(amount);
-        nodes.keep(self.above(band(amount) - 1));
+        nodes.intersect(self.above(band(amount) - 1));
         if band(amount - 1) == band(amount) {
             let in_same_band = nodes.outside(self.above(band(amount)));
             let too_full: Vec<Slot> = in_same_band.filter(|node| self.free(*node) < amount).collect();
@@ -51,7 +51,7 @@ impl Room {
 
     pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
         if let Some(below) = self.above.partition_point(|set| set.intersects(&nodes)).checked_sub(1) {
-            nodes.keep(&self.above[below]);
+            nodes.intersect(&self.above[below]);
         }
         nodes.iter().take(COMPARED_MAX).min_by_key(|node| Reverse(self.free(*node)))
     }

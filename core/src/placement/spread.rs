@@ -56,7 +56,7 @@ impl Spreading {
     pub(super) fn choose(&mut self, hosts: &Hosts, mut nodes: NodeSet) -> Option<Slot> {
         while let Some(Tally { value, tasks, share, .. }) = self.order.pop_first() {
             if nodes.intersects(&self.values[value].1) {
-                nodes.keep(&self.values[value].1);
+                nodes.intersect(&self.values[value].1);
                 self.order.insert(Tally::new(value, tasks + 1, share));
                 break;
             }

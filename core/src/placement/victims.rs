@@ -1,19 +1,20 @@
-//! Chooses the attempts to preempt for a waiting task. `docs/tenants.md` has the rules.
+//! Searches for the attempts whose room is enough for a waiting task.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::board::{Ask, Board};
 use super::node_set::{NodeSet, Slot};
-use super::share::{Share, weight_of};
-use crate::id::{AttemptHandle, ClassHandle, ResourceHandle, TenantHandle};
+use super::occupant::{Occupant, Verdict, Victim, judge};
+use crate::command::TRANSITIONS_MAX;
+use crate::id::{AttemptHandle, ResourceHandle, StepHandle};
 use crate::model::PreemptionCause;
-use crate::resources::Resources;
-use crate::state::Party;
+use crate::quota::Rule;
 use crate::time::Timestamp;
 
 /// The most work of one review, in looks at an attempt. The leader does nothing else meanwhile.
 const WORK_MAX: usize = 300_000;
+/// A gang that has seated its first task may go on until this much is done, because it gets all its room or none.
+const GANG_WORK_MAX: usize = 10 * WORK_MAX;
 /// The work of reading an attempt from the state, of comparing two tenants, and of beginning a search.
 const READ_WORK: usize = 10;
 const JUDGE_WORK: usize = 20;
@@ -27,46 +28,41 @@ pub(super) struct Search<'a> {
     /// The attempts that can be stopped, for the nodes that were looked at.
     occupants: BTreeMap<Slot, Vec<Occupant<'a>>>,
     stopped: BTreeSet<AttemptHandle>,
+    /// The victims of all searches that have made room.
+    victims: Vec<Victim<'a>>,
+    /// The nodes on which no victims were enough for a step.
+    hopeless: BTreeMap<StepHandle, NodeSet>,
     work: usize,
+    now: Timestamp,
     /// The node at which searches begin. It moves on when the work is used up, so that all nodes are reached in the end.
     pub(super) start: Slot,
 }
 
-/// A live attempt. Within a tenant, the smallest one is stopped first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Occupant<'a> {
-    in_gang: bool,
-    behind: Reverse<u8>,
-    placed: Reverse<Timestamp>,
-    request: &'a Resources,
-    attempt: Reverse<AttemptHandle>,
-    tenant: TenantHandle,
-    class: ClassHandle,
-    node: Slot,
-    was_preempted: bool,
-}
-
-/// An attempt that may be stopped. The smallest one is stopped first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Victim<'a> {
-    verdict: Verdict,
-    occupant: Occupant<'a>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Verdict {
-    cause: PreemptionCause,
-    /// What the victim's side borrows, and what its own tenant does.
-    borrowed: Reverse<(Share, Share)>,
-}
-
 impl<'a> Search<'a> {
-    pub(super) fn new(start: Slot) -> Search<'a> {
-        Search { start, ..Search::default() }
+    pub(super) fn new(start: Slot, now: Timestamp) -> Search<'a> {
+        Search { start, now, ..Search::default() }
     }
 
     pub(super) fn is_used_up(&self) -> bool {
-        self.work >= WORK_MAX
+        self.work >= WORK_MAX || self.victims.len() >= TRANSITIONS_MAX
+    }
+
+    pub(super) fn is_half_used(&self) -> bool {
+        self.work >= WORK_MAX / 2
+    }
+
+    /// Ends all searches, and returns the victims that are still needed. A later victim may have made room for an
+    /// earlier task too.
+    pub(super) fn needed(mut self, board: &mut Board<'a>) -> BTreeSet<AttemptHandle> {
+        for victim in std::mem::take(&mut self.victims).iter().rev() {
+            let Occupant { tenant, request, node, .. } = victim.occupant;
+            let has_room =
+                request.iter().all(|(resource, amount)| board.hosts.free(node, resource) >= amount.into());
+            if has_room && board.quota(tenant).excess(request, 1).is_none() {
+                self.put_back(board, victim);
+            }
+        }
+        self.stopped
     }
 
     /// Seats the next task of a step, or its whole gang, on other nodes than `except`. Returns the attempts that have to
@@ -79,9 +75,11 @@ impl<'a> Search<'a> {
     ) -> Option<Vec<(AttemptHandle, PreemptionCause)>> {
         self.work += SEARCH_WORK;
         let tenant = ask.group.tenant;
-        // Other tenants hold nothing of a limit that is the tenant's alone.
-        if board.excess(ask).is_some_and(|excess| excess.owner == Some(tenant))
-            && board.ledger.children(tenant).next().is_none()
+        // Other tenants hold nothing of a limit that is the tenant's alone. A limit that was forced below the use stops nothing.
+        let is_leaf = board.ledger.children(tenant).next().is_none();
+        if board
+            .excess(ask)
+            .is_some_and(|excess| (is_leaf && excess.owner == Some(tenant)) || excess.used > excess.limit)
         {
             return None;
         }
@@ -97,6 +95,7 @@ impl<'a> Search<'a> {
                 && (!ask.seats[before..].contains(&node) || short_on(board, ask, node).is_empty())
         });
         board.charge(ask, ask.group.together);
+        self.victims.extend(&victims);
         Some(victims.iter().map(|victim| (victim.occupant.attempt.0, victim.verdict.cause)).collect())
     }
 
@@ -114,12 +113,21 @@ impl<'a> Search<'a> {
             board.seat(ask, node);
             return Some(());
         }
+        nodes.remove(self.hopeless.entry(ask.handle).or_default());
         let mut choices = Vec::new();
         for node in self.in_order(nodes.iter()) {
-            if choices.len() == CHOICES_MAX || !self.read(board, node) {
+            // When the work runs short, the first node that would do is taken.
+            if choices.len() >= if self.is_half_used() { 1 } else { CHOICES_MAX }
+                || !self.read(board, ask, node)
+            {
                 break;
             }
-            choices.extend(self.try_node(board, ask, node).map(|found| (found.len(), found, node)));
+            match self.try_node(board, ask, node) {
+                Some(found) => {
+                    choices.push(((found.iter().any(|victim| victim.is_slow), found.len()), found, node))
+                }
+                None => self.hopeless.entry(ask.handle).or_default().set(node, true),
+            }
         }
         let (_, found, node) = choices.into_iter().min()?;
         found.iter().for_each(|victim| self.stop(board, victim));
@@ -160,13 +168,25 @@ impl<'a> Search<'a> {
         victims: &mut Vec<Victim<'a>>,
     ) -> Option<()> {
         while let Some(excess) = board.excess(ask) {
-            let short = [*board.state.index().resources.get(excess.resource)?];
-            let nodes = self.in_order(board.hosts.in_contact());
-            let nodes: Vec<Slot> = nodes.into_iter().take_while(|node| self.read(board, *node)).collect();
-            let victim = self.best(&nodes, |occupant| {
+            let is_short = |resource: &_| {
+                excess.rule == Rule::Running || board.state.resource_name(*resource) == excess.resource
+            };
+            let short: Vec<_> = ask.request.iter().map(|(resource, _)| resource).filter(is_short).collect();
+            // Room on a node that takes no work adds nothing to what the cluster can lend.
+            let nodes = self.in_order(
+                board
+                    .hosts
+                    .in_contact()
+                    .filter(|node| excess.rule != Rule::Lending || board.hosts.is_open(*node)),
+            );
+            let judge = |occupant: &Occupant<'a>| {
                 judge(board, ask, occupant, &short, &short)
                     .filter(|_| board.ledger.is_within(occupant.tenant, excess.owner))
-            })?;
+            };
+            let searched = nodes.chunks(CHOICES_MAX).map_while(|nodes| {
+                nodes.iter().all(|node| self.read(board, ask, *node)).then(|| self.best(nodes, judge))
+            });
+            let victim = searched.flatten().next()?;
             self.stop(board, &victim);
             victims.push(victim);
         }
@@ -200,11 +220,10 @@ impl<'a> Search<'a> {
         let occupants = nodes.iter().flat_map(|node| &self.occupants[node]).inspect(|_| self.work += 1);
         let victims = occupants.filter(|occupant| !self.stopped.contains(&occupant.attempt.0)).filter_map(
             |&occupant| {
-                let verdict =
-                    (*verdicts.entry((occupant.tenant, occupant.class)).or_insert_with(|| judge(&occupant)))?;
-                // A task that has given way once does so again only for a guarantee.
-                (verdict.cause == PreemptionCause::Reclaim || !occupant.was_preempted)
-                    .then_some(Victim { verdict, occupant })
+                let verdict = (*verdicts
+                    .entry((occupant.tenant, occupant.class, occupant.was_preempted, occupant.is_shielded))
+                    .or_insert_with(|| judge(&occupant)))?;
+                Some(Victim { is_slow: occupant.is_slow, verdict, occupant })
             },
         );
         let best = victims.min();
@@ -220,8 +239,9 @@ impl<'a> Search<'a> {
     }
 
     /// Reads the attempts of a node. Returns false if the work is used up.
-    fn read(&mut self, board: &Board<'a>, node: Slot) -> bool {
-        if self.is_used_up() {
+    fn read(&mut self, board: &Board<'a>, ask: &Ask<'a>, node: Slot) -> bool {
+        if self.work >= if ask.group.together > 1 && !ask.seats.is_empty() { GANG_WORK_MAX } else { WORK_MAX }
+        {
             self.start = node;
             return false;
         }
@@ -231,7 +251,7 @@ impl<'a> Search<'a> {
             let attempts = index.attempts_on(board.hosts.handle(node)).inspect(|_| self.work += READ_WORK);
             attempts
                 .filter(|attempt| !index.stopping.contains(attempt))
-                .map(|attempt| Occupant::of(board, attempt, node))
+                .map(|attempt| Occupant::of(board, attempt, node, self.now))
                 .collect()
         });
         true
@@ -250,28 +270,6 @@ impl<'a> Search<'a> {
     }
 }
 
-impl<'a> Occupant<'a> {
-    fn of(board: &Board<'a>, handle: AttemptHandle, node: Slot) -> Occupant<'a> {
-        let state = board.state;
-        let (attempt, step) = (state.attempt(handle), state.step_of_attempt(handle));
-        let run = state.run(step.run);
-        Occupant {
-            in_gang: state.task_spec(step).placing.gang.is_some(),
-            behind: Reverse(run.behind(state.spec(run.spec).priority)),
-            placed: Reverse(attempt.placed),
-            request: &state.class(attempt.class).resources,
-            attempt: Reverse(handle),
-            tenant: state.tenant_of_step(step),
-            class: attempt.class,
-            node,
-            was_preempted: attempt
-                .previous
-                .get()
-                .is_some_and(|before| state.tables().preemptions.get(&before).is_some()),
-        }
-    }
-}
-
 /// The resources of a task of which more is taken on a node than the node has.
 pub(super) fn short_on(board: &Board<'_>, ask: &Ask<'_>, node: Slot) -> Vec<ResourceHandle> {
     ask.request
@@ -279,36 +277,4 @@ pub(super) fn short_on(board: &Board<'_>, ask: &Ask<'_>, node: Slot) -> Vec<Reso
         .map(|(resource, _)| resource)
         .filter(|resource| board.hosts.free(node, *resource) < 0)
         .collect()
-}
-
-/// Decides whether an attempt has to give way. `contested` was short when the search began, and `short` still is.
-fn judge(
-    board: &Board<'_>,
-    ask: &Ask<'_>,
-    occupant: &Occupant<'_>,
-    contested: &[ResourceHandle],
-    short: &[ResourceHandle],
-) -> Option<Verdict> {
-    let (ledger, tenant) = (&board.ledger, ask.group.tenant);
-    let (our_side, their_side) =
-        (ledger.side(tenant, occupant.tenant).last()?, ledger.side(occupant.tenant, tenant).last()?);
-    let (mut ours, theirs) = (ledger.balance(our_side).clone(), ledger.balance(their_side));
-    short.iter().find(|&&resource| {
-        occupant.request.get(resource) > 0
-            && ours.guarantee.get(resource) > 0
-            && ledger.borrows(occupant.tenant, tenant, resource)
-    })?;
-    ours.used.add(&ask.request.times(ask.group.together));
-    let share = |balance, party| Share::borrowed(balance, board.hosts.total(), weight_of(board.state, party));
-    let borrowed = share(theirs, their_side);
-    let mut guaranteed = contested
-        .iter()
-        .filter(|&&resource| ours.guarantee.get(resource) > 0 || theirs.guarantee.get(resource) > 0);
-    let cause = match guaranteed.all(|resource| ours.borrowed(*resource) == 0) {
-        true => PreemptionCause::Reclaim,
-        false if share(&ours, our_side) < borrowed => PreemptionCause::FairShare,
-        false => return None,
-    };
-    let own = share(ledger.balance(Party::Own(occupant.tenant)), Party::Tree(occupant.tenant));
-    Some(Verdict { cause, borrowed: Reverse((borrowed, own)) })
 }

@@ -1,4 +1,4 @@
-//! Reservations for tasks that smaller ones have passed. Nothing is stopped for them.
+//! Reservations for tasks that smaller ones have overtaken. Nothing is stopped for them.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +10,8 @@ use crate::model::{Reservation, ReservationKind};
 use crate::quota::Quota;
 use crate::resources::Resources;
 use crate::state::Ledger;
-use crate::time::{Millis, Timestamp};
+use crate::time::Timestamp;
 
-/// How long room is kept at least.
-const KEPT_MIN: Millis = Millis::from_secs(600);
 /// The attempts of so many nodes are looked at, beside one node for each task: those that lack the least.
 const NODES_LOOKED_AT: usize = 100;
 /// So many groups with a higher priority are compared with a reservation.
@@ -29,33 +27,26 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// False if a reservation has had its time, or is in the way of a task with a higher priority.
-    ///
-    /// The attempts in the room may never end, or may wait for a task that the reservation keeps out. So it lapses. It
-    /// lasts as long as its run had waited before, so each one lasts about twice as long as the one before.
-    pub(super) fn is_wanted(
+    /// True if a reservation is in the way of a task of its tenant that has a higher priority and could start.
+    pub(super) fn blocks_higher_priority(
+        &self,
         board: &mut Board<'_>,
         ask: &Ask<'_>,
         reservation: &Reservation,
-        now: Timestamp,
     ) -> bool {
-        let (state, since) = (board.state, reservation.since);
-        let run = state.run(ask.step.run);
-        let lapses = since + since.since(run.created).max(KEPT_MIN);
-        let behind = run.behind(state.spec(run.spec).priority);
+        let run = board.state.run(ask.step.run);
+        let behind = run.behind(board.state.spec(run.spec).priority);
         let heads = board.demand.queues()[&ask.group.tenant].heads.iter();
         let mut higher = heads.take_while(|((other, _), _)| *other < behind).take(GROUPS_LOOKED_AT);
-        now < reservation.free_at.map_or(lapses, |at| lapses.max(at + KEPT_MIN))
-            && !higher.any(|((_, step), group)| {
-                let other = Ask::new(state, *step, group);
-                let is_kept = |board: &Board<'_>, node| {
-                    reservation.nodes.is_empty() || reservation.nodes.contains(&board.hosts.handle(node))
-                };
-                board
-                    .suitable(&other)
-                    .iter()
-                    .any(|node| is_kept(board, node) && board.is_large_enough(&other, node))
-            })
+        higher.any(|((_, step), group)| {
+            let other = Ask::new(board.state, *step, group);
+            let suitable = board.suitable(&other);
+            let mut kept = reservation.nodes.iter().filter_map(|node| board.hosts.slot(*node));
+            (reservation.nodes.is_empty()
+                || kept.any(|node| suitable.contains(node) && board.is_large_enough(&other, node)))
+                && ever_fits(board, &other, &suitable)
+                && self.is_ever_allowed(board, &other)
+        })
     }
 
     /// Notes a reservation, if it still leads to a start. Returns false if it has to be made again.
@@ -83,17 +74,29 @@ impl Waiting {
         ask: &mut Ask<'_>,
         since: Timestamp,
     ) -> Option<Reservation> {
+        // A gang must not make most of the cluster idle.
+        if ask.group.together > 1 && !ask.request.times(2 * ask.group.together).fits_into(board.hosts.total())
+        {
+            return None;
+        }
         let found = self.seat_all(board, ask).map(|free_at| (free_at, ask.seats.clone()));
         board.unseat(ask, 0);
-        let (free_at, slots) = found?;
-        let reservation =
-            Reservation { kind: ReservationKind::Waits, nodes: Vec::new(), since, free_at: None };
+        let (mut free_at, mut slots) = found?;
         if board.excess(ask).is_some() {
-            return self.is_ever_allowed(board, ask).then_some(reservation);
+            (free_at, slots) = self.is_ever_allowed(board, ask).then_some((Timestamp::FAR, Vec::new()))?;
         }
-        slots.iter().for_each(|node| self.nodes.set(*node, true));
-        let nodes = slots.into_iter().map(|node| board.hosts.handle(node)).collect();
-        Some(Reservation { nodes, free_at: (free_at < Timestamp::FAR).then_some(free_at), ..reservation })
+        let nodes = slots.iter().map(|node| board.hosts.handle(*node)).collect();
+        let reservation = Reservation {
+            kind: ReservationKind::Waits,
+            nodes,
+            since,
+            free_at: (free_at < Timestamp::FAR).then_some(free_at),
+        };
+        if self.blocks_higher_priority(board, ask, &reservation) {
+            return None;
+        }
+        slots.into_iter().for_each(|node| self.nodes.set(node, true));
+        Some(reservation)
     }
 
     /// Seats the next task, or the whole gang, in room that is still in use. Returns when all of it is free.
@@ -111,7 +114,10 @@ impl Waiting {
         let mut latest = Timestamp(0);
         while ask.seats.len() < ask.group.together as usize {
             let ((free_at, _), node) = offers.pop_first()?;
-            if board.suitable(ask).contains(node) {
+            let tasks = ask.seats.iter().filter(|seat| **seat == node).fold(1, |tasks, _| tasks + 1);
+            if board.suitable(ask).contains(node)
+                && ask.request.times(tasks).fits_into(&board.hosts.node(node).capacity)
+            {
                 board.seat(ask, node);
                 latest = latest.max(free_at);
                 offers.extend(offer(board, ask, node));

@@ -297,7 +297,6 @@ impl Index {
     }
 
     /// Returns the tasks of a step that wait for a node again, by index.
-    #[cfg(test)]
     pub(crate) fn ready_tasks_of(&self, step: &Step) -> impl Iterator<Item = TaskHandle> + '_ {
         self.ready_tasks.range(step.task(0)..step.task(step.size))
     }

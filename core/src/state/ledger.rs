@@ -17,6 +17,10 @@ pub struct Ledger {
     children: OrdSet<(TenantHandle, TenantHandle)>,
     /// What all tenants use.
     used: Resources,
+    /// The sum of all guarantees.
+    guaranteed: Resources,
+    /// What tenants do not lend, whether they use it or not.
+    kept: Resources,
     /// What is idle because tenants do not lend it.
     unlent: Resources,
 }
@@ -104,10 +108,13 @@ impl Ledger {
                     parent.tree.guarantee.add(&guarantee);
                     parent.unlent.add(&withheld);
                 }
-                None => ledger.unlent.add(&withheld),
+                None => {
+                    ledger.guaranteed.add(&guarantee);
+                    ledger.unlent.add(&withheld);
+                }
             }
         }
-        ledger
+        Ledger { kept: ledger.unlent.clone(), ..ledger }
     }
 
     /// Adds a tenant that has no guarantee.
@@ -151,6 +158,14 @@ impl Ledger {
 
     pub(crate) fn used(&self) -> &Resources {
         &self.used
+    }
+
+    pub(crate) fn guaranteed(&self) -> &Resources {
+        &self.guaranteed
+    }
+
+    pub(crate) fn kept(&self) -> &Resources {
+        &self.kept
     }
 
     pub(crate) fn unlent(&self) -> &Resources {

@@ -4,7 +4,7 @@ use crate::command::TenantInTree;
 use crate::id::{ResourceHandle, TenantHandle};
 use crate::quota::Quota;
 use crate::reply::Refusal;
-use crate::resources::{self, CPU, MEMORY, Resources};
+use crate::resources::{self, CPU, MEMORY};
 use crate::state::State;
 
 /// The most levels of the tree.
@@ -114,11 +114,7 @@ fn use_and_limit(
 
 /// The sum of all guarantees does not grow above what the nodes have.
 pub(super) fn guarantees_fit_the_nodes(before: &State, after: &State) -> Result<(), Refusal> {
-    let [earlier, sums] = [before, after].map(|state| {
-        let mut sums = Resources::NONE;
-        state.index.ledger.accounts().for_each(|(_, account)| sums.add(&account.own.guarantee));
-        sums
-    });
+    let [earlier, sums] = [before, after].map(|state| state.index.ledger.guaranteed());
     for (resource, sum) in sums.iter().filter(|(resource, sum)| *sum > earlier.get(*resource)) {
         let (name, capacity) = (after.resource_name(resource), after.capacity().get(resource));
         if sum > capacity {

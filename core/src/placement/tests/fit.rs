@@ -102,7 +102,7 @@ fn p6_why_names_the_nodes_the_nearest_fit_and_who_holds_the_room() {
 fn p8_a_large_task_does_not_starve_behind_small_ones() {
     for (nodes, tenants, large) in [
         (&["16", "16"][..], ["p", "small", "large"], tasks(1, "16")),
-        (&["16", "16"], ["p", "small", "large"], gang(tasks(2, "9"))),
+        (&["16", "16"], ["p", "small", "large"], gang(TaskSpec { one_per_node: true, ..tasks(2, "8") })),
         (&["99"], ["p limit=32", "small parent=p", "large parent=p"], tasks(1, "16")),
     ] {
         let mut led = Led::with(nodes, &tenants);
@@ -171,4 +171,41 @@ fn a_gang_is_placed_whole_or_not_at_all_and_fails_after_its_timeout() {
     led.ask(Command::Advance);
     assert!(led.cluster.end_of(too_large).unwrap().text().contains("gang_timeout"));
     assert!(led.state().index().stopping.is_empty());
+}
+
+/// A node of 4 cpu, on which a task of b has passed this one of a.
+fn passed(tenant: &str, large: TaskSpec) -> Led {
+    let mut led = Led::with(&["4"], &[tenant, "b"]);
+    led.hold("b", tasks(1, "1"));
+    led.run(JobSpec { priority: 90, ..led.job("a", gang(tasks(9, "1"))) });
+    led.submit("a", large);
+    led.hold("b", tasks(1, "0.1"));
+    led.settle();
+    led
+}
+
+#[test]
+fn reserved_room_is_open_half_of_the_time_if_it_never_becomes_free() {
+    let mut led = passed("a", tasks(1, "4"));
+    let reserved = [(); 8].map(|()| {
+        led.submit("b", tasks(1, "0.1"));
+        led.settle();
+        led.cluster.pass(Millis::from_secs(600));
+        led.state().reservations().len()
+    });
+    assert_eq!(reserved, [1, 0, 1, 1, 0, 0, 1, 1]);
+}
+
+#[test]
+fn a_gang_reserves_at_most_half_of_the_cluster() {
+    passed("a", gang(tasks(4, "1"))).hold("b", tasks(1, "1"));
+}
+
+#[test]
+fn a_reservation_above_the_guarantee_does_not_switch_the_guarantee_off() {
+    let mut led = passed("a guarantee=2", tasks(1, "4"));
+    let small = led.submit("a", tasks(1, "1"));
+    assert!(led.pass(9).is_empty());
+    led.settle();
+    assert_eq!(led.waits(small), "");
 }

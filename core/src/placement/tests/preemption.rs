@@ -172,3 +172,81 @@ fn a_dry_run_preempts_and_places_what_the_real_run_does() {
     assert_eq!(led.settle().len(), 2);
     assert_eq!(planned.index().on_node, led.state().index().on_node);
 }
+
+#[test]
+fn a_large_gang_reclaims() {
+    let mut led = Led::with(&["8"], &["a guarantee=8", "b"]);
+    led.hold("b", tasks(800, "0.01"));
+    led.submit("a", gang(tasks(700, "0.01")));
+    assert_eq!(led.planner.review(&led.cluster.state, led.cluster.now)[0].victims.len(), 700);
+}
+
+#[test]
+fn nothing_is_preempted_on_a_draining_node_for_a_lending_limit() {
+    let mut led = Led::with(&["6", "2"], &["a guarantee=1", "b", "k guarantee=2 lends=0"]);
+    led.hold("b", tasks(2, "3"));
+    led.ask(Command::DrainNode {
+        node: "n0".into(),
+        drain: Some(crate::command::DrainRequest { stop_after: None }),
+    });
+    led.expect("a", tasks(1, "1"), &[]);
+}
+
+#[test]
+fn three_tenants_do_not_preempt_each_other_in_a_circle() {
+    let mut led = Led::with(&["1/1/1"], &["a guarantee=1", "b guarantee=0/1", "c guarantee=0/0/1"]);
+    for (tenant, request) in [("a", "1/0/1"), ("b", "1/1"), ("c", "0/1/1")] {
+        led.submit(tenant, tasks(1, request));
+    }
+    assert!(led.settle().len() <= 3);
+}
+
+#[test]
+fn a_victim_for_one_task_of_an_array_is_spared_if_the_next_victim_makes_room_for_both() {
+    let mut led = Led::with(&["4"], &["a guarantee=2", "b"]);
+    for request in ["1", "2", "1"] {
+        led.cluster.pass(Millis(1));
+        led.hold("b", tasks(1, request));
+    }
+    led.expect("a", tasks(2, "1"), &[("b", Reclaim)]);
+}
+
+#[test]
+fn a_limit_of_the_parent_is_reclaimed_unless_it_was_forced_below_the_use() {
+    for (parent, victims) in [("p running=4", &[("b", Reclaim)][..]), ("p limit=1", &[])] {
+        let mut led = Led::with(&["8"], &["p", "a parent=p guarantee=1", "b parent=p"]);
+        led.hold("b", tasks(4, "1"));
+        led.set(&[parent], true);
+        led.expect("a", tasks(1, "1"), victims);
+    }
+}
+
+#[test]
+fn a_guarantee_does_not_wait_for_a_slow_stop_if_there_is_a_quick_one() {
+    for is_cancelled in [false, true] {
+        let mut led = Led::with(&["3"], &["a guarantee=1", "quick", "slow"]);
+        let (quick, mut task) = (led.hold("quick", tasks(1, "1")), tasks(2, "1"));
+        task.handling.stop_grace = Millis::from_secs(3600);
+        let slow = led.hold("slow", task);
+        if is_cancelled {
+            led.ask(Command::CancelRun { run: led.state().run(slow).id });
+        }
+        led.submit("a", tasks(1, "1"));
+        led.review();
+        assert!(!led.cluster.may_be_stopped(led.attempts_of(quick)[0]));
+    }
+}
+
+#[test]
+fn a_preempted_task_is_safe_from_fair_shares_for_a_while() {
+    let mut led = Led::with(&["4"], &["a guarantee=0.001", "b", "owner guarantee=4"]);
+    led.hold("b", tasks(4, "1"));
+    let short = led.submit("owner", tasks(1, "4"));
+    led.settle();
+    led.finish(short, 1);
+    led.settle();
+    led.expect("a", tasks(4, "1"), &[]);
+    led.cluster.pass(Millis::from_secs(600));
+    led.settle();
+    assert_eq!(led.running(["a", "b"]), [2, 2]);
+}

@@ -22,7 +22,7 @@ fn a_tenant() -> impl Strategy<Value = String> {
     let setting = |often, pattern: &'static str| weighted(often, pattern).prop_map(Option::unwrap_or_default);
     let settings = [
         setting(0.5, " parent=t[01]"),
-        setting(0.7, " guarantee=[0-5](/[0-5])?"),
+        setting(0.7, " guarantee=[0-5](/[0-5]){0,2}"),
         setting(0.3, " weight=[1-3]"),
         setting(0.2, " limit=[4-9]"),
         setting(0.15, " borrows=[0-3]"),
@@ -35,7 +35,7 @@ fn a_tenant() -> impl Strategy<Value = String> {
 fn a_turn() -> impl Strategy<Value = Turn> {
     prop_oneof![
         1 => a_tenant().prop_map(Turn::Tenant),
-        6 => (0u8..5, 1u32..6, "[1-4]/[0-3]", 0u8..8).prop_map(|(tenant, count, request, kind)| Turn::Run { tenant, count, request, kind }),
+        6 => (0u8..5, 1u32..6, "[0-4]/[0-3]/[0-3]", 0u8..8).prop_map(|(tenant, count, request, kind)| Turn::Run { tenant, count, request, kind }),
         4 => (0usize..8).prop_map(Turn::End),
         1 => (0u8..3, any::<bool>()).prop_map(|(node, on)| Turn::Drain(node, on)),
         3 => Just(Turn::Pass),
@@ -78,7 +78,7 @@ fn take(led: &mut Led, turn: Turn) {
 proptest! {
     #[test]
     fn the_leader_comes_to_rest_and_leaves_nothing_waiting_that_has_room(tenants in vec(a_tenant(), 8), turns in vec(a_turn(), 1..50)) {
-        let mut led = Led::with(&["4/4", "6/4", "5/8"], &["t0", "t1", "t2", "t3", "t4"]);
+        let mut led = Led::with(&["4/4/3", "6/4", "5/8/6"], &["t0", "t1", "t2", "t3", "t4"]);
         for turn in tenants.into_iter().map(Turn::Tenant).chain(turns).chain([Turn::Settle]) {
             take(&mut led, turn);
         }
