@@ -131,7 +131,14 @@ pub(crate) fn parse_amount(text: &str) -> Result<(String, u64), String> {
     if name.is_empty() {
         return Err(format!("the name is missing, such as {CPU}"));
     }
-    let amount = berth_spec::parse_amount(name, value.trim()).map_err(|error| error.to_string())?;
+    let amount = berth_spec::parse_amount(name, value.trim()).map_err(|error| {
+        let is_size = name != CPU && berth_spec::parse_amount(MEMORY, value.trim()).is_ok();
+        if is_size {
+            format!("{error}; did you mean `{MEMORY}` and not `{name}`?")
+        } else {
+            error.to_string()
+        }
+    })?;
     Ok((name.to_owned(), amount))
 }
 
@@ -153,6 +160,7 @@ mod tests {
 
     #[test]
     fn amounts_read_back() {
+        assert!(parse_amount("mem=1Gi").unwrap_err().contains("not `mem`"));
         assert_eq!(parse_amount("cpu=1.5"), Ok(("cpu".into(), 1500)));
         assert_eq!(parse_amount("cpu=250m"), Ok(("cpu".into(), 250)));
         assert_eq!(parse_amount("memory=8Gi"), Ok(("memory".into(), 8 << 30)));

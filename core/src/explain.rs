@@ -2,10 +2,12 @@
 //!
 //! Nothing is stored: the reason is read from the state on request.
 
+mod advice;
 mod kept;
 mod misfit;
 mod place;
 mod silence;
+mod size;
 mod why;
 #[cfg(test)]
 mod tests;
@@ -17,7 +19,7 @@ use crate::reason::{EndReason, WaitReason};
 use crate::state::{QueueKey, State};
 use crate::time::Timestamp;
 
-pub use misfit::{Misfit, Obstacle, misfits};
+pub use misfit::{Misfit, Obstacle, misfits, unknown_names};
 pub use place::RuledOut;
 pub use silence::{Silence, silence_of, silence_of_step};
 pub use why::{Why, why};
@@ -125,6 +127,9 @@ fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
     }
     let kept = kept::Kept::from(state, handle);
     match kept.excess(state, step) {
+        Some(excess) if advice::is_pause(&excess) => {
+            WaitReason::Quota { what: format!("tenant {} is paused: its `max_running` is 0", excess.tenant) }
+        }
         Some(excess) if kept.adds_to(state, &excess) => WaitReason::Quota {
             what: format!("{excess}; what is reserved for a task before it counts as used"),
         },

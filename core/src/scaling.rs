@@ -4,6 +4,7 @@
 //! cool-down again.
 
 mod idleness;
+mod offers;
 mod trial;
 #[cfg(test)]
 mod tests;
@@ -11,13 +12,14 @@ mod tests;
 use std::cmp::Reverse;
 
 use crate::command::{ProviderCall, Scale};
-use crate::id::ClassHandle;
-use crate::model::{Machine, MachineState, NodeFacts, NodeState, Scaling};
+use crate::model::{Machine, MachineState, NodeState, Scaling};
 use crate::state::State;
 use crate::time::Timestamp;
 use trial::Trial;
 
 pub use idleness::Idleness;
+pub use offers::outlook;
+pub(crate) use offers::{offers, offers_for};
 
 /// What the leader should propose now. This runs the scheduler on a copy of the state, and may take seconds.
 ///
@@ -103,45 +105,6 @@ pub fn call_for(state: &State, name: &str, machine: &Machine) -> Option<Provider
         MachineState::Up | MachineState::Leaving => is_lost().then_some(ProviderCall::Status),
         MachineState::Starting | MachineState::Off => None,
     }
-}
-
-/// Says in a sentence what pools do for tasks of a class that no node has room for. `None` if no pool grows by itself.
-pub fn outlook(state: &State, class: ClassHandle) -> Option<String> {
-    let (mut helping, mut useless) = (Vec::new(), Vec::new());
-    for (name, pool) in state.tables.pools.iter() {
-        let (Some(scaling), Some(facts)) = (&pool.spec.scaling, trial::expected(pool)) else { continue };
-        if let Some(why) = misfit(state, class, &facts) {
-            useless.push(format!("a new machine of pool `{name}` would not {why}"));
-            continue;
-        }
-        let fails =
-            state.machines_of(name).any(|(_, machine)| machine.state.is_coming() && machine.error.is_some());
-        helping.push(match state.count_machines(name, MachineState::is_coming) {
-            0 if state.pool_size(name) >= scaling.max => {
-                format!("pool `{name}` is at its max of {}", scaling.max)
-            }
-            0 => format!("pool `{name}` can still grow"),
-            _ if fails => format!("the provider of pool `{name}` fails: see `berth pool show {name}`"),
-            1 => format!("pool `{name}` has asked for 1 more machine"),
-            coming => format!("pool `{name}` has asked for {coming} more machines"),
-        });
-    }
-    [helping, useless].into_iter().find(|parts| !parts.is_empty()).map(|parts| parts.join("; "))
-}
-
-/// What an empty machine would not do for a class.
-fn misfit(state: &State, class: ClassHandle, facts: &NodeFacts) -> Option<String> {
-    let class = state.class(class);
-    if let Some(unmet) = class.constraints.iter().find(|constraint| !constraint.holds("", &facts.attributes))
-    {
-        return Some(format!("meet `{unmet}`"));
-    }
-    if facts.executors.get(&class.executor).is_none_or(|offer| !offer.ready) {
-        return Some(format!("have the executor {}", class.executor.word()));
-    }
-    let mut asked = class.resources.iter().map(|(resource, amount)| (state.resource_name(resource), amount));
-    let (short, _) = asked.find(|(name, amount)| facts.capacity.get(*name).is_none_or(|has| has < amount))?;
-    Some(format!("have enough {short}"))
 }
 
 fn attempts_on(state: &State, machine: &str) -> usize {

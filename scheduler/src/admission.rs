@@ -28,6 +28,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     let misfits = explain::misfits(state, spec);
     let mut violations = queued(state, tenant, spec, &misfits);
     violations.extend(misfits.iter().map(never_fits));
+    violations.extend(unknown_names(state, spec));
     violations.extend(schedule::errors(spec));
     violations.extend(schedule::doubts(spec, clocks::now().wall));
     violations.extend(follow::doubts(state, tenant, spec, clocks::now().wall));
@@ -105,12 +106,26 @@ fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     Some(violation(format!("tasks[{place}].{field}"), Code::NeverFits, message, help, Severity::Error))
 }
 
+fn unknown_names(state: &State, spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
+    let help = "check the spelling, unless such a node joins later";
+    spec.tasks.iter().enumerate().flat_map(move |(place, task)| {
+        explain::unknown_names(state, task).into_iter().map(move |(field, message)| {
+            violation(format!("tasks[{place}].{field}"), Code::NotVisible, message, help, Severity::Warning)
+        })
+    })
+}
+
 fn never_fits(misfit: &Misfit) -> FieldViolation {
     let (field, severity, help) = match &misfit.obstacle {
         Obstacle::Limit { resource, .. } => {
             (format!("resources.{resource}"), Severity::Error, "ask for less, or have the limit raised")
         }
         Obstacle::Nodes(_) => ("resources".to_owned(), Severity::Error, "ask for less, or add a larger node"),
+        Obstacle::Gang { .. } => (
+            "gang".to_owned(),
+            Severity::Warning,
+            "it fails after its `gang_timeout`, unless more nodes join",
+        ),
         Obstacle::Executor(kind) => (kind.word().to_owned(), Severity::Warning, WAITS),
     };
     violation(format!("tasks[{}].{field}", misfit.task), Code::NeverFits, misfit.to_string(), help, severity)

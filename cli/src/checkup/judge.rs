@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_client::api::{MemberRole, NodeState, NodeView, NoticeState, NoticeView, StatusReply};
+use berth_client::api::{MemberRole, NodeState, NodeView, NoticeState, NoticeView, PoolView, StatusReply};
 use berth_scheduler::measures::GIVEN_UP_COUNTS_MS;
 
 use super::finding::Finding;
@@ -37,9 +37,20 @@ pub(crate) fn judge(survey: &Survey) -> Vec<Finding> {
         notices(survey, status.time_ms, &mut found);
         tokens(survey, status.time_ms, &mut found);
     }
+    found.extend(survey.pools.iter().filter_map(broken_pool));
     found.extend(survey.gaps.iter().map(|(what, gap)| not_examined(what, gap)));
     found.sort_by_key(|finding| finding.severity);
     found
+}
+
+fn broken_pool(pool: &PoolView) -> Option<Finding> {
+    let name =
+        &pool.spec.as_ref().filter(|spec| spec.scaling.as_ref().is_some_and(|scaling| scaling.max > 0))?.name;
+    let way_out = format!("mend its provider; `berth pool show {name}` lists what it has asked for");
+    Some(
+        Finding::problem("pool_cannot_grow", format!("pool {name} cannot grow"), way_out)
+            .because(pool.trouble.as_ref()?),
+    )
 }
 
 fn not_examined(what: &str, gap: &Gap) -> Finding {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_client::api::{MemberView, NodeView, NoticeView, StatusReply, TokenView, UpgradeStatusReply};
+use berth_client::api::{
+    MemberView, NodeView, NoticeView, PoolView, StatusReply, TokenView, UpgradeStatusReply,
+};
 use berth_client::{Client, Config, Error, NoticeFilter, Pages};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
@@ -21,6 +23,8 @@ pub(crate) struct Survey {
     /// False if no leader was found.
     pub(crate) is_led: bool,
     pub(crate) nodes: Option<Vec<NodeView>>,
+    /// Empty if the release of the servers has no pools.
+    pub(crate) pools: Vec<PoolView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notices: Vec<NoticeView>,
     pub(crate) tokens: Vec<TokenView>,
@@ -89,6 +93,7 @@ impl Survey {
         }
         let reader = if survey.is_led { client } else { client.reading_stale() };
         survey.nodes = survey.or_gap("the nodes", reader.nodes().collect().await);
+        survey.pools = reader.pools().await.unwrap_or_default();
         survey.tokens = survey.or_gap("the tokens", reader.tokens("").await).unwrap_or_default();
         let failed = reader.notices(NoticeFilter { failed_only: true, ..NoticeFilter::default() });
         survey.failed_notices = survey.first_of("the notices", failed).await;

@@ -114,6 +114,18 @@ pub(crate) fn offer_retry(session: &Session, run: &RunView) {
     }
 }
 
+/// Points to `berth why` while tasks of a run wait for nodes.
+async fn offer_why(session: &Session, client: &Client, run: &RunView) {
+    if !is_over(run)
+        && run.steps.iter().any(|step| step.ready > 0)
+        && let Ok(why) = client.why(&run.id, None).await
+    {
+        let preempted =
+            if why.preempted > 0 { format!("preemptions: {}; ", why.preempted) } else { String::new() };
+        session.output.say(&format!("{preempted}why tasks wait: berth why {}", words::short(&run.id)));
+    }
+}
+
 /// Prints the spec of a run, in the form in which it can be applied again.
 async fn show_spec(session: &Session, client: &Client, run: &NamedRun) -> Result<Exit, Failure> {
     let run = run.find(client).await?;
@@ -167,6 +179,7 @@ async fn show(
         value
     };
     session.output.data(table, json)?;
+    offer_why(session, client, &view).await;
     offer_retry(session, &view);
     Ok(Exit::Ok)
 }

@@ -1,7 +1,7 @@
 //! `berth why`
 
-use berth_client::Client;
-use berth_client::api::RunView;
+use berth_client::api::{RunView, TaskState, TaskView, WaitingStep, WhyReply};
+use berth_client::{Client, TaskFilter};
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -26,10 +26,19 @@ pub(crate) struct Why {
 impl Why {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let (run, task) = Box::pin(self.find(&client)).await?;
-        let why = client.why(&run.id, task).await?;
+        let (run, named) = Box::pin(self.find(&client)).await?;
+        let (task, index) = named.map(split_index).transpose()?.unzip();
+        let mut why = client.why(&run.id, task).await?;
+        let mut one = None;
+        if let (Some(task), Some(index)) = (task, index.flatten()) {
+            one = Box::pin(find_task(&client, &run, task, index)).await?;
+        }
+        if let Some(one) = &one {
+            narrow(&mut why, one);
+        }
         let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
-        let silent = steps.filter(|step| step.silence.is_some());
+        let silent = steps
+            .filter(|step| step.silence.is_some() && one.as_ref().is_none_or(|one| one.silence.is_some()));
         let silent: String = silent
             .map(|step| {
                 format!("{}: {}\n", step.name, words::silence(step.silence.as_ref(), units::now_ms()))
@@ -38,7 +47,7 @@ impl Why {
         let state = match (&run.reason, why.steps.is_empty() && silent.is_empty()) {
             (Some(reason), _) => format!(" is over: {}", berth_spec::escape(&words::reason(Some(reason)))),
             (None, true) => {
-                task.map_or(": no task waits".to_owned(), |task| format!(": {task} does not wait"))
+                named.map_or(": no task waits".to_owned(), |task| format!(": {task} does not wait"))
             }
             (None, false) => String::new(),
         };
@@ -60,9 +69,50 @@ impl Why {
         match (find(client, &self.what, &self.tenant).await, self.what.rsplit_once('/')) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
                 let run = find(client, run, &self.tenant).await.map_err(|_| failure)?;
-                Ok((run, task.split('[').next()))
+                Ok((run, Some(task)))
             }
             (found, _) => Ok((found?, None)),
         }
+    }
+}
+
+/// Reads `load` or `load[3]`.
+fn split_index(text: &str) -> Result<(&str, Option<u32>), Failure> {
+    let text = text.trim_end_matches("[]");
+    let Some((name, rest)) = text.split_once('[') else { return Ok((text, None)) };
+    match rest.strip_suffix(']').and_then(|index| index.parse().ok()) {
+        None => {
+            Err(Failure::usage(format!("`{text}` is not a task"))
+                .help(format!("write `{name}` or `{name}[0]`")))
+        }
+        index => Ok((name, index)),
+    }
+}
+
+/// `None` if the step has no tasks yet, or none any more.
+async fn find_task(
+    client: &Client,
+    run: &RunView,
+    name: &str,
+    index: u32,
+) -> Result<Option<TaskView>, Failure> {
+    let size = run.steps.iter().find(|step| step.name == name).and_then(|step| step.size);
+    if let Some(size) = size.filter(|size| index >= *size) {
+        let message = format!("there is no task {name}[{index}]: {name} has {size}, counted from 0");
+        return Err(Failure::new(Exit::NotFound, None, message));
+    }
+    let filter = TaskFilter { task: Some(name.to_owned()), index: Some(index), ..TaskFilter::default() };
+    Ok(client.tasks(&run.id, filter).collect().await?.pop())
+}
+
+/// Takes out the reason of a step if it is not that of this task.
+fn narrow(why: &mut WhyReply, task: &TaskView) {
+    if task.state() != TaskState::Waiting {
+        (why.steps, why.waiting_steps) = (Vec::new(), 0);
+    } else if let (Some(step), Some(wait)) = (why.steps.first_mut(), &task.wait)
+        && words::wait_word(wait) != step.word
+    {
+        let (word, text) = (words::wait_word(wait).to_owned(), words::wait(Some(wait), units::now_ms()));
+        *step = WaitingStep { task: task.name.clone(), word, text, ..WaitingStep::default() };
     }
 }

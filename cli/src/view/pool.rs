@@ -16,7 +16,11 @@ pub(crate) fn list(pools: &[PoolView]) -> String {
             pool.nodes.to_string(),
             share(pool, CPU),
             share(pool, MEMORY),
-            machines,
+            if pool.trouble.is_some() {
+                format!("{machines}; cannot grow, see `berth pool show`")
+            } else {
+                machines
+            },
         ]);
     }
     table.render()

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{TenantUsageReply, TenantView};
+use berth_core::resources::NamedResources;
 
 use crate::table::{Table, facts};
 use crate::{units, words};
@@ -16,19 +17,41 @@ pub(crate) fn list(tenants: &[TenantView]) -> String {
         (path, tenant)
     });
     let mut table =
-        Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "USED", "LIMIT", "GUARANTEE"]).right([1, 2, 3]);
-    for (path, tenant) in with_path.collect::<BTreeMap<_, _>>() {
+        Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "QUEUED", "USED", "LIMIT", "GUARANTEE"])
+            .right([1, 2, 3, 4]);
+    let tree: BTreeMap<_, _> = with_path.collect();
+    let guarantees = guarantees(tree.values().rev().copied());
+    for (path, tenant) in tree {
+        let is_paused = tenant.terms.as_ref().is_some_and(|terms| terms.max_running == Some(0));
         table.row([
-            "  ".repeat(path.len() - 1) + &tenant.name,
+            "  ".repeat(path.len() - 1) + &tenant.name + if is_paused { " (paused)" } else { "" },
             weight(tenant),
             tenant.jobs.to_string(),
             tenant.active_runs.to_string(),
+            tenant.queued.to_string(),
             units::amounts(&tenant.used),
             units::limits(&tenant.limit),
-            units::limits(tenant.terms.iter().flat_map(|terms| &terms.guarantee)),
+            units::limits(&guarantees[&*tenant.name]),
         ]);
     }
     table.render()
+}
+
+/// A parent has at least the sum of the guarantees of its children.
+fn guarantees<'a>(children_first: impl Iterator<Item = &'a TenantView>) -> BTreeMap<&'a str, NamedResources> {
+    let mut all: BTreeMap<&str, NamedResources> = BTreeMap::new();
+    for tenant in children_first {
+        let own = all.entry(&tenant.name).or_default();
+        for (name, amount) in tenant.terms.iter().flat_map(|terms| &terms.guarantee) {
+            let sum = own.entry(name.clone()).or_default();
+            *sum = (*sum).max(*amount);
+        }
+        for (name, amount) in own.clone() {
+            let sum = all.entry(&tenant.parent).or_default().entry(name).or_default();
+            *sum = sum.saturating_add(amount);
+        }
+    }
+    all
 }
 
 pub(crate) fn show(tenant: &TenantView) -> String {
@@ -90,7 +113,8 @@ pub(crate) fn usage(usage: &TenantUsageReply) -> String {
         ]);
     }
     format!(
-        "{}\nsince {}; OWED is how long a task waited although the guarantee covered it\n",
+        "{}\nsince {}; OWED is how long a task waited although the guarantee covered it\n\
+         a parent includes its children; memory 1Gi is 1Gi for one hour\n",
         table.render(),
         units::instant(usage.since_ms)
     )
@@ -103,7 +127,19 @@ fn weight(tenant: &TenantView) -> String {
 
 #[cfg(test)]
 mod tests {
+    use berth_client::api::TenantTerms;
+
     use super::*;
+
+    #[test]
+    fn the_list_shows_pauses_and_the_guarantee_that_a_parent_has_from_its_children() {
+        let guarantee = [("cpu".to_owned(), 2000)].into();
+        let terms = Some(TenantTerms { guarantee, max_running: Some(0), ..TenantTerms::default() });
+        let named = |name: &str| TenantView { name: name.into(), ..TenantView::default() };
+        let child = |name| TenantView { parent: "p".into(), terms: terms.clone(), ..named(name) };
+        let text = list(&[child("a"), child("b"), named("p")]);
+        assert!(text.contains("cpu 4\n  a (paused)"), "{text}");
+    }
 
     #[test]
     fn a_tenant_shows_what_it_uses_of_its_limit() {
@@ -118,8 +154,8 @@ mod tests {
             ..TenantView::default()
         };
         insta::assert_snapshot!(format!("{}\n{}", list(std::slice::from_ref(&tenant)), show(&tenant)), @r"
-        TENANT  WEIGHT  JOBS  ACTIVE  USED                   LIMIT  GUARANTEE
-        acme         2     3       1  cpu 0.5, memory 256Mi  cpu 4  -
+        TENANT  WEIGHT  JOBS  ACTIVE  QUEUED  USED                   LIMIT  GUARANTEE
+        acme         2     3       1       0  cpu 0.5, memory 256Mi  cpu 4  -
 
         tenant       acme
         weight       2

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::id::{NodeHandle, StepHandle};
+use crate::id::{NodeHandle, StepHandle, TenantHandle};
 use crate::model::{Reservation, ReservationKind, Step};
 use crate::quota::{Excess, Quota};
 use crate::resources::Resources;
@@ -71,4 +71,16 @@ pub(super) fn describe(state: &State, reservation: &Reservation) -> Option<Strin
             format!("room is reserved for it on {place}; the tasks there end by {}", at.rfc3339())
         }
     })
+}
+
+/// How many attempts each tenant has on these nodes, and what they use.
+pub(super) fn holders(state: &State, nodes: &[NodeHandle]) -> BTreeMap<TenantHandle, (u64, Resources)> {
+    let mut holders: BTreeMap<TenantHandle, (u64, Resources)> = BTreeMap::new();
+    let attempts = nodes.iter().flat_map(|node| state.index().attempts_on(*node));
+    for step in attempts.map(|attempt| state.step_of_attempt(attempt)) {
+        let (tasks, used) = holders.entry(state.tenant_of_step(step)).or_default();
+        *tasks += 1;
+        used.add(state.request_of(step));
+    }
+    holders
 }

@@ -1,10 +1,10 @@
 use std::fmt;
 
-use super::place;
-use crate::job_spec::{ExecutorKind, JobSpec, TaskSpec};
-use crate::model::RequestClass;
+use super::size;
+use crate::job_spec::{Constraint, Count, ExecutorKind, JobSpec, TaskSpec, Test};
+use crate::model::POOL_ATTRIBUTE;
 use crate::quota::Quota;
-use crate::resources::{self, Resources};
+use crate::resources;
 use crate::state::State;
 
 /// A task of a spec that could not be placed even if nothing else ran.
@@ -25,6 +25,8 @@ pub enum Obstacle {
     Nodes(String),
     /// No node of the cluster offers the executor. This is a warning only.
     Executor(ExecutorKind),
+    /// All nodes together hold only a part of the gang. This is a warning only.
+    Gang { tasks: u64, room: u64 },
 }
 
 /// Finds the tasks of a spec that are larger than their tenant's limit or than every node, or whose executor
@@ -51,29 +53,50 @@ fn over_limit(state: &State, tenant: &str, task: &TaskSpec) -> Option<Obstacle> 
 }
 
 fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
-    let nodes = &state.tables().nodes;
-    if nodes.is_empty() {
+    if state.tables().nodes.is_empty() {
         return None;
     }
     let executor = task.executor();
-    if !nodes.iter().any(|(_, node)| node.facts.executors.contains_key(&executor)) {
+    if !size::any_node(state, |facts| facts.executors.contains_key(&executor)) {
         return Some(Obstacle::Executor(executor));
     }
-    let mut resources = Resources::default();
-    for (name, &asked) in &task.resources {
-        match state.index().resources.get(name) {
-            Some(handle) => resources.set(*handle, asked),
-            None if asked == 0 => {}
-            None => {
-                let asked = resources::display(name, asked);
-                return Some(Obstacle::Nodes(format!("it asks for {asked} {name} and no node has any")));
-            }
-        }
-    }
     // A node that meets the constraints may come later, so they count only as long as a task waits.
-    let constraints = Vec::new();
-    let class = RequestClass { resources, executor, uses_run_dir: task.uses_run_dir(), constraints };
-    place::never(state, &class).map(Obstacle::Nodes)
+    size::never(state, task).map(Obstacle::Nodes).or_else(|| large_gang(state, task))
+}
+
+fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
+    task.placing.gang?;
+    let tasks = match &task.count {
+        Count::Fixed(count) => u64::from(*count),
+        Count::Each(values) => values.len() as u64,
+        Count::Single | Count::LengthOf { .. } => return None,
+    };
+    let room = size::cluster_holds(state, task);
+    (room < tasks).then_some(Obstacle::Gang { tasks, room })
+}
+
+/// Finds names of pools and attributes that look like slips. Returns the field of the task and a sentence for each.
+pub fn unknown_names(state: &State, task: &TaskSpec) -> Vec<(&'static str, String)> {
+    if state.tables().nodes.is_empty() {
+        return Vec::new();
+    }
+    let pools = task
+        .constraints
+        .iter()
+        .filter(|one| one.attribute == POOL_ATTRIBUTE && matches!(one.test, Test::Equal | Test::In))
+        .flat_map(|one| &one.values)
+        .filter(|pool| state.pool(pool).is_none() && !size::any_node(state, |facts| facts.pool() == *pool))
+        .map(|pool| ("constraints", format!("there is no pool `{pool}`")));
+    let attribute = task
+        .placing
+        .spread
+        .iter()
+        .map(|spread| &spread.over)
+        .filter(|over| {
+            !size::any_node(state, |facts| Constraint::value_of(over, "", &facts.attributes).is_some())
+        })
+        .map(|over| ("spread", format!("no node has the attribute `{over}`, so nothing is spread")));
+    pools.chain(attribute).collect()
 }
 
 impl fmt::Display for Misfit {
@@ -84,6 +107,9 @@ impl fmt::Display for Misfit {
                 let (asked, limit) =
                     (resources::display(resource, *asked), resources::display(resource, *limit));
                 write!(f, "it asks for {asked} {resource} and the limit of tenant {tenant} is {limit}")
+            }
+            Obstacle::Gang { tasks, room } => {
+                write!(f, "the gang has {tasks} tasks, and all nodes together hold {room}")
             }
             Obstacle::Nodes(text) => f.write_str(text),
             Obstacle::Executor(kind) => write!(f, "no node offers {}", kind.word()),

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::kept::Kept;
+use super::size;
 use crate::id::{NodeHandle, ResourceHandle};
 use crate::job_spec::ExecutorKind;
 use crate::model::{Files, Node, NodeState, RequestClass, Step};
@@ -50,15 +51,13 @@ pub struct RuledOut {
     pub count: usize,
     /// At most [`NAMES_MAX`] of them. The one that is nearest to a fit comes first.
     pub nodes: Vec<String>,
-    /// What would help.
-    pub advice: String,
 }
 
 /// What each node says to the tasks of a step.
 #[derive(Default)]
 pub(super) struct Survey<'a> {
     blocked: BTreeMap<Blocker, Blocked<'a>>,
-    /// The nodes that would take a task if their attempts ended.
+    /// The nodes that would take a task if their attempts ended. For a gang, also those that have some room.
     pub(super) full: Vec<NodeHandle>,
     /// The first node with room, and for how many tasks there is room in all.
     room: Option<(&'a Node, u64)>,
@@ -77,6 +76,7 @@ impl<'a> Survey<'a> {
                     0 => (Blocker::Reserved, 0),
                     tasks => {
                         survey.room.get_or_insert((node, 0)).1 += tasks;
+                        survey.full.extend((state.placed_together(step) > 1).then_some(handle));
                         continue;
                     }
                 },
@@ -96,13 +96,28 @@ impl<'a> Survey<'a> {
         survey
     }
 
+    /// For how many tasks there is room now.
+    pub(super) fn room(&self) -> u64 {
+        self.room.map_or(0, |(_, tasks)| tasks)
+    }
+
+    /// What would open nodes to a step, the nearest to a start first.
+    pub(super) fn advice(&self, state: &State, step: &Step, has_pool: bool) -> Vec<String> {
+        let class = state.class(state.step_class(step));
+        let helpful = self.blocked.iter().rev().filter(|(blocker, _)| {
+            let lacks_a_kind = matches!(blocker, Blocker::NoExecutor | Blocker::Unmet(_) | Blocker::Small(_));
+            let makes_one_seat = matches!(blocker, Blocker::Full(_));
+            !(lacks_a_kind && has_pool || makes_one_seat && state.placed_together(step) > 1)
+        });
+        helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, class)).collect()
+    }
+
     pub(super) fn ruled_out(&self, state: &State, step: &Step) -> Vec<RuledOut> {
         let (class, ties) = (state.class(state.step_class(step)), state.ties(step));
         let all = self.blocked.iter().map(|(blocker, nodes)| RuledOut {
             text: part(state, *blocker, nodes, class, &ties, step),
             count: nodes.count,
             nodes: nodes.names.iter().map(|name| (*name).to_owned()).collect(),
-            advice: advice(state, *blocker, nodes, class),
         });
         all.collect()
     }
@@ -124,53 +139,22 @@ pub(super) fn explain(state: &State, step: &Step, kept: &Kept) -> String {
     if nodes.is_empty() {
         return "the cluster has no nodes".to_owned();
     }
-    if let Some(never) = never(state, class) {
+    if let Some(never) = size::never(state, state.task_spec(step)) {
         return format!("never fits: {never}");
     }
     let (survey, together) = (Survey::of(state, step, kept), state.placed_together(step));
-    match survey.room {
-        Some((_, room)) if room < together.into() => {
-            return format!(
-                "the gang needs room for {together} tasks at once, and the nodes have room for {room}"
-            );
-        }
-        Some((node, _)) => {
-            return format!(
-                "node {} has room; its turn comes with one of the next placement passes",
-                node.name
-            );
-        }
-        None => {}
+    let room = survey.room();
+    if together > 1 && room < together.into() && !survey.full.is_empty() {
+        return format!(
+            "the gang needs room for {together} tasks at once, and the nodes have room for {room}"
+        );
+    }
+    if let Some((node, _)) = survey.room {
+        return format!("node {} has room; its turn comes with one of the next placement passes", node.name);
     }
     let parts: Vec<String> = survey.ruled_out(state, step).into_iter().map(|nodes| nodes.text).collect();
     let plural = if nodes.len() == 1 { "" } else { "s" };
     format!("{} node{plural}: {}", nodes.len(), parts.join(", "))
-}
-
-/// Explains why no node could take a task of the class even if it were empty. Returns `None` if a node could,
-/// or if there are no nodes.
-pub(super) fn never(state: &State, class: &RequestClass) -> Option<String> {
-    let nodes = &state.tables().nodes;
-    let fits =
-        |node: &Node| class.resources.iter().all(|(resource, asked)| asked <= node.capacity.get(resource));
-    if nodes.is_empty() || nodes.iter().any(|(_, node)| fits(node)) {
-        return None;
-    }
-    let mut texts = Vec::new();
-    for (resource, asked) in class.resources.iter() {
-        let name = state.resource_name(resource);
-        let asked_text = resources::display(name, asked);
-        let largest = nodes.iter().map(|(_, node)| node.capacity.get(resource)).max().unwrap_or(0);
-        if largest == 0 {
-            return Some(format!("it asks for {asked_text} {name} and no node has any"));
-        }
-        if largest < asked {
-            let largest = resources::display(name, largest);
-            return Some(format!("it asks for {asked_text} {name} and the largest node has {largest}"));
-        }
-        texts.push(format!("{asked_text} {name}"));
-    }
-    Some(format!("no node has {} together", texts.join(" and ")))
 }
 
 /// As [`explain`], for a task whose files are on one node.

@@ -1,7 +1,8 @@
 use super::*;
 use crate::apply::tests::cluster::{Cluster, a_job, a_node, a_task};
 use crate::command::{Command, ProviderAnswer};
-use crate::id::{NodeHandle, RunHandle, TenantHandle};
+use crate::explain;
+use crate::id::{ClassHandle, NodeHandle, RunHandle, TenantHandle};
 use crate::job_spec::{Count, ExecutorKind, OnDisconnect, TaskSpec};
 use crate::model::{Files, POOL_ATTRIBUTE, Packing, PoolSpec, Shape, Volume};
 use crate::reason::EndReason;
@@ -105,7 +106,7 @@ impl Scaled {
     }
 
     fn outlook(&self) -> String {
-        outlook(&self.cluster.state, ClassHandle(0)).unwrap()
+        outlook(&self.cluster.state, &["cloud".into()], ClassHandle(0)).unwrap()
     }
 }
 
@@ -245,4 +246,31 @@ fn a_machine_that_comes_too_late_gets_no_work_and_is_removed_again() {
     assert_eq!(pool.answer(Remove, ProviderAnswer::Off), Off);
     let node = pool.comes(4);
     assert_eq!((pool.cluster.state.node(node).closed(), pool.due()), (Some("draining"), Some(Remove)));
+}
+
+#[test]
+fn a_task_fits_if_only_a_new_machine_is_large_enough() {
+    let (mut pool, mut small) = (Scaled::new(0, 1), a_node("small"));
+    small.facts.capacity.insert("cpu".into(), 3000);
+    pool.cluster.ask(Command::RegisterNode(small));
+    let run = pool.submit(1, 4);
+    let spec = pool.cluster.state.spec(pool.cluster.state.run(run).spec).clone();
+    assert_eq!(explain::misfits(&pool.cluster.state, &spec), []);
+    let why = explain::why(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
+    assert_eq!(why.advice, ["a new machine of pool `p`"]);
+    assert!(outlook(&pool.cluster.state, &[], ClassHandle(0)).unwrap().contains("fails"));
+    assert_eq!(pool.after(Millis(0)), [Asked]);
+
+    pool.cluster.ask(a_pool("p", 0, 0));
+    assert_eq!(explain::misfits(&pool.cluster.state, &spec).len(), 1);
+    assert_eq!(outlook(&pool.cluster.state, &[], ClassHandle(0)), None);
+}
+
+#[test]
+fn a_higher_max_helps_when_a_pool_is_full() {
+    let (mut pool, node, run) = Scaled::with_machine();
+    pool.cluster.place(pool.cluster.task(run, 0, 0), node).unwrap();
+    let run = pool.submit(1, 4);
+    let why = explain::why(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
+    assert_eq!(why.advice[0], "`berth pool apply p --max 2`");
 }

@@ -37,6 +37,12 @@ impl State {
         self.count_machines(pool, |state| state != MachineState::Off)
     }
 
+    /// Why the provider has failed to add a machine that a pool still waits for.
+    pub fn failure_to_grow<'a>(&'a self, pool: &'a str) -> Option<&'a str> {
+        self.machines_of(pool)
+            .find_map(|(_, machine)| machine.error.as_deref().filter(|_| machine.state.is_coming()))
+    }
+
     /// True if only this node has a volume, or the files of an active run.
     pub fn has_files(&self, node: NodeHandle) -> bool {
         self.index.runs_on(node).next().is_some()

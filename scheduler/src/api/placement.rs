@@ -1,3 +1,5 @@
+use std::path::Path;
+
 use berth_core::dry_run;
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::{of_invalid, of_refusal};
@@ -10,6 +12,7 @@ use super::run_named::run_with_prefix;
 use super::runs::steps_named;
 use super::{Api, failed, invalid, render};
 use crate::access::Resource;
+use crate::scaler::Provider;
 
 #[tonic::async_trait]
 impl Placement for Api {
@@ -20,7 +23,12 @@ impl Placement for Api {
             return Ok(Response::new(v1::WhyReply::default()));
         };
         let steps = steps_named(&view.state, run, &request.task)?;
-        self.explaining.run(move || Response::new(render::why(&view.state, &scope, run, steps))).await
+        let file = admitted.behind.providers.clone();
+        self.explaining
+            .run(move || {
+                Response::new(render::why(&view.state, &scope, &providers(file.as_deref()), run, steps))
+            })
+            .await
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanReply>, Status> {
@@ -31,10 +39,16 @@ impl Placement for Api {
         let spec = spec.map_err(|error| failed(&of_invalid(&error.inside("spec"))))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.whole_scope().clone());
         let now = admitted.behind.log.time().time;
+        let file = admitted.behind.providers.clone();
         let reply = self.planning.run(move || match dry_run::of_job(&view.state, spec, now) {
-            Ok((state, run)) => render::plan(&state, &scope, run),
+            Ok((state, run)) => render::plan(&state, &scope, &providers(file.as_deref()), run),
             Err(refusal) => v1::PlanReply { refusal: of_refusal(&refusal).message, ..Default::default() },
         });
         reply.await.map(Response::new)
     }
+}
+
+/// The providers that this server can call. This blocks.
+fn providers(file: Option<&Path>) -> Vec<String> {
+    file.map(Provider::known).unwrap_or_default()
 }

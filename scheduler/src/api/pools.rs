@@ -1,3 +1,5 @@
+use std::path::PathBuf;
+
 use berth_core::command::Command;
 use berth_proto::convert::pool;
 use berth_proto::convert::status::of_invalid;
@@ -6,7 +8,7 @@ use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
 use super::{Api, failed, key, render, unknown};
-use crate::access::{Resource, Scope};
+use crate::access::Resource;
 use crate::scaler::Provider;
 
 #[tonic::async_trait]
@@ -28,7 +30,10 @@ impl Pools for Api {
     ) -> Result<Response<v1::ListPoolsReply>, Status> {
         let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
-        let pools = render::pools(&view.state).into_values().collect();
+        let mut pools: Vec<_> = render::pools(&view.state).into_values().collect();
+        for pool in &mut pools {
+            check_provider(admitted.behind.providers.clone(), pool).await;
+        }
         Ok(Response::new(v1::ListPoolsReply { pools, as_of_index: view.applied.index }))
     }
 
@@ -38,16 +43,7 @@ impl Pools for Api {
         let unknown = || unknown(ErrorCode::UnknownPool, format!("no pool `{}`", request.name));
         let mut pool = render::pools(&view.state).remove(request.name.as_str()).ok_or_else(unknown)?;
         pool.machines = render::machines(&view.state, &request.name);
-        if let Some(scaling) = pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref()) {
-            pool.trouble = Provider::find(admitted.behind.providers.clone(), &scaling.provider).await.err();
-        }
-        if !matches!(admitted.scope(), Scope::Everything) {
-            // What a provider prints may name accounts and files of the operators.
-            let errors = pool.machines.iter_mut().filter_map(|machine| machine.error.as_mut());
-            for error in errors.chain(&mut pool.trouble) {
-                "the provider has failed; an operator sees why".clone_into(error);
-            }
-        }
+        check_provider(admitted.behind.providers.clone(), &mut pool).await;
         Ok(Response::new(v1::GetPoolReply { pool: Some(pool), as_of_index: view.applied.index }))
     }
 
@@ -59,5 +55,14 @@ impl Pools for Api {
         let (index, _) =
             admitted.write(key(&request.key)?, Command::DeletePool { pool: request.name }).await?;
         Ok(Response::new(v1::DeletePoolReply { index }))
+    }
+}
+
+/// Notes it if this server cannot use the provider of a pool.
+async fn check_provider(file: Option<PathBuf>, pool: &mut v1::PoolView) {
+    if let Some(scaling) = pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref())
+        && let Err(trouble) = Provider::find(file, &scaling.provider).await
+    {
+        pool.trouble = Some(trouble);
     }
 }

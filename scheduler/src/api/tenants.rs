@@ -58,11 +58,14 @@ impl Tenants for Api {
             _ => return Err(invalid("days", "is too large: the servers keep 35 days")),
         };
         let view = admitted.read(request.stale_ok).await?;
-        if !request.tenant.is_empty() && view.state.tenant_named(&request.tenant).is_none() {
+        let top = view.state.tenant_named(&request.tenant);
+        if !request.tenant.is_empty() && top.is_none() {
             return Err(unknown(ErrorCode::UnknownTenant, format!("no tenant `{}`", request.tenant)));
         }
         let (mut sums, since) = metering::sums(&view.state, days, admitted.behind.log.time().time);
-        let seen = view.state.index().tenants.iter().filter(|(name, _)| admitted.scope().sees(name));
+        let seen = view.state.index().tenants.iter().filter(|(name, tenant)| {
+            admitted.whole_scope().sees(name) && view.state.index().ledger.is_within(**tenant, top)
+        });
         let tenants = seen.map(|(_, tenant)| {
             render::tenant_usage(&view.state, *tenant, &sums.remove(tenant).unwrap_or_default())
         });

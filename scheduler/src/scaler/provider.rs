@@ -38,7 +38,7 @@ impl Provider {
     }
 
     /// The names of the providers that have no mistake. This blocks.
-    pub(super) fn known(file: &Path) -> Vec<String> {
+    pub(crate) fn known(file: &Path) -> Vec<String> {
         let mut sections = courier::read_sections(file).unwrap_or_default();
         sections.retain(|_, section| section.as_table().is_some_and(|section| Provider::of(section).is_ok()));
         sections.keys().cloned().collect()

@@ -67,6 +67,10 @@ fn c17_a_guarantee_is_reclaimed_although_the_leader_dies_during_the_grace() {
         fs::write(dir.join("saved"), "")?;
         until("the shop has its guarantee", MINUTE, async || Ok((lines("shop") == 2).then_some(()))).await?;
         expect(cluster, &format!("why {lab}"), 0, &["0 of 500m cpu free: n1", "shop, run", "reclaim"])?;
+        expect(cluster, "why lab/job/work[0]", 0, &["work[0] does not wait"])?;
+        expect(cluster, "why lab/job/work[3]", 0, &["work waits"])?;
+        expect(cluster, "why lab/job/work[4]", 4, &["there is no task work[4]"])?;
+        expect(cluster, "run show lab/job", 0, &["preemptions: 2"])?;
         expect(cluster, "queue", 0, &["lab/job", "shop/job"])?;
         expect(cluster, "tenant list", 0, &["\n  shop", "0.5", "cpu 1"])?;
 

@@ -36,9 +36,10 @@ export function Timeline({ run, from, selected, only }) {
   const link = (task) =>
     html`<a href=${here({ task: task.name, index: task.index || "", attempt: "", at: "" })}>${taskName(task)}</a>`;
   const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${span(((until - from) * quarter) / 4)}</span>`);
+  const isPreempted = (task) => task.state === "waiting" && task.attempts.at(-1)?.preemption;
   const columns = [
     { name: "Task", width: "17%", cell: link },
-    { name: "State", width: "9.5rem", cell: (task) => html`<${State} of=${taskState(task)} />` },
+    { name: "State", width: "9.5rem", cell: (task) => html`<${State} of=${isPreempted(task) ? "preempted" : taskState(task)} />` },
     { name: "Node", width: "11%", cell: (task) => task.attempts.at(-1)?.node ?? "–" },
     { name: "Took", width: "6rem", cell: (task) => took(task.attempts.at(-1)) },
     {

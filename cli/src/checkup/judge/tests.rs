@@ -1,6 +1,6 @@
 use berth_client::api::{
-    AlarmKind, DrainView, ExecutorOffer, KeepView, MemberView, NodeFacts, NodeRelease, Release, TokenView,
-    TroubleView, UpgradeStatusReply,
+    AlarmKind, DrainView, ExecutorOffer, KeepView, MemberView, NodeFacts, NodeRelease, PoolSpec, Release,
+    Scaling, TokenView, TroubleView, UpgradeStatusReply,
 };
 
 use super::*;
@@ -139,4 +139,15 @@ fn what_an_operator_may_have_forgotten_comes_after_the_problems() {
         survey.nodes = Some(Vec::new());
     });
     assert_eq!(found, "no_nodes mixed_releases upgrade_open outage_announced history_full");
+}
+
+#[test]
+fn a_pool_that_may_grow_needs_a_provider_that_works() {
+    for (max, trouble, check) in [(1, Some("typo"), "pool_cannot_grow"), (0, Some("typo"), ""), (1, None, "")]
+    {
+        let spec =
+            Some(PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::default() });
+        let pool = PoolView { spec, trouble: trouble.map(str::to_owned), ..PoolView::default() };
+        assert_eq!(checks(|survey| survey.pools.push(pool)), check);
+    }
 }

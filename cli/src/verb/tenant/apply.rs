@@ -131,6 +131,9 @@ impl Apply {
                 client.apply_tenants(all.iter().map(tenant::in_tree_to_proto).collect(), self.force).await?
             }
         }
+        for doubt in tenants.iter().flat_map(|tenant| doubts(&before(&tenant.spec.name), tenant)) {
+            session.output.warn(&doubt);
+        }
         let (text, mut all): (String, Vec<Value>) =
             tenants.iter().map(|tenant| report(known.get(&tenant.spec.name), tenant)).unzip();
         session
@@ -232,6 +235,24 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
     Ok(())
 }
 
+/// What a change does not do, although one may expect it.
+fn doubts(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
+    let (name, guarantee) = (&after.spec.name, &after.terms.guarantee);
+    let mut doubts = Vec::new();
+    if !guarantee.is_empty() && *guarantee != before.terms.guarantee {
+        doubts.extend(USUAL.iter().filter(|resource| !guarantee.contains_key(**resource)).map(|resource| {
+            format!("the guarantee of {name} names no {resource}, so its tasks may wait while others hold the {resource}")
+        }));
+    }
+    if !before.parent.is_empty() && before.parent != after.parent {
+        doubts.push(format!(
+            "tokens that admins of {} have made for {name} stay valid: see `berth token list`",
+            before.parent
+        ));
+    }
+    doubts
+}
+
 /// What has become of a tenant, for people and for programs.
 fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value) {
     let spec = tenant::to_proto(&after.spec);
@@ -275,6 +296,15 @@ mod tests {
         Settings { weight, max_running, notify, ..limits(&["cpu=4", "memory=1Gi"]) }
             .change(TenantInTree::new("acme"))
             .unwrap()
+    }
+
+    #[test]
+    fn a_guarantee_without_memory_and_a_move_get_a_warning_once() {
+        let mut after = acme();
+        after.terms.guarantee.insert(CPU.into(), 1000);
+        let found = doubts(&TenantInTree { parent: "top".into(), ..acme() }, &after);
+        assert!(found[0].contains("names no memory") && found[1].contains("admins of top"), "{found:?}");
+        assert!(doubts(&after, &after).is_empty());
     }
 
     #[test]

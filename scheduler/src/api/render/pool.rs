@@ -45,6 +45,7 @@ fn without_nodes(state: &State, name: &str) -> v1::PoolView {
         coming: state.count_machines(name, MachineState::is_coming),
         up: state.count_machines(name, |state| state == MachineState::Up),
         leaving: state.count_machines(name, |state| state == MachineState::Leaving),
+        trouble: state.failure_to_grow(name).map(str::to_owned),
         lacks: state.pool(name).map(lacks).unwrap_or_default(),
         ..v1::PoolView::default()
     }

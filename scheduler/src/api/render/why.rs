@@ -2,7 +2,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_core::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
-use berth_core::model::Preemption;
+use berth_core::model::{Preemption, PreemptionCause};
 use berth_core::quota::Quota;
 use berth_core::resources::Resources;
 use berth_core::state::State;
@@ -22,6 +22,7 @@ const PLACED_MAX: usize = 1_000;
 pub(in crate::api) fn why(
     state: &State,
     scope: &Scope,
+    providers: &[String],
     run: RunHandle,
     mut steps: Vec<StepHandle>,
 ) -> v1::WhyReply {
@@ -44,7 +45,7 @@ pub(in crate::api) fn why(
         steps: steps
             .iter()
             .take(STEPS_MAX)
-            .filter_map(|step| waiting(state, scope, *step, tenants_ahead))
+            .filter_map(|step| waiting(state, scope, providers, *step, tenants_ahead))
             .collect(),
         waiting_steps: u32::try_from(steps.len()).unwrap_or(u32::MAX),
         preemptions: last
@@ -57,7 +58,12 @@ pub(in crate::api) fn why(
 }
 
 /// What has become of a run in a dry run.
-pub(in crate::api) fn plan(state: &State, scope: &Scope, run: RunHandle) -> v1::PlanReply {
+pub(in crate::api) fn plan(
+    state: &State,
+    scope: &Scope,
+    providers: &[String],
+    run: RunHandle,
+) -> v1::PlanReply {
     let steps: Vec<StepHandle> = state.run(run).step_handles().collect();
     let mut counts = BTreeMap::new();
     for step in &steps {
@@ -71,7 +77,7 @@ pub(in crate::api) fn plan(state: &State, scope: &Scope, run: RunHandle) -> v1::
     v1::PlanReply {
         placed: placed.collect(),
         placed_tasks: counts.values().copied().map(u64::from).sum(),
-        then: Some(why(state, scope, run, steps)),
+        then: Some(why(state, scope, providers, run, steps)),
         refusal: String::new(),
     }
 }
@@ -79,6 +85,7 @@ pub(in crate::api) fn plan(state: &State, scope: &Scope, run: RunHandle) -> v1::
 fn waiting(
     state: &State,
     scope: &Scope,
+    providers: &[String],
     handle: StepHandle,
     tenants_ahead: usize,
 ) -> Option<v1::WaitingStep> {
@@ -96,6 +103,9 @@ fn waiting(
         count: out.count as u64,
         nodes: out.nodes,
     });
+    let keepers = why.keepers.iter().filter_map(|tenant| seen(state, scope, *tenant)).take(HOLDERS_MAX);
+    let lending =
+        keepers.map(|name| format!("a higher `--lending-limit` of tenant {name}, which keeps room idle"));
     let lacks_nodes = matches!(reason, berth_core::reason::WaitReason::Placement { .. });
     Some(v1::WaitingStep {
         ready: step.ready(),
@@ -104,8 +114,10 @@ fn waiting(
         tenants_ahead: tenants_ahead as u64,
         ruled_out: ruled_out.collect(),
         holders: holders(state, scope, why.holders),
-        advice: why.advice,
-        pools: scaling::outlook(state, state.step_class(step)).filter(|_| lacks_nodes).unwrap_or_default(),
+        advice: why.advice.into_iter().chain(lending).collect(),
+        pools: scaling::outlook(state, providers, state.step_class(step))
+            .filter(|_| lacks_nodes)
+            .unwrap_or_default(),
         ..short
     })
 }
@@ -159,7 +171,21 @@ fn preemption(
     if let Some(tenant) = seen(state, scope, record.for_tenant) {
         (view.for_tenant, view.for_run) = (tenant, record.for_run.to_string());
     }
+    if let Some(above) =
+        guarantor(state, record, state.tenant_of_step(step)).and_then(|above| seen(state, scope, above))
+    {
+        view.cause = format!("{} (guarantee of {above})", view.cause);
+    }
     view
+}
+
+/// The tenant whose guarantee a tenant below it has reclaimed, as the tree is now. `None` if that one has its own.
+fn guarantor(state: &State, record: &Preemption, victim: TenantHandle) -> Option<TenantHandle> {
+    let ledger = &state.index().ledger;
+    let mut side =
+        ledger.path(record.for_tenant).take_while(|(above, _)| !ledger.is_within(victim, Some(*above)));
+    let (owner, _) = side.find(|(_, account)| !account.tree.guarantee.is_empty())?;
+    (record.cause == PreemptionCause::Reclaim && owner != record.for_tenant).then_some(owner)
 }
 
 /// The name of a tenant that the caller sees.

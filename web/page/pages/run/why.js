@@ -38,10 +38,10 @@ function Step({ step, why }) {
     Nodes: lines(step.ruled_out.map(ruledOut)),
     "Held by": lines(step.holders.map(({ tenant, used }) => `${tenant || "other tenants"}: ${amounts(used)}`)),
     "In use": lines(why.quota.map(quota)),
-    Pools: step.pools,
+    Pools: step.pools && lines([step.pools]),
     "Would help": lines(step.advice),
   };
-  return html`<${Card} title=${`Why ${step.task} has no node`}><div class="toolbar"><${Facts} of=${facts} /></div><//>`;
+  return html`<${Card} title=${`Why ${step.task} has no node`}><div class="in-columns"><${Facts} of=${facts} /></div><//>`;
 }
 
 export function Why({ run }) {
