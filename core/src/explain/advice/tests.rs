@@ -31,7 +31,7 @@ fn cluster(acme: Terms, other: Terms, running: TaskSpec) -> Cluster {
 }
 
 fn answer(mut cluster: Cluster, task: TaskSpec) -> (String, Why) {
-    let run = cluster.run(a_job("waits", vec![task]));
+    let run = cluster.run(JobSpec { tenant: "acme".into(), ..a_job("waits", vec![task]) });
     let step = cluster.step(run, 0);
     (step_waits(&cluster.state, step).unwrap().to_string(), why(&cluster.state, step).unwrap())
 }
