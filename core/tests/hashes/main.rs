@@ -4,6 +4,7 @@
 mod commands;
 mod notices;
 mod pools;
+mod shares;
 mod records;
 mod restore;
 mod specs;
@@ -28,6 +29,7 @@ impl Hashes {
         restore::add(&mut hashes);
         notices::add(&mut hashes);
         pools::add(&mut hashes);
+        shares::add(&mut hashes);
         hashes
     }
 

@@ -68,6 +68,8 @@ counts! {
     runs,
     /// Runs that began again after their end.
     retried_runs,
+    /// Attempts that were stopped for another tenant.
+    preemptions,
     /// Due instants decided.
     fires,
     /// Attempts placed.

@@ -115,7 +115,7 @@ impl Ledger {
             format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index)
         });
         for event in &applied.events {
-            self.count(event);
+            self.count(event, after);
         }
         if let Reply::Refused(refusal) = &applied.reply {
             self.count_refusal(data, refusal);
@@ -194,7 +194,7 @@ impl Ledger {
         *count += u64::from(matches!(command, Ok(Command::Report(_))));
     }
 
-    fn count(&mut self, event: &Event) {
+    fn count(&mut self, event: &Event, after: &State) {
         let counts = &mut self.counts;
         match event {
             Event::NodeLost(_) => counts.lost_nodes += 1,
@@ -203,6 +203,9 @@ impl Ledger {
             Event::FireDecided { .. } => counts.fires += 1,
             Event::AttemptPlaced { .. } => counts.attempts += 1,
             Event::RunRetried { .. } => counts.retried_runs += 1,
+            Event::AttemptStopping { attempt, .. } => {
+                counts.preemptions += u64::from(after.tables().preemptions.get(attempt).is_some())
+            }
             Event::TenantApplied(_)
             | Event::JobApplied { .. }
             | Event::JobStopped(_)
@@ -215,7 +218,6 @@ impl Ledger {
             | Event::TaskReady(_)
             | Event::TaskEnded(_)
             | Event::AttemptStarted { .. }
-            | Event::AttemptStopping { .. }
             | Event::AttemptEnded { .. }
             | Event::NodeRegistered { .. }
             | Event::NodeDrain(_)

@@ -58,6 +58,7 @@ fn every_rule_holds_on_a_hundred_seeds_and_a_tenth_of_them_replays_equally() {
         ("torn writes", counts.torn_writes, 150),
         ("snapshot installs", counts.snapshot_installs, 20),
         ("lost nodes", counts.lost_nodes, 100),
+        ("preemptions", counts.preemptions, 100),
         ("retries", counts.retries, 2_000),
         ("repeated requests", counts.repeated_requests, 2_000),
         ("fires", counts.fires, 2_000),
