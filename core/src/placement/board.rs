@@ -98,9 +98,11 @@ impl<'a> Board<'a> {
         self.begun.remove(&handle).unwrap_or_else(|| Ask::new(self.state, handle, group))
     }
 
-    /// `None` if the step does not wait.
+    /// `None` if the step does not wait. The demand may still have it: no event tells that a timeout has ended tasks
+    /// which were never placed.
     pub(super) fn ask_of(&mut self, handle: StepHandle) -> Option<Ask<'a>> {
-        Some(self.ask(handle, self.demand.group_of(handle)?))
+        self.state.queue_key(handle)?;
+        Some(self.ask(handle, self.demand.group_of(handle)?)).filter(|ask| ask.left >= ask.group.together)
     }
 
     /// The first limit that has no room for the next task, or for the whole gang.

@@ -52,7 +52,7 @@ impl Review {
 
     fn check_reservations(&mut self, board: &mut Board<'_>, notes: &mut Notes) {
         for (step, _) in board.state.tables().reservations.iter() {
-            if board.demand.group_of(*step).is_none() {
+            if board.state.queue_key(*step).is_none() {
                 self.set(*step, None);
             }
         }

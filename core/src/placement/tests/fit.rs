@@ -209,3 +209,16 @@ fn a_reservation_above_the_guarantee_does_not_switch_the_guarantee_off() {
     led.settle();
     assert_eq!(led.waits(small), "");
 }
+
+#[test]
+fn nothing_is_reserved_for_a_step_whose_run_has_timed_out_since_the_pass() {
+    let mut led = Led::with(&["4"], &["a", "b weight=0.001"]);
+    led.hold("b", tasks(1, "0.5"));
+    led.run(JobSpec { timeout: Some(Millis(5)), ..led.job("a", tasks(2, "2")) });
+    led.hold("b", tasks(1, "0.5"));
+    led.submit("b", tasks(1, "4"));
+    led.pass(9);
+    led.cluster.pass(Millis(5));
+    led.ask(Command::Advance);
+    assert!(!led.review());
+}
