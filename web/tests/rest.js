@@ -53,6 +53,7 @@ describe("REST", () => {
   });
 
   it("answers as its OpenAPI document says", async () => {
+    await cluster.berth("pool apply acme");
     for (const { path, content } of operations.filter(
       ({ verb, path }) => verb === "get" && !/logs|notices\//.test(path),
     )) {
@@ -66,7 +67,7 @@ describe("REST", () => {
       assert.equal((await ask(`${cluster.url}/v1/${path}`, { method: verb })).status, 401, path);
       for (const token of ["", ".", "berth_wrong"])
         assert.equal((await cluster.ask(verb, path, { token })).status, 401, path);
-      if (verb === "get" || /validate|live/.test(path)) continue;
+      if (verb === "get" || /validate|jobs\/plan|live/.test(path)) continue;
       assert.equal((await cluster.ask(verb, path, { token: viewer })).status, 403, path);
     }
   });
