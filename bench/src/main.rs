@@ -5,6 +5,7 @@
 //!   state      1,000,000 live tasks in the state machine: memory, speed, snapshots, restoring
 //!   time       100,000 schedules due at one instant, and the memory of 1,000,000 that wait
 //!   placement  1,000,000 waiting tasks of 1,000 tenants on 10,000 nodes: the planner alone
+//!   lineage    1,000,000 edges between windows: their memory, a trace and the dry run of a repair
 //!   log        proposals through three member processes, beside what the disk can do
 //!   launch     1,000 jobs of `/bin/true` through a cluster of processes, beside a plain loop that starts them
 //!   array      one array of 5,000 `/bin/true`, beside that loop and other sandboxes; the memory of a shim
@@ -36,6 +37,8 @@ mod state;
 mod time;
 
 mod placement;
+
+mod lineage;
 
 mod log;
 
@@ -70,10 +73,11 @@ use size::Size;
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 11] = [
+const BENCHMARKS: [(&str, Benchmark); 12] = [
     ("state", state::run),
     ("time", time::run),
     ("placement", placement::run),
+    ("lineage", lineage::run),
     ("log", log::run),
     ("launch", launch::run),
     ("array", array::run),

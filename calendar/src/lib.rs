@@ -34,4 +34,4 @@ pub use mistake::{Mistake, Part};
 pub use plan::Plan;
 pub use plans::{Plans, differs_by_owner};
 pub use warnings::warnings;
-pub use zone::{day_in, find as time_zone};
+pub use zone::{day_in, find as time_zone, offsets};

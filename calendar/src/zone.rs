@@ -1,5 +1,6 @@
 use berth_core::code::Code;
 use berth_core::time::Timestamp;
+use berth_core::window::Offset;
 use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 
 use crate::Mistake;
@@ -27,6 +28,20 @@ pub fn day_in(name: &str, instant: Timestamp) -> String {
     let zone = find(name).unwrap_or(TimeZone::UTC);
     let instant = i64::try_from(instant.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     instant.unwrap_or(jiff::Timestamp::MAX).to_zoned(zone).date().to_string()
+}
+
+/// All offsets of a time zone from 1970 until 2100. The last one holds from then on.
+///
+/// # Errors
+/// As [`find`].
+pub fn offsets(name: &str) -> Result<Vec<Offset>, Mistake> {
+    const UNTIL_MS: u64 = 4_102_444_800_000;
+    let (zone, first) = (find(name)?, jiff::Timestamp::UNIX_EPOCH);
+    let later = zone.following(first).map(|change| {
+        (Timestamp(change.timestamp().as_millisecond().unsigned_abs()), change.offset().seconds())
+    });
+    let all = std::iter::once((Timestamp(0), zone.to_offset(first).seconds())).chain(later);
+    Ok(all.take_while(|(from, _)| from.0 < UNTIL_MS).collect())
 }
 
 /// The zone of a city that is given without its continent, or with a small mistake.

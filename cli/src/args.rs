@@ -6,9 +6,9 @@ use clap::{Parser, Subcommand};
 
 use crate::global::Global;
 use crate::verb::{
-    agent, audit, config, connection, context, cp, dev, exec, explain, import, job, login, logs, node,
-    notify, operator, pool, progress, queue, run, schedule, search, secret, server, tenant, token, top,
-    transfer, ui, volume, why,
+    agent, audit, config, connection, context, cp, dev, event, exec, explain, import, job, lineage, login,
+    logs, node, notify, operator, pool, progress, queue, repair, run, schedule, search, secret, server,
+    tenant, token, top, transfer, ui, volume, why,
 };
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
@@ -42,6 +42,13 @@ pub(crate) enum Command {
     Why(why::Why),
     /// List the tasks that wait for a node, in the order of each tenant
     Queue(queue::Queue),
+    /// Show what data was made from, what was made from it, and what is stale
+    Lineage(lineage::Lineage),
+    /// Make bad windows of a job again, and then all that stands on them
+    Repair(repair::Repair),
+    /// Start jobs by events, and list the events of a job
+    #[command(subcommand)]
+    Event(event::Event),
     /// Show what tasks wrote
     Logs(logs::Logs),
     /// Find lines in the output of all tasks, in events, errors and the audit

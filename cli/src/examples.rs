@@ -14,7 +14,7 @@ fn below(command: Command, path: &str) -> Command {
         let path = format!("{path} {}", sub.get_name());
         let sub = below(sub, &path);
         let own: Vec<&str> = EXAMPLES.lines().filter(|line| begins_with(line, &path)).collect();
-        if own.is_empty() || sub.has_subcommands() {
+        if own.is_empty() || sub.is_subcommand_required_set() {
             return sub;
         }
         let rest = sub.get_after_help().map(|rest| format!("\n\n{rest}")).unwrap_or_default();

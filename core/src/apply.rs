@@ -10,12 +10,14 @@ pub mod after;
 pub mod backfill;
 mod compact;
 mod control;
+mod data;
 mod deadline;
 mod deed;
 mod fault;
 mod fire;
 mod follow;
 mod gang;
+mod inbox;
 mod job;
 mod level;
 mod limit;
@@ -81,12 +83,14 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         budget: state.ceilings.transitions,
         to_open: Vec::new(),
         is_old_news: false,
+        adopts: matches!(envelope.command, Command::Adopt),
         events: Vec::new(),
         state,
     };
     match change.dispatch(envelope.command) {
         Ok(reply) => {
             change.open_steps();
+            change.do_chores();
             if let Some(deed) = envelope.deed {
                 change.remember_deed(deed, envelope.from);
             }
@@ -125,6 +129,8 @@ struct Change<'a> {
     to_open: Vec<StepHandle>,
     /// True while an end is adopted of which the former servers have told people.
     is_old_news: bool,
+    /// True if the command makes attempts of traces.
+    adopts: bool,
     events: Vec<Event>,
 }
 
@@ -159,6 +165,10 @@ impl Change<'_> {
             Command::PauseJob { tenant, job, pause } => self.pause_job(&tenant, &job, pause),
             Command::Backfill(request) => self.backfill(request),
             Command::CancelBackfill { tenant, job, id } => self.cancel_backfill(&tenant, &job, id),
+            Command::Repair(request) => self.repair(&request),
+            Command::SteerRepair { id, steer } => self.steer_repair(id, steer),
+            Command::Accept(windows) => self.accept(&windows),
+            Command::Emit(emit) => self.emit_arrival(emit),
             Command::DeleteJob { tenant, job } => self.delete_job(&tenant, &job),
             Command::RetryRun(retry) => self.retry_run(&retry),
             Command::MarkTask(mark) => self.mark_task(&mark),
@@ -174,7 +184,9 @@ impl Change<'_> {
             Command::Close => Ok(self.close()),
             // The deed of the envelope is all.
             Command::Note(_) => Ok(Reply::Done),
-            Command::SetSecret { tenant, name, sealed } => self.set_secret(&tenant, name, sealed),
+            Command::SetSecret { tenant, name, sealed, store } => {
+                self.set_secret(&tenant, name, sealed, store)
+            }
             Command::DeleteSecret { tenant, name } => self.delete_secret(&tenant, name),
             Command::DeleteVolume { tenant, volume } => self.delete_volume(&tenant, &volume),
             Command::NoteDeliveries(deliveries) => Ok(self.note_deliveries(deliveries)),

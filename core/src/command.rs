@@ -1,6 +1,8 @@
 //! The commands: everything that can enter the log.
 
+mod data;
 mod envelope;
+mod fire;
 mod report;
 mod shares;
 mod scale;
@@ -8,16 +10,15 @@ mod scale;
 use std::sync::Arc;
 
 use crate::canonical::canonical;
-use crate::id::{
-    JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash,
-};
+use crate::id::{JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash};
 use crate::job_spec::{JobSpec, Values};
-use crate::model::{Deed, NodeFacts, PoolSpec, Role, UserIds};
-use crate::reason::SkipReason;
+use crate::model::{Deed, NodeFacts, PoolSpec, Reach, Role, UserIds};
 use crate::time::{Millis, Timestamp};
 use crate::upload::{Bytes, UploadPart};
 
+pub use data::{DataFacts, Emit, RepairRequest, Steer, Windows};
 pub use envelope::{Envelope, Origin};
+pub use fire::{Fire, FireDecision};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, Trace, Traces};
 pub use scale::{ProviderAnswer, ProviderCall, Scale};
 pub use shares::{Reserve, TenantInTree, TenantSpec};
@@ -135,6 +136,16 @@ pub enum Command {
         job: String,
         id: u64,
     },
+    /// Makes windows again, and then all that stands on them.
+    Repair(RepairRequest),
+    SteerRepair {
+        id: u64,
+        steer: Steer,
+    },
+    /// Counts missing and stale windows as made, without a run.
+    Accept(Windows),
+    /// Gives an arrival to the jobs of a tenant that wait for its name.
+    Emit(Emit),
     /// Tells what became of tries to deliver notices.
     NoteDeliveries(Vec<Delivery>),
     /// Sends notices again now that are not delivered. The others stay as they are.
@@ -171,6 +182,8 @@ pub enum Command {
         tenant: String,
         name: String,
         sealed: Bytes,
+        /// The address of the store, if it is a connection that declared data names.
+        store: Option<String>,
     },
     DeleteSecret {
         tenant: String,
@@ -225,7 +238,7 @@ canonical!(enum Command {
     70: CreateToken(spec),
     71: RevokeToken { 1: tenant, 2: name },
     72: Close,
-    73: SetSecret { 1: tenant, 2: name, 3: sealed },
+    73: SetSecret { 1: tenant, 2: name, 3: sealed, 4: store since 3 },
     74: DeleteSecret { 1: tenant, 2: name },
     75: Note(deed),
     80: KeepTraces(traces),
@@ -235,6 +248,10 @@ canonical!(enum Command {
     110: ApplyPool(spec) since 2,
     111: DeletePool { 1: pool } since 2,
     112: Scale(changes) since 2,
+    120: Repair(request) since 3,
+    121: SteerRepair { 1: id, 2: steer } since 3,
+    122: Accept(windows) since 3,
+    123: Emit(emit) since 3,
 });
 
 /// A token as somebody wants it. Its secret stays with them.
@@ -276,9 +293,11 @@ pub struct Submit {
     pub as_of: Option<Timestamp>,
     /// The run starts no jobs that follow this one.
     pub alone: bool,
+    /// `None` if there is no spec with data.
+    pub facts: Option<DataFacts>,
 }
 
-canonical!(Submit { 1: tenant, 2: job, 3: spec, 4: start, 5: params, 6: as_of, 7: alone });
+canonical!(Submit { 1: tenant, 2: job, 3: spec, 4: start, 5: params, 6: as_of, 7: alone, 40: facts since 3 });
 
 /// The instants for which a job is to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -316,9 +335,11 @@ pub struct RetryRun {
     pub current: bool,
     /// After its success, also repeats the runs of other jobs that stand on this one.
     pub downstream: bool,
+    /// Also repairs what stands on the run's window, in these tenants.
+    pub repair: Option<Reach>,
 }
 
-canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream });
+canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream, 40: repair since 3 });
 
 /// A person's word about a task of a run that is over. What waited for the task goes on with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -365,35 +386,6 @@ pub struct Placement {
 }
 
 canonical!(Placement { 1: task, 2: node, 3: epoch });
-
-/// The leader's decisions about the due instants of one schedule.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fire {
-    pub job: JobHandle,
-    /// The generation of the schedule on which the leader decided.
-    pub generation: u64,
-    /// The cursor on which the leader decided. If the cursor has moved since, the command does nothing.
-    pub expected: Timestamp,
-    /// The decisions, oldest first. All their instants are after `expected`.
-    pub decisions: Vec<FireDecision>,
-    /// The next instant after the last decision; `None` if there is none.
-    pub next: Option<Timestamp>,
-}
-
-canonical!(Fire { 1: job, 2: generation, 3: expected, 4: decisions, 5: next });
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FireDecision {
-    /// The instant at which the schedule is due.
-    pub nominal: Timestamp,
-    /// `None` starts a run if the overlap policy allows it. Otherwise the reason to skip the instant.
-    pub skip: Option<SkipReason>,
-    /// How many instants up to `nominal` the decision is about. It is more than 1 only if they are skipped
-    /// together.
-    pub count: u32,
-}
-
-canonical!(FireDecision { 1: nominal, 2: skip, 3: count });
 
 /// What became of one try to deliver a notice.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{AttemptReport, AttemptUpdate, Command, NodeReport, Submit, TRANSITIONS_MAX};
+use crate::command::{AttemptReport, AttemptUpdate, Command, DataFacts, NodeReport, Submit, TRANSITIONS_MAX};
 use crate::forecast::try_out;
 use crate::id::{AttemptHandle, RequestId, RunHandle};
 use crate::job_spec::JobSpec;
@@ -22,12 +22,18 @@ const ROUNDS_MAX: usize = 32;
 ///
 /// # Errors
 /// When the run would be refused.
-pub fn of_job(state: &State, spec: JobSpec, now: Timestamp) -> Result<(State, RunHandle), Refusal> {
+pub fn of_job(
+    state: &State,
+    spec: JobSpec,
+    facts: Option<DataFacts>,
+    now: Timestamp,
+) -> Result<(State, RunHandle), Refusal> {
     let mut state = state.clone();
     // Neither matters to placement, and the caller has neither the values nor the folder at hand.
     let spec = JobSpec { params: Vec::new(), upload: None, ..spec };
     let (tenant, job, start) = (spec.tenant.clone(), spec.name.clone(), Some(RequestId(state.hash())));
-    let submit = Submit { tenant, job, spec: Some(Arc::new(spec)), start, alone: true, ..Submit::default() };
+    let submit =
+        Submit { tenant, job, spec: Some(Arc::new(spec)), start, facts, alone: true, ..Submit::default() };
     let run = match try_out(&mut state, Command::Submit(submit), now).reply {
         Reply::Refused(refusal) => return Err(refusal),
         Reply::Submitted { run, .. } => run.and_then(|run| state.run_with_id(run)),
@@ -55,6 +61,21 @@ pub fn of_job(state: &State, spec: JobSpec, now: Timestamp) -> Result<(State, Ru
         planner.observe(&state, &events);
     }
     Ok((state, run))
+}
+
+/// Returns the state in which a spec is registered.
+///
+/// # Errors
+/// When it would be refused.
+pub fn of_spec(state: &State, spec: &JobSpec, facts: Option<DataFacts>) -> Result<State, Refusal> {
+    let (tenant, job, now) = (spec.tenant.clone(), spec.name.clone(), state.time());
+    let (mut state, spec) = (state.clone(), Some(Arc::new(JobSpec { upload: None, ..spec.clone() })));
+    match try_out(&mut state, Command::Submit(Submit { tenant, job, spec, facts, ..Submit::default() }), now)
+        .reply
+    {
+        Reply::Refused(refusal) => Err(refusal),
+        _ => Ok(state),
+    }
 }
 
 fn report_of_stop(state: &State, attempt: AttemptHandle, at: Timestamp) -> Command {

@@ -96,6 +96,8 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
         | Timer::Begin(_)
         | Timer::Resume(_)
         | Timer::RetryStep(_)
+        | Timer::Chores
+        | Timer::Inbox(_)
         | Timer::Timeout(_)
         | Timer::QueueTimeout(_)
         | Timer::GangTimeout { .. }

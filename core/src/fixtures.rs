@@ -40,6 +40,8 @@ pub fn a_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         after: None,
         timeout: None,
         queue_timeout: None,
+        data: None,
+        events: None,
         notify: None,
         deadline: None,
         upload: None,

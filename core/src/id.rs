@@ -77,6 +77,10 @@ handle!(
     ClassHandle(u32)
 );
 handle!(
+    /// A stage: all windows of a job that declares data.
+    StageHandle(u32)
+);
+handle!(
     /// A notice in the outbox.
     NoticeHandle(u64)
 );

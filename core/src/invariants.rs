@@ -2,12 +2,11 @@
 //! simulation check them after every command. Each predicate has the name of its rule.
 
 mod details;
+mod lineage;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canonical::Canonical;
-use crate::hash::{self, TableHash};
 use crate::id::{RunHandle, StepHandle};
 use crate::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer};
 use crate::state::State;
@@ -38,6 +37,7 @@ pub fn check(state: &State) -> Check {
     only_runs_that_are_over_collapse(state)?;
     runs_know_their_open_steps(state)?;
     nothing_is_lost(state)?;
+    lineage::nothing_waits_for_data_without_a_reason(state)?;
     a_name_means_one_node(state)?;
     usages_belong_to_attempts(state)?;
     a_run_that_collapses_is_no_longer_found(state)?;
@@ -205,7 +205,7 @@ fn nothing_is_lost(state: &State) -> Check {
             (StepState::Waiting, RunState::Waiting(RunWait::Turn)) => {
                 state.runs_at_work(run.job).next().is_some()
             }
-            (StepState::Waiting, RunState::Waiting(RunWait::Window { .. })) => true,
+            (StepState::Waiting, RunState::Waiting(RunWait::Window { .. } | RunWait::Inputs)) => true,
             (StepState::Waiting, RunState::Waiting(RunWait::Until(instant))) => {
                 state.tables.timers.get(&(*instant, Timer::Begin(step.run))).is_some()
             }
@@ -236,62 +236,10 @@ fn a_name_means_one_node(state: &State) -> Check {
 }
 
 fn the_hash_is_the_sum_of_the_records(state: &State) -> Check {
-    let tables = &state.tables;
-    let sums = [
-        sum(tables.resources.hash(), tables.resources.iter()),
-        sum(tables.classes.hash(), tables.classes.iter()),
-        sum(tables.tenants.hash(), tables.tenants.iter()),
-        sum(tables.specs.hash(), tables.specs.iter()),
-        sum(tables.jobs.hash(), tables.jobs.iter()),
-        sum(tables.outcomes.hash(), tables.outcomes.iter()),
-        sum(tables.runs.hash(), tables.runs.iter()),
-        sum(tables.summaries.hash(), tables.summaries.iter()),
-        sum(tables.steps.hash(), tables.steps.iter()),
-        sum(tables.tasks.hash(), tables.tasks.iter()),
-        sum(tables.attempts.hash(), tables.attempts.iter()),
-        sum(tables.outputs.hash(), tables.outputs.iter()),
-        sum(tables.usages.hash(), tables.usages.iter()),
-        sum(tables.nodes.hash(), tables.nodes.iter()),
-        sum(tables.timers.hash(), tables.timers.iter()),
-        sum(tables.requests.hash(), tables.requests.iter()),
-        sum(tables.removed.hash(), tables.removed.iter()),
-        sum(tables.joins.hash(), tables.joins.iter()),
-        sum(tables.reservations.hash(), tables.reservations.iter()),
-        sum(tables.preemptions.hash(), tables.preemptions.iter()),
-        sum(tables.tenant_days.hash(), tables.tenant_days.iter()),
-        sum(tables.backfills.hash(), tables.backfills.iter()),
-        sum(tables.notices.hash(), tables.notices.iter()),
-        sum(tables.done_tasks.hash(), tables.done_tasks.iter()),
-        sum(tables.volumes.hash(), tables.volumes.iter()),
-        sum(tables.published.hash(), tables.published.iter()),
-        sum(tables.progress.hash(), tables.progress.iter()),
-        sum(tables.uploads.hash(), tables.uploads.iter()),
-        sum(tables.upload_parts.hash(), tables.upload_parts.iter()),
-        sum(tables.tokens.hash(), tables.tokens.iter()),
-        sum(tables.secrets.hash(), tables.secrets.iter()),
-        sum(tables.pools.hash(), tables.pools.iter()),
-        sum(tables.machines.hash(), tables.machines.iter()),
-        sum(tables.deeds_of_rule.hash(), tables.deeds_of_rule.iter()),
-        sum(tables.deeds_of_work.hash(), tables.deeds_of_work.iter()),
-        sum(tables.deeds_of_runs.hash(), tables.deeds_of_runs.iter()),
-        sum(tables.earlier_specs.hash(), tables.earlier_specs.iter()),
-        sum(tables.traces.hash(), tables.traces.iter()),
-        sum(tables.latest_traces.hash(), tables.latest_traces.iter()),
-        sum(tables.unknown_volumes.hash(), tables.unknown_volumes.iter()),
-    ];
-    let sum = sums.into_iter().fold(hash::of(&tables.header), u128::wrapping_add);
+    let sum = state.tables.hash_anew();
     holds("the hash is the sum of the records", sum == state.hash(), || {
         format!("{sum:032x}, and the state says {:032x}", state.hash())
     })
-}
-
-fn sum<'a, K: Canonical, V: Canonical + 'a>(
-    table: TableHash,
-    records: impl Iterator<Item = (K, &'a V)>,
-) -> u128 {
-    let mut anew = table.without_records();
-    records.for_each(|(key, record)| anew.put(&key, record));
-    anew.sum()
 }
 
 /// A restored member derives from the record whether a run is found. The result must be the same here.

@@ -4,8 +4,11 @@
 mod after;
 mod constraint;
 mod container;
+mod data;
 mod deadline;
+mod events;
 mod file;
+mod handling;
 mod notify;
 mod params;
 mod placing;
@@ -27,8 +30,11 @@ use crate::time::Millis;
 pub use after::{AFTER_MAX, After, Join, Upon};
 pub use constraint::{CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, Test};
 pub use container::{Container, PORTS_MAX, Port};
+pub use data::{BACK_MAX, Data, Input, Output, Uri};
 pub use deadline::Deadline;
+pub use events::{EVENTS_PARAM, Events, LISTER_ENDING};
 pub use file::{FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, TaskFile};
+pub use handling::{Handling, Network, OnDisconnect, STOP_AFTER_MIN};
 pub use notify::{CHANNELS_MAX, Notify, Occasion};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, mistake};
 pub use placing::{GANG_MAX, GANG_TIMEOUT, Placing, SHARES_MAX, Spread};
@@ -86,6 +92,10 @@ pub struct JobSpec {
     /// A run is ended if none of its tasks has been given to a node this long after it was made. `None` for no
     /// limit.
     pub queue_timeout: Option<Millis>,
+    /// What its runs read and write. `None` if they have no windows.
+    pub data: Option<Data>,
+    /// What starts it from outside.
+    pub events: Option<Events>,
     /// Who is told about the job. `None` leaves it to the tenant. An empty list tells nobody.
     pub notify: Option<Vec<Notify>>,
     /// By when a run should have succeeded. `None` if nobody minds.
@@ -107,6 +117,8 @@ canonical!(JobSpec {
     10: queue_timeout,
     30: notify,
     31: deadline,
+    40: data since 3,
+    41: events since 3,
     60: upload,
 });
 
@@ -173,46 +185,6 @@ canonical!(TaskSpec {
     62: container,
     63: files,
 });
-
-/// What a node has to know while it runs an attempt. It reaches the agent and its executors unchanged. So a
-/// new field belongs here if it matters to them and contains no variables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Handling {
-    /// How long one attempt may run, by the node's boot clock. `None` for no limit.
-    pub timeout: Option<Millis>,
-    /// The time between the request to stop and the kill.
-    pub stop_grace: Millis,
-    /// What the task reaches. `None` if its spec does not say: it gets what its node can give.
-    pub network: Option<Network>,
-}
-
-canonical!(Handling { 1: timeout, 2: stop_grace, 3: network });
-
-/// What a task reaches through the network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Network {
-    /// Nothing but itself.
-    None,
-    /// Other machines, from a network of its own.
-    Outbound,
-    /// All that its node reaches, and every service of the node. Only nodes whose policy allows that run the task.
-    Host,
-}
-
-canonical!(enum Network { 1: None, 2: Outbound, 3: Host });
-
-impl Network {
-    pub const ALL: [Network; 3] = [Network::None, Network::Outbound, Network::Host];
-
-    /// The word in specs.
-    pub fn word(self) -> &'static str {
-        match self {
-            Network::None => "none",
-            Network::Outbound => "outbound",
-            Network::Host => "host",
-        }
-    }
-}
 
 /// How many tasks a step has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -286,36 +258,6 @@ pub enum ExecutorKind {
 }
 
 canonical!(enum ExecutorKind { 1: Exec, 2: Docker, 3: Fake, 4: Transfer });
-
-/// What a node does with an attempt while it has no contact to the servers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnDisconnect {
-    /// The attempt goes on. The servers start another one elsewhere as soon as the lease of its node has run
-    /// out. Both may run at the same time.
-    Replace,
-    /// The attempt is stopped after this time, which is at least [`STOP_AFTER_MIN`] in new specs. The servers
-    /// start another attempt only when this one must be gone.
-    StopAfter(Millis),
-    /// The attempt goes on without a limit. The servers start another one only when an operator declares the
-    /// machine dead.
-    KeepRunning,
-}
-
-/// The shortest time without contact after which an attempt can be stopped: the lease of a node. Between two
-/// heartbeats a node hears nothing from the servers, and that is no reason to stop an attempt.
-pub const STOP_AFTER_MIN: Millis = Millis(5_000);
-
-canonical!(enum OnDisconnect { 1: Replace, 2: StopAfter(span), 3: KeepRunning });
-
-impl OnDisconnect {
-    /// How long an attempt goes on without contact; `None` for no limit.
-    pub fn leash(self) -> Option<Millis> {
-        match self {
-            OnDisconnect::StopAfter(span) => Some(span),
-            OnDisconnect::Replace | OnDisconnect::KeepRunning => None,
-        }
-    }
-}
 
 impl JobSpec {
     /// The spec without the names of the tenant and the job. Jobs that differ only in these share it.

@@ -8,7 +8,7 @@ use crate::stored::{self, Stored};
 pub const BASE: u32 = 1;
 
 /// The highest level that this release knows.
-pub const KNOWN: u32 = 2;
+pub const KNOWN: u32 = 3;
 
 /// The attribute of a node in which its agent reports the highest level that it knows.
 pub const ATTRIBUTE: &str = "berth.level";

@@ -19,6 +19,7 @@ pub mod id;
 pub mod name;
 pub mod time;
 pub mod upload;
+pub mod window;
 
 pub mod resources;
 pub mod template;
@@ -39,6 +40,8 @@ pub mod state;
 
 pub mod due;
 pub mod explain;
+pub mod inbox;
+pub mod lineage;
 pub mod metering;
 pub mod orders;
 pub mod placement;

@@ -4,20 +4,24 @@ mod attempt;
 mod backfill;
 mod deed;
 mod done;
+mod inbox;
 mod job;
 mod keep;
 mod labels;
+mod made;
 mod node;
 mod notice;
 mod output;
 mod pool;
 mod progress;
 mod published;
+mod repair;
 mod reservation;
 mod restore;
 mod retries;
 mod run;
 mod secret;
+mod stage;
 mod step;
 mod task;
 mod tenant;
@@ -34,23 +38,27 @@ pub use attempt::{Attempt, AttemptState, Previous};
 pub use backfill::Backfill;
 pub use deed::{Deed, DeedKind, DeedRecord};
 pub use done::DoneTask;
+pub use inbox::{ARRIVAL_DATA_BYTES_MAX, ARRIVAL_ID_BYTES_MAX, Arrival, Inbox};
 pub use job::{Cursor, Job, Outcome, OutcomeKind, Pause, SpecRecord, Stopping, Superseded};
 pub use keep::Keep;
 pub use labels::{Labels, RunOrigin};
+pub use made::{Chore, Made, Making, PAGE, Seal, Stale, StaleCause, Window};
 pub use node::{Drain, ExecutorOffer, Isolation, Node, NodeFacts, NodeState, Removed, Trouble, Writes};
-pub use notice::{Failing, News, Notice, NoticeState};
+pub use notice::{DataNews, Failing, News, Notice, NoticeState};
 pub use output::{OUTPUT_BYTES_MAX, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use pool::{
     DEFAULT_POOL, Machine, MachineState, POOL_ATTRIBUTE, Packing, Pool, PoolSpec, Scaling, Shape,
 };
 pub use progress::Progress;
 pub use published::Published;
+pub use repair::{Reach, Rebuild, RebuildState, Repair, RepairState};
 pub use reservation::{Preemption, PreemptionCause, Reservation, ReservationKind};
 pub use restore::{NodeTraces, Restore, RestoreStage};
 pub use retries::{EarlierTasks, Mark, RunRetries, StepRetries};
 pub use run::{Files, Run, RunCause, RunState, RunSummary, RunWait};
 pub(crate) use secret::EARLIER_MAX;
 pub use secret::Secret;
+pub use stage::{Cost, Read, Recipe, Stage, Write};
 pub use step::{LACKING_MAX, Step, StepState};
 pub use task::{Task, TaskState};
 pub use tenant::{RequestClass, Tenant};
@@ -65,7 +73,7 @@ pub use volume::Volume;
 
 #[cfg(test)]
 mod tests {
-    use crate::model::{Attempt, DoneTask, Task, Timer};
+    use crate::model::{Attempt, DoneTask, Made, Task, Timer};
     use crate::time::Timestamp;
 
     #[test]
@@ -73,6 +81,7 @@ mod tests {
         assert_eq!(size_of::<Option<Task>>(), 48);
         assert_eq!(size_of::<Option<Attempt>>(), 80);
         assert_eq!(size_of::<Option<DoneTask>>(), 24);
+        assert_eq!(size_of::<Made>(), 56);
         assert_eq!(size_of::<(Timestamp, Timer)>(), 32);
     }
 }

@@ -58,6 +58,8 @@ pub enum Error {
     Over,
     #[error("task `{task}` left no output `{key}`")]
     NoOutput { task: String, key: String },
+    #[error("the run has no window")]
+    NoWindow,
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
     #[error("`task.value` has no value: the `count` of task `{task}` names none")]

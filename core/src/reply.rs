@@ -33,6 +33,10 @@ pub enum Reply {
     Refused(Refusal),
     /// A backfill has begun.
     Backfilling { id: u64 },
+    /// A repair has begun.
+    Repairing { id: u64 },
+    /// These jobs have taken an arrival, and those had it already.
+    Emitted { jobs: Vec<String>, repeated: Vec<String> },
     /// The notice is in the outbox.
     Posted { notice: NoticeHandle },
 }
@@ -47,6 +51,8 @@ canonical!(enum Reply {
     7: Refused(refusal),
     30: Posted { 1: notice },
     40: Backfilling { 1: id },
+    41: Repairing { 1: id } since 3,
+    42: Emitted { 1: jobs, 2: repeated } since 3,
 });
 
 /// Why a command was refused. The list is closed, and each reason has a code that clients can act on.

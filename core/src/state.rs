@@ -5,6 +5,7 @@ mod history;
 mod index;
 mod intern;
 mod ledger;
+mod links;
 mod ceilings;
 mod pools;
 mod restored;
@@ -36,6 +37,7 @@ pub use history::{Details, History};
 pub(crate) use index::tenant_of;
 pub use index::{Index, OnNode, QueueKey};
 pub use ledger::{Account, Balance, Ledger, Party};
+pub(crate) use links::Links;
 pub use tables::{RequestRecord, Tables};
 pub(crate) use ties::Tie;
 
@@ -333,8 +335,11 @@ impl State {
     pub fn runs_at_work(&self, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
         self.index.active_runs_of(job).filter(|run| {
             let run = self.run(*run);
-            let waits = matches!(run.state, RunState::Waiting(RunWait::Turn | RunWait::Window { .. }));
-            !waits && !matches!(run.cause, RunCause::Backfill { .. })
+            let waits = matches!(
+                run.state,
+                RunState::Waiting(RunWait::Turn | RunWait::Window { .. } | RunWait::Inputs)
+            );
+            !waits && !matches!(run.cause, RunCause::Backfill { .. } | RunCause::Repair { .. })
         })
     }
 

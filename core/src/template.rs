@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::canonical::canonical;
 use crate::name::is_secret_name;
+use crate::window::format;
 
 /// Text with variables, parsed. `$${` stands for a literal `${`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,6 +37,12 @@ pub enum Variable {
     RunNominal,
     /// `run.date`: the day of this instant in the time zone of the schedule, or in UTC if it names none.
     RunDate,
+    /// `window.start`: the first instant of the run's window, RFC 3339 in UTC.
+    WindowStart,
+    /// `window.end`: the first instant after it.
+    WindowEnd,
+    /// `window:%Y/%m/%d`: its beginning in this format.
+    Window(String),
     /// `task.name`
     TaskName,
     /// `task.index`: from 0.
@@ -72,6 +79,9 @@ canonical!(enum Variable {
     13: RunDate,
     14: Secret(name),
     15: TaskValue,
+    40: WindowStart since 3,
+    41: WindowEnd since 3,
+    42: Window(format) since 3,
 });
 
 /// Which part of an output a template takes.
@@ -88,7 +98,7 @@ pub enum Element {
 canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex });
 
 /// The variables without arguments, in the order in which messages list them.
-pub const PLAIN_VARIABLES: [(&str, Variable); 12] = [
+pub const PLAIN_VARIABLES: [(&str, Variable); 14] = [
     ("tenant", Variable::Tenant),
     ("job.name", Variable::JobName),
     ("run.id", Variable::RunId),
@@ -101,6 +111,8 @@ pub const PLAIN_VARIABLES: [(&str, Variable); 12] = [
     ("task.value", Variable::TaskValue),
     ("attempt", Variable::Attempt),
     ("node.name", Variable::NodeName),
+    ("window.start", Variable::WindowStart),
+    ("window.end", Variable::WindowEnd),
 ];
 
 /// What is wrong with a template, and where in the text.
@@ -198,6 +210,10 @@ impl Piece {
 }
 
 impl Variable {
+    pub fn is_of_window(&self) -> bool {
+        matches!(self, Variable::Window(_) | Variable::WindowStart | Variable::WindowEnd)
+    }
+
     fn parse(name: &str) -> Option<Variable> {
         if let Some((_, variable)) = PLAIN_VARIABLES.iter().find(|(known, _)| *known == name) {
             return Some(variable.clone());
@@ -205,6 +221,9 @@ impl Variable {
         let word = |text: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
         };
+        if let Some(text) = name.strip_prefix("window:") {
+            return format::is_legal(text).then(|| Variable::Window(text.to_owned()));
+        }
         if let Some(secret) = name.strip_prefix("secrets.") {
             return is_secret_name(secret).then(|| Variable::Secret(secret.to_owned()));
         }
@@ -246,6 +265,7 @@ impl fmt::Display for Variable {
                 write!(f, "tasks.{task}.outputs.{key}[{place}]")
             }
             Variable::Output { task, key, .. } => write!(f, "tasks.{task}.outputs.{key}[index]"),
+            Variable::Window(format) => write!(f, "window:{format}"),
             Variable::Param(name) => write!(f, "params.{name}"),
             Variable::Secret(name) => write!(f, "secrets.{name}"),
             plain => {

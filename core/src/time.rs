@@ -47,7 +47,7 @@ impl Timestamp {
 /// Returns year, month and day for a number of days since the Unix epoch, in the Gregorian calendar. Years
 /// are counted from March, so that the leap day is the last day of a year. They are grouped into eras of 400
 /// years, which all have the same length.
-fn civil(days: u64) -> (u64, u64, u64) {
+pub(crate) fn civil(days: u64) -> (u64, u64, u64) {
     const ERA_DAYS: u64 = 146_097;
     // From 1 March of the year 0 to the Unix epoch.
     let since_era = days + 719_468;
@@ -62,6 +62,13 @@ fn civil(days: u64) -> (u64, u64, u64) {
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
     (year, month, day)
+}
+
+/// The reverse of [`civil`], for days from 1970 on.
+pub(crate) fn days_until(year: u64, month: u64, day: u64) -> u64 {
+    let (year, month_from_march) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
+    let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
+    365 * year + year / 4 - year / 100 + year / 400 + day_of_year - 719_468
 }
 
 impl Boot {

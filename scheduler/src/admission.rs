@@ -1,5 +1,6 @@
 //! Checks a spec against the state of the cluster, beyond what the text alone shows.
 
+pub(crate) mod data;
 mod follow;
 mod schedule;
 
@@ -59,7 +60,8 @@ fn of_secret(violation: FieldViolation) -> ErrorDetail {
 fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldViolation> {
     let tenant = state.tenant_named(owner)?;
     let secrets = &state.tables().secrets;
-    let (place, name) = spec.tasks.iter().enumerate().find_map(|(place, task)| {
+    let lister = spec.lister().map(|lister| lister.tasks).unwrap_or_default();
+    let (place, name) = spec.tasks.iter().chain(&lister).enumerate().find_map(|(place, task)| {
         let missing = task.secrets().find(|name| secrets.get(&(tenant, name.clone())).is_none());
         Some((place, missing?))
     })?;
@@ -69,7 +71,8 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
     };
     let message = format!("tenant `{owner}` has no {what} `{name}`");
     let help = format!("`berth {what} set {name}` adds it");
-    let path = format!("tasks[{place}].{field}");
+    let path =
+        if place < spec.tasks.len() { format!("tasks[{place}].{field}") } else { "events.files".to_owned() };
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
 }
 

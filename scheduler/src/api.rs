@@ -9,8 +9,11 @@ mod parts;
 mod agents;
 mod audit;
 mod entry;
+mod events;
+mod facts;
 mod job_list;
 mod jobs;
+mod lineage;
 mod logs;
 mod nodes;
 mod notices;
@@ -35,6 +38,8 @@ mod visits;
 mod watch;
 
 use berth_core::id::{JobHandle, RequestId};
+use berth_core::model::Reach;
+use berth_core::reply::Reply;
 use berth_core::state::State;
 use berth_proto::convert::status::{detail, of_invalid, to_status};
 use berth_proto::convert::{Error, Fault};
@@ -57,6 +62,8 @@ pub struct Api {
     /// An explanation looks at every node, and a plan at the whole queue too.
     explaining: Lane,
     planning: Lane,
+    /// A trace may read all windows.
+    tracing: Lane,
 }
 
 impl Api {
@@ -66,6 +73,7 @@ impl Api {
             parsing: Lane::new(),
             explaining: Lane::new(),
             planning: Lane::new(),
+            tracing: Lane::new(),
         }
     }
 }
@@ -82,6 +90,15 @@ fn sees_job(scope: &Scope, state: &State, job: JobHandle) -> bool {
     }
 }
 
+/// The tenants whose jobs a caller with this scope may run.
+fn reach(scope: &Scope, state: &State) -> Result<Reach, Status> {
+    let Some(top) = scope.names().next() else { return Ok(Reach(None)) };
+    let tenant = state
+        .tenant_named(top)
+        .ok_or_else(|| unknown(ErrorCode::UnknownTenant, format!("no tenant `{top}`")))?;
+    Ok(Reach(Some(tenant)))
+}
+
 /// Reads a key of 16 bytes; `None` if it is empty.
 fn key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
     match (bytes.len(), <[u8; 16]>::try_from(bytes)) {
@@ -94,6 +111,10 @@ fn key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
 /// Sends the client to the leader, unless this server leads.
 async fn must_lead(log: &Log) -> Result<(), Status> {
     if log.leads() { Ok(()) } else { Err(failed(&log.not_leader().await)) }
+}
+
+fn unexpected(reply: &Reply) -> Status {
+    unknown(ErrorCode::Internal, format!("an answer of another kind: {reply:?}"))
 }
 
 fn invalid(path: &str, what: &'static str) -> Status {

@@ -4,7 +4,7 @@ mod pool;
 
 use std::fmt::Display;
 
-use berth_core::command::{Command, PauseRequest, Submit, TenantInTree};
+use berth_core::command::{Command, PauseRequest, Submit, TenantInTree, Windows};
 use berth_core::id::RunId;
 use berth_core::model::{Deed, DeedKind, Keep};
 use berth_core::state::State;
@@ -64,6 +64,20 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         }
         Command::CancelBackfill { tenant, job, id } => {
             of_work(deed(tenant, "cancel backfill", job, [format!("backfill {id}")]))
+        }
+        Command::Repair(repair) => {
+            let stale = repair.only_stale.then(|| "only what is stale".to_owned());
+            of_windows("repair job", &repair.windows, stale)
+        }
+        Command::Accept(windows) => of_windows("accept windows of job", windows, None),
+        Command::SteerRepair { id, steer } => {
+            let stage = state.stage(state.tables().repairs.get(id)?.stage);
+            of_work(deed(
+                &state.tenant(stage.tenant).name,
+                &format!("{} repair", steer.word()),
+                &id.to_string(),
+                [],
+            ))
         }
         Command::DrainNode { node, drain: Some(_) } => of_cluster("drain node", node),
         Command::DrainNode { node, drain: None } => of_cluster("undrain node", node),
@@ -126,6 +140,7 @@ fn described(state: &State, command: &Command) -> Option<Deed> {
         | Command::GiveUp { .. }
         | Command::Scale(_)
         | Command::Upload(_)
+        | Command::Emit(_)
         | Command::NoteDeliveries(_) => return None,
     })
 }
@@ -166,6 +181,11 @@ pub(crate) fn of_run(
     let of_job = job.map(|job| format!("job {}", job.name));
     let lines = of_job.into_iter().chain(lines);
     Deed { kind: DeedKind::Run, ..deed(tenant, action, &run.to_string(), lines) }
+}
+
+fn of_windows(action: &str, Windows { tenant, job, text }: &Windows, more: Option<String>) -> Deed {
+    let named = (!text.is_empty()).then(|| format!("window {text}"));
+    of_work(deed(tenant, action, job, named.into_iter().chain(more)))
 }
 
 const SET_SECRET: &str = "set secret";

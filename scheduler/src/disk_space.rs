@@ -57,6 +57,9 @@ impl DiskSpace {
             | Command::Submit(_)
             | Command::Upload(_)
             | Command::Backfill(_)
+            | Command::Repair(_)
+            | Command::Accept(_)
+            | Command::Emit(_)
             | Command::RetryRun(_)
             | Command::MarkTask(_) => self < DiskSpace::Scarce,
             Command::StopJob { .. }
@@ -95,6 +98,7 @@ impl DiskSpace {
             | Command::PauseJob { .. }
             | Command::DeleteJob { .. }
             | Command::CancelBackfill { .. }
+            | Command::SteerRepair { .. }
             | Command::NoteDeliveries(_)
             | Command::RetryNotices(_)
             | Command::TestChannel { .. } => self < DiskSpace::Exhausted,

@@ -27,6 +27,7 @@ pub mod door;
 pub mod lead;
 pub mod log_hub;
 pub mod known_agents;
+mod signature;
 pub mod vault;
 pub mod visits;
 pub mod task_logs;

@@ -250,7 +250,7 @@ impl Log {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
         let class = match (request.origin, &request.command) {
-            (Origin::Client, Command::Submit(_) | Command::Upload(_)) => Class::Submission,
+            (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => Class::Submission,
             (Origin::Client, _) => Class::Control,
             (Origin::Agent | Origin::Leader, _) => Class::Urgent,
         };
@@ -318,6 +318,9 @@ impl Log {
         }
         if let Some(refusal) = levels::refusal(state, command) {
             return Some(refusal);
+        }
+        if let Command::Emit(emit) = command {
+            return self.too_fast(state, &emit.tenant);
         }
         let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
         self.too_fast(state, tenant).or_else(|| match spec {

@@ -1,14 +1,16 @@
 //! Makes the `JobSpec` of `core` from fields without mistakes.
 
 use berth_core::job_spec::{
-    After, Cause, Container, Count, FakeProgram, GANG_TIMEOUT, Handling, JobSpec, Join, Missed, Overlap,
-    Param, Placing, ProgramSpec, Retry, Schedule, Spread, TaskSpec,
+    After, CatchUp, Cause, Container, Count, EVENTS_PARAM, Events, FakeProgram, GANG_TIMEOUT, Handling,
+    JobSpec, Join, Missed, Overlap, Param, Placing, ProgramSpec, Retry, Schedule, Spread, TaskSpec, Wait,
 };
+use berth_core::lineage::PARALLEL_DEFAULT;
 use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_core::template::Template;
 
 use crate::check::Graph;
-use crate::conditions::{Conditional, expand, little};
+use crate::conditions::{Conditional, expand};
+use crate::data;
 use crate::fields::{
     DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields, TaskFields,
 };
@@ -26,29 +28,36 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     for (place, &task) in (0u16..).zip(graph.order()) {
         places[task] = place;
     }
+    let ordered: Vec<&TaskFields> = graph.order().iter().map(|&at| &tasks[at].value).collect();
+    let conditional = |(&at, fields): (&usize, &&TaskFields)| {
+        Some(Conditional {
+            task: task(fields, at, graph, &places)?,
+            before: fields.preconditions.value().map(|wait| wait.0.clone()),
+            after: fields.postconditions.value().map(|wait| wait.0.clone()),
+        })
+    };
+    let mut conditionals: Vec<Conditional> =
+        graph.order().iter().zip(&ordered).map(conditional).collect::<Option<_>>()?;
+    let data = data::declared(fields);
+    if let Some(data) = &data {
+        data::wait_for_inputs(data, fields, &ordered, &mut conditionals);
+    }
+    let events = fields.events.value().and_then(data::events);
+    let params = fields.params.value().into_iter().flat_map(|params| &params.0);
+    let mut params: Vec<Param> = params.map(|(name, at)| param(name, &at.value)).collect::<Option<_>>()?;
+    if events.is_some() && params.iter().all(|param| param.name != EVENTS_PARAM) {
+        params.push(Events::param());
+    }
     Some(JobSpec {
         kind: fields.kind.value()?.0,
         tenant: fields.tenant.value()?.0.clone(),
         name: fields.name.value()?.0.clone(),
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule: match fields.schedule.good() {
-            Some(at) => Some(schedule(&at.value)?),
+            Some(at) => Some(schedule(&at.value, data.is_some())?),
             None => None,
         },
-        tasks: expand(
-            graph
-                .order()
-                .iter()
-                .map(|&at| {
-                    let fields = &tasks[at].value;
-                    Some(Conditional {
-                        task: task(fields, at, graph, &places)?,
-                        before: fields.preconditions.value().map(|wait| wait.0.clone()),
-                        after: fields.postconditions.value().map(|wait| wait.0.clone()),
-                    })
-                })
-                .collect::<Option<_>>()?,
-        ),
+        tasks: expand(conditionals),
         timeout: fields.timeout.value().map(|timeout| timeout.0),
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
         after: fields.after.value().map(|after| After {
@@ -59,12 +68,9 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
                 None => Join::SameRun,
             }),
         }),
-        params: match fields.params.value() {
-            Some(params) => {
-                params.0.iter().map(|(name, at)| param(name, &at.value)).collect::<Option<_>>()?
-            }
-            None => Vec::new(),
-        },
+        params,
+        data,
+        events,
         notify: fields.notify.value().map(|list| list.0.clone()),
         deadline: fields.deadline.value().map(|deadline| deadline.0),
         upload: None,
@@ -80,16 +86,26 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     })
 }
 
-fn schedule(fields: &ScheduleFields) -> Option<Schedule> {
+fn schedule(fields: &ScheduleFields, has_windows: bool) -> Option<Schedule> {
+    let catch_up = fields.catch_up.good()?;
+    // A default has the place of its table. Each window is needed, because others may stand on it.
+    let catch_up = match has_windows && catch_up.span == catch_up.key {
+        true => CatchUp { missed: Missed::All, ..catch_up.value.0 },
+        false => catch_up.value.0,
+    };
     Some(Schedule {
         when: fields.draft().when,
-        overlap: match (fields.overlap.value(), fields.catch_up.value()?.0.missed) {
+        overlap: match (fields.overlap.value(), catch_up.missed) {
             (Some(overlap), _) => overlap.0,
             (None, Missed::All) => Overlap::BufferAll,
             (None, Missed::Latest | Missed::Skip) => Overlap::Skip,
         },
-        max_parallel: u32::try_from(fields.max_parallel.value()?.0).ok()?,
-        catch_up: fields.catch_up.value()?.0,
+        max_parallel: match fields.max_parallel.good()? {
+            // One window that waits for its files should not hold up the next ones.
+            most if has_windows && most.span == most.key => PARALLEL_DEFAULT,
+            most => u32::try_from(most.value.0).ok()?,
+        },
+        catch_up,
         jitter: fields.jitter.value()?.0,
         count: fields.count.value().and_then(|count| u32::try_from(count.0).ok()),
     })
@@ -116,7 +132,7 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, places: &[u16]) -> Option
         count,
         program: program.clone(),
         resources: match only_looks && !asks {
-            true => little(),
+            true => Wait::usual_resources(),
             false => resources(fields.resources.value()?)?,
         },
         memory_max: fields.resources.value()?.memory_max.value().map(|memory| memory.0),

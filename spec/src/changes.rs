@@ -7,7 +7,7 @@ use berth_core::time::Millis;
 use serde_json::{Value, json};
 
 use self::settings::settings;
-use crate::write::{schedule_fields, task_fields};
+use crate::write::{data_fields, schedule_fields, task_fields};
 
 /// The most characters of a value in a line.
 const SHOWN: usize = 60;
@@ -107,6 +107,10 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     .into_iter()
     .flatten()
     .collect();
+    for ((field, old), (_, new)) in data_fields(before).into_iter().zip(data_fields(after)) {
+        let text = |text: Option<String>| text.unwrap_or_else(|| "none".to_owned());
+        changes.extend(Change::of(field, text(old), text(new)));
+    }
     for task in &after.tasks {
         let name = format!("tasks.{}", task.name);
         match before.task(&task.name) {

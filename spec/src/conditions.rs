@@ -1,8 +1,7 @@
 //! Gives the conditions before and after a task tasks of their own, so that everybody sees what is waited for.
 
-use berth_core::job_spec::{Container, Count, Handling, ProgramSpec, Rights, TaskSpec, Trigger, Wait};
+use berth_core::job_spec::{Count, TaskSpec, Trigger, Wait};
 use berth_core::name::NAME_MAX;
-use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_core::time::Millis;
 
 /// A task, and what must hold before it starts and after it has ended.
@@ -10,11 +9,6 @@ pub(crate) struct Conditional {
     pub(crate) task: TaskSpec,
     pub(crate) before: Option<Wait>,
     pub(crate) after: Option<Wait>,
-}
-
-/// What a task needs that only looks now and then: thousandths of a core, and bytes.
-pub(crate) fn little() -> NamedResources {
-    [(CPU.to_owned(), 10), (MEMORY.to_owned(), 64 << 20)].into()
 }
 
 /// The tasks in their order, with those that wait for their conditions. What comes after a task also comes after the conditions
@@ -54,7 +48,7 @@ fn soon(wait: Wait) -> Wait {
     Wait { timeout: wait.timeout.or(Some(looks)), ..wait }
 }
 
-/// A task that waits on behalf of another one, with what that sees and reaches.
+/// A task that waits on behalf of another one, with a name that is free.
 fn looking(
     of: &TaskSpec,
     names: &[String],
@@ -65,26 +59,5 @@ fn looking(
     let base = &of.name[..of.name.len().min(NAME_MAX - purpose.len() - 3)];
     let numbers = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
     let name = numbers.map(|number| format!("{base}-{purpose}{number}")).find(|name| !names.contains(name));
-    TaskSpec {
-        name: name.expect("numbers do not end"),
-        after,
-        trigger,
-        count: Count::Single,
-        program: ProgramSpec::Wait(wait),
-        resources: little(),
-        memory_max: None,
-        env: Vec::new(),
-        retry: Wait::usual_retry(),
-        handling: Handling { timeout: None, ..of.handling },
-        on_disconnect: None,
-        constraints: of.constraints.clone(),
-        volumes: of.volumes.clone(),
-        container: Container::default(),
-        files: Vec::new(),
-        one_per_node: false,
-        placing: Default::default(),
-        cpu_max: None,
-        disk_max: None,
-        rights: Rights::default(),
-    }
+    TaskSpec { after, trigger, ..TaskSpec::waiting_for(of, name.expect("numbers do not end"), wait) }
 }

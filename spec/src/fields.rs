@@ -2,6 +2,7 @@
 //! defaults of a spec are here and nowhere else.
 
 mod copies;
+mod data;
 mod program;
 mod task;
 
@@ -11,6 +12,7 @@ use crate::object::{Layout, Object, object};
 use crate::reader::At;
 use crate::shape::after::AfterShape;
 use crate::shape::catch_up::CatchUpShape;
+use crate::shape::data::{InputShape, OutputShape, WindowShape};
 use crate::shape::deadline::DeadlineShape;
 use crate::shape::document::{ApiVersion, Kind};
 use crate::shape::duration::DurationIn;
@@ -23,10 +25,12 @@ use crate::shape::task_list::TaskList;
 use crate::shape::template::ValueText;
 use crate::shape::text::{FreeText, Name};
 use crate::shape::word::{
-    DialectWord, DstWord, Flag, JoinWord, MissedWord, OccasionWord, OverlapWord, ParamType, UponWord,
+    DialectWord, DstWord, Flag, JoinWord, MissedWord, OccasionWord, OverlapWord, ParamType, StaleWord,
+    UponWord,
 };
 
 pub(crate) use copies::{ConditionFields, RemoteFields, TransferFields, WaitFields};
+pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
@@ -68,6 +72,18 @@ object! {
         /// Jobs of the tenant that it follows: it starts by itself when they have succeeded. Names, or a table that says
         /// which successes belong together.
         optional after: AfterShape, aka "depends_on", aka "parents", aka "follows", aka "needs";
+        /// Starts the job when files or other events arrive. A run finds its events in `${params.events}`, a line for each.
+        optional events: EventsFields, aka "event", aka "on_event", aka "on", aka "watch";
+        /// What a run reads, as URIs with `{window:%Y/%m/%d/%H}` for the time. A run waits until these are there. If another job
+        /// writes one, the two are linked.
+        optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
+        /// What a run writes, in the same way.
+        optional outputs: OneOrMore<OutputShape>, aka "output", aka "writes", aka "outlets";
+        /// The time that one run makes data for: `minute`, `hour`, `day` or `month`. Without it, the URIs of `outputs` say it.
+        optional window: WindowShape, aka "partition", aka "partitions";
+        /// What happens when an input of a window was made again. `mark`, the default: the window is stale until somebody
+        /// repairs it. `rebuild`: it is made again.
+        optional on_stale: StaleWord, aka "stale", aka "rebuild";
         /// What a person can say when a run starts, by name. Templates use it as `${params.NAME}`, and programs find it
         /// in `BERTH_PARAM_NAME`.
         optional params: Params, aka "parameters", aka "args", aka "arguments";
@@ -146,10 +162,11 @@ object! {
         /// `allow_all`: a new run starts beside them. `buffer_one`: one run waits. `buffer_all`: up to 100 runs wait.
         /// `cancel_other`: the earlier runs are cancelled. With `catch_up: all` the default is `buffer_all`.
         optional overlap: OverlapWord, aka "concurrency", aka "concurrencypolicy";
-        /// How many runs of the job may be active at once.
+        /// How many runs of the job may be active at once. A job with windows has `8` without it.
         optional max_parallel: IntIn<1, 1_000_000> = "1", aka "max_runs", aka "max_active_runs", aka "parallelism";
         /// What happens to instants that passed while no server was up. `latest`: the latest one runs late. `skip`: none.
-        /// `all`: all of the last day run, oldest first; `{ policy: all, window: 7d, max: 1000 }` sets other limits.
+        /// `all`: all of the last day run, oldest first; `{ policy: all, window: 7d, max: 1000 }` sets other limits. A job with
+        /// windows has `all` without it.
         optional catch_up: CatchUpShape = "latest", aka "catchup", aka "missed";
     }
 }
@@ -189,7 +206,8 @@ object! {
         required channel: Name, aka "to", aka "name", aka "email";
         /// `failed`: a run failed after a success; `recovered`: a run succeeded after a failure; `late`: a run is not over
         /// at its `deadline`; `never_started`: nothing has run by then; `succeeded`: each run that succeeds, with the end of its
-        /// output. Without it, on all but the last.
+        /// output; `stale`: windows have become stale; `rebuilt`: windows were made again; `repair_ended`: a repair of the job
+        /// has ended. Without it, on all but `succeeded` and `rebuilt`.
         optional on: Vec<At<OccasionWord>>, aka "when", aka "events", aka "if";
     }
 }
@@ -205,11 +223,15 @@ object! {
 }
 
 /// Every table, from the outside in.
-pub(crate) fn layouts() -> [Layout; 24] {
+pub(crate) fn layouts() -> [Layout; 28] {
     [
         JobFields::LAYOUT,
         ParamFields::LAYOUT,
         AfterFields::LAYOUT,
+        EventsFields::LAYOUT,
+        WindowFields::LAYOUT,
+        InputFields::LAYOUT,
+        OutputFields::LAYOUT,
         TaskFields::LAYOUT,
         ScheduleFields::LAYOUT,
         ExceptFields::LAYOUT,

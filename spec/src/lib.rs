@@ -41,6 +41,7 @@ mod build;
 mod changes;
 mod check;
 mod conditions;
+mod data;
 
 mod parse;
 mod schema;

@@ -8,6 +8,7 @@ use berth_core::template::Variable;
 use crate::build;
 use crate::check::check;
 use crate::code::Code;
+use crate::data;
 use crate::diagnostic::Diagnostic;
 use crate::encoding;
 use crate::fields::JobFields;
@@ -97,7 +98,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
     if reader.has_errors() {
         return None;
     }
-    build::job(&fields, &graph)
+    build::job(&fields, &graph).inspect(|job| data::check(&fields, job, reader))
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {

@@ -19,6 +19,7 @@ pub(crate) mod cause;
 pub(crate) mod command;
 pub(crate) mod constraint;
 pub(crate) mod count;
+pub(crate) mod data;
 pub(crate) mod deadline;
 pub(crate) mod document;
 pub(crate) mod duration;

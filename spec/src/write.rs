@@ -1,14 +1,16 @@
 //! Writes the canonical text of a job. Reading this text gives the same job.
 
 mod copies;
+mod data;
 mod schedule;
 mod value;
 
 use std::fmt::Write;
 
 use berth_core::job_spec::{
-    After, Cause, Container, Count, Deadline, FakeProgram, FileContent, JobKind, JobSpec, Notify,
-    OnDisconnect, Param, Port, ProgramSpec, Retry, Rights, TaskFile, TaskSpec, Trigger, Upon, VolumeUse,
+    After, CatchUp, Cause, Container, Count, Deadline, Events, FakeProgram, FileContent, JobKind, JobSpec,
+    Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, Rights, TaskFile, TaskSpec, Trigger, Upon,
+    VolumeUse,
 };
 use berth_core::resources::{CPU, MEMORY};
 use berth_core::template::Template;
@@ -17,6 +19,7 @@ use berth_core::time::Millis;
 use crate::quote::{escape, quoted};
 use crate::shape::document::API_VERSION;
 
+pub(crate) use data::data_fields;
 pub use schedule::schedule_fields;
 pub use value::{bytes, milli};
 use value::{list, plain_or_quoted, template, texts};
@@ -37,7 +40,15 @@ pub fn to_yaml(job: &JobSpec) -> String {
     line(0, &format!("tenant: {}", quoted(&job.tenant)));
     line(0, &format!("priority: {}", job.priority));
     if let Some(schedule) = &job.schedule {
-        line(0, &format!("schedule: {}", schedule::table(&schedule_fields(schedule))));
+        let mut fields = schedule_fields(schedule);
+        // A job with windows has other defaults.
+        if job.data.is_some() && schedule.max_parallel == 1 {
+            fields.push(("max_parallel", "1".to_owned()));
+        }
+        if job.data.is_some() && schedule.catch_up == CatchUp::default() {
+            fields.push(("catch_up", schedule.catch_up.missed.word().to_owned()));
+        }
+        line(0, &format!("schedule: {}", schedule::table(&fields)));
     }
     if let Some(After { jobs, join, on }) = &job.after {
         let jobs = list(jobs.iter().map(|job| quoted(job)));
@@ -50,10 +61,14 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if let Some(timeout) = job.queue_timeout {
         line(0, &format!("queue_timeout: {timeout}"));
     }
-    if !job.params.is_empty() {
+    for (field, text) in data_fields(job) {
+        text.into_iter().for_each(|text| line(0, &format!("{field}: {text}")));
+    }
+    let params = || job.params.iter().filter(|param| **param != Events::param());
+    if params().next().is_some() {
         line(0, "params:");
     }
-    for Param { name, kind, default, description } in &job.params {
+    for Param { name, kind, default, description } in params() {
         let default = default.as_ref().map(|value| format!(", default: {}", template(value)));
         let about = (!description.is_empty()).then(|| format!(", description: {}", quoted(description)));
         let rest = default.unwrap_or_default() + &about.unwrap_or_default();

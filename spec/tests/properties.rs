@@ -80,6 +80,8 @@ fn a_job(dice: &mut Dice) -> JobSpec {
     let tasks = 1 + dice.below(6);
     JobSpec {
         upload: None,
+        data: None,
+        events: None,
         kind: JobKind::Job,
         tenant: ["default", "acme", "0", "true", "no"][dice.at(5)].to_owned(),
         name: ["orders", "1", "null", "a_b-c"][dice.at(4)].to_owned(),

@@ -89,8 +89,11 @@ fn main() -> ExitCode {
 /// Waits for conditions. As for the others here, the answer is what a person wants to know of the end.
 fn wait(dir: &Path) -> Result<String, Fault> {
     let hint = |missing: &str| own_loopback(dir, missing).unwrap_or_default();
-    let missing =
-        Wait::read(dir)?.run(dir, |missing| progress::note(&format!("{missing}{}", hint(missing))))?;
+    let mut wait = Wait::read(dir)?;
+    let missing = wait.run(dir, |missing| progress::note(&format!("{missing}{}", hint(missing))))?;
+    if !wait.outputs().is_empty() {
+        leave(wait.outputs());
+    }
     Ok(match missing {
         Some(missing) => format!("goes on anyway: {missing}"),
         None => "all conditions hold".to_owned(),

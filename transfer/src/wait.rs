@@ -6,7 +6,11 @@
 //! exists az://lake/in/                a condition, and then what must hold of it beside that
 //! min_count 3
 //! http https://example.org/health
+//! new az://lake/in/*.csv              files that a job has not had, and then the hashes of those that it has
+//! known 1f3a 77c0
 //! ```
+
+mod listing;
 
 use std::fs;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,13 +18,14 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use self::listing::Listing;
 use crate::digest::Sum;
 use crate::fault::{Fault, Kind};
 use crate::http;
 use crate::options::Options;
 use crate::order::{Line, Order};
 use crate::select::Select;
-use crate::store::now_ns;
+use crate::store::{Entry, now_ns};
 use crate::{place, sandbox, shell, stop};
 
 /// The name of the file that says what to wait for.
@@ -41,6 +46,7 @@ pub struct Wait {
     until_ms: Option<u64>,
     runs_anyway: bool,
     conditions: Vec<Condition>,
+    listing: Option<Listing>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,6 +121,8 @@ impl Wait {
                 ("every", _) => wait.every = span()?,
                 ("until", _) => wait.until_ms = Some(line.number()?),
                 ("on_timeout", _) => wait.runs_anyway = value == "run",
+                ("new", _) => wait.listing = Some(Listing::new(value)),
+                ("known", _) => wait.listing.as_mut().ok_or_else(|| line.unknown())?.know(value),
                 ("min_count", Some(last)) => last.min_count = line.number()?,
                 ("min_size", Some(last)) => last.min_size = line.number()?,
                 ("newer_than", Some(last)) => last.newer_than = Some(span()?),
@@ -130,7 +138,7 @@ impl Wait {
     ///
     /// # Errors
     /// They did not hold in time, or can never be looked at.
-    pub fn run(&self, dir: &Path, mut tell: impl FnMut(&str)) -> Result<Option<String>, Fault> {
+    pub fn run(&mut self, dir: &Path, mut tell: impl FnMut(&str)) -> Result<Option<String>, Fault> {
         let began = Instant::now();
         let longest =
             self.conditions.iter().filter_map(|condition| condition.stable_for).max().unwrap_or_default();
@@ -138,8 +146,10 @@ impl Wait {
         let mut is_first = true;
         loop {
             let mut missing = None;
-            for (condition, seen) in self.conditions.iter().zip(&mut seen) {
-                missing = missing.or(match condition.missing(dir, seen) {
+            let looks =
+                self.conditions.iter().zip(&mut seen).map(|(condition, seen)| condition.missing(dir, seen));
+            for look in looks.chain(self.listing.as_mut().map(|listing| listing.missing(dir))) {
+                missing = missing.or(match look {
                     // The next look may find it.
                     Err(Fault { kind: Kind::Away | Kind::Disk, text }) => Some(text),
                     found => found?,
@@ -162,6 +172,11 @@ impl Wait {
             stop::pause(left.map_or(self.every, |left| self.every.min(left)))?;
             is_first = false;
         }
+    }
+
+    /// What the last look has found, as lines of `key=value`.
+    pub fn outputs(&self) -> &str {
+        self.listing.as_ref().map_or("", Listing::report)
     }
 }
 
@@ -249,6 +264,23 @@ fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
         return Ok(Seen { count, ..Seen::default() });
     }
+    let mut seen = Seen::default();
+    each_file(dir, place, |_, entry| {
+        seen.count += 1;
+        seen.bytes += entry.size;
+        seen.newest_ns = seen.newest_ns.max(entry.modified_ns);
+        seen.digest.add(&blake3::hash(format!("{} {}", entry.path, entry.origin()).as_bytes()));
+        Ok(())
+    })?;
+    Ok(seen)
+}
+
+/// Calls `take` for each file of a place or pattern, with the folder in which its path begins.
+fn each_file(
+    dir: &Path,
+    place: &str,
+    mut take: impl FnMut(&str, Entry) -> Result<(), Fault>,
+) -> Result<(), Fault> {
     // The pattern begins at the last slash before the first star. Its own slash ties it to that folder.
     let star = place.find('*').filter(|_| !place.starts_with("http"));
     let (from, include) = match star.map(|star| place[..star].rfind('/')) {
@@ -259,15 +291,7 @@ fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
     let options = Options { at_once: 1, patience: PATIENCE, include, ..Options::default() };
     let order = Order { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
     let source = place::source(&order)?;
-    let mut seen = Seen::default();
-    for entry in Select::new(&order.options)?.of(&*source) {
-        let entry = entry?;
-        seen.count += 1;
-        seen.bytes += entry.size;
-        seen.newest_ns = seen.newest_ns.max(entry.modified_ns);
-        seen.digest.add(&blake3::hash(format!("{} {}", entry.path, entry.origin()).as_bytes()));
-    }
-    Ok(seen)
+    Select::new(&order.options)?.of(&*source).try_for_each(|entry| take(from, entry?))
 }
 
 #[cfg(test)]
@@ -279,7 +303,7 @@ mod tests {
 
     fn waiting(text: &str, dir: &Path) -> (Result<Option<String>, Fault>, Vec<String>) {
         let mut told = Vec::new();
-        let wait = Wait::parse(text).unwrap();
+        let mut wait = Wait::parse(text).unwrap();
         let result = wait.run(dir, |missing| told.push(missing.to_owned()));
         (result, told)
     }

@@ -5,6 +5,8 @@ import { useLayoutEffect, useState } from "./ui.js";
 
 export const jobLink = (tenant, job) => path(["jobs", tenant, job]);
 export const runLink = (id, query) => path(["runs", id], query);
+export const traceLink = (q) => path(["lineage"], { q });
+export const repairLink = (id) => path(["repairs", id]);
 
 function current() {
   const parts = location.pathname.split("/").filter(Boolean);

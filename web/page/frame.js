@@ -6,7 +6,7 @@ import { useCaller } from "./caller.js";
 import { Keys } from "./keys.js";
 import { TROUBLE } from "./live/topics.js";
 import { Empty, Heading, Problem, State } from "./parts/basics.js";
-import { SECTIONS, pageAt } from "./sections.js";
+import { SECTIONS, pageAt, sectionAt } from "./sections.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./ui.js";
 
 const NotFound = () => html`<${Heading} title="Not found" /><${Empty} text="There is no page at this address." />`;
@@ -41,7 +41,7 @@ export function Frame() {
       <a class="brand" href="/"><img src="/page/icon.svg" alt="" width="28" height="28" />Berth</a>
       <nav>
         ${sections.map(
-          ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === (parts[0] ?? "") && "page"}>
+          ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === sectionAt(parts) && "page"}>
           <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${icon} /></svg>${title}
         </a>`,
         )}

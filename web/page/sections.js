@@ -4,9 +4,12 @@ import { hasRole, seesCluster } from "./caller.js";
 import { Audit } from "./pages/audit.js";
 import { Job } from "./pages/job.js";
 import { Jobs } from "./pages/jobs.js";
+import { Lineage } from "./pages/lineage.js";
 import { Nodes } from "./pages/nodes.js";
 import { Notifications } from "./pages/notifications.js";
 import { Overview } from "./pages/overview.js";
+import { Repair } from "./pages/repair.js";
+import { Repairs } from "./pages/repairs.js";
 import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
 import { Search } from "./pages/search.js";
@@ -19,6 +22,7 @@ export const SECTIONS = [
   { name: "", title: "Overview", key: "o", page: Overview, icon: "M3 14V8M8 14V2M13 14V5" },
   { name: "jobs", title: "Jobs", key: "j", page: Jobs, icon: "M2 4h12v10H2zM2 7h12M5 2v2M11 2v2" },
   { name: "runs", title: "Runs", key: "r", page: Runs, icon: "M4 2l10 6-10 6z" },
+  { name: "lineage", title: "Lineage", key: "l", page: Lineage, icon: "M2 2h6v4H2zM8 10h6v4H8zM5 6v6h3" },
   { name: "search", title: "Search", key: "f", page: Search, icon: "M7 2a5 5 0 1 0 .1 0M11 11l3 3" },
   {
     name: "nodes",
@@ -41,9 +45,13 @@ export const SECTIONS = [
   },
 ];
 
+/** The name of the section that the parts of an address belong to. */
+export const sectionAt = ([name = ""]) => (name === "repairs" ? "lineage" : name);
+
 /** The page for the parts of an address, if there is one. */
 export function pageAt([name = "", ...rest]) {
   if (name === "jobs" && rest.length === 2) return Job;
   if (name === "runs" && rest.length === 1) return Run;
+  if (name === "repairs") return [Repairs, Repair][rest.length];
   return rest.length ? null : SECTIONS.find((section) => section.name === name)?.page;
 }

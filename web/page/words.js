@@ -53,6 +53,11 @@ export function runState(run) {
   return ["succeeded", "cancelled"].includes(run.reason?.word) ? run.reason.word : "failed";
 }
 
+const CAUSES = { inputs: "new inputs" };
+
+/** What has started a run. */
+export const runCause = ({ cause }) => CAUSES[cause] ?? cause;
+
 export function stepState(step) {
   if (step.first_failure?.word === "upstream_failed") return "upstream_failed";
   if (step.state !== "open") return step.state;

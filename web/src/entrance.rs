@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use berth_client::{Client, Repeat};
-use berth_proto::v1::ListTenantsRequest;
+use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
 use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
 use prost::Message;
@@ -132,6 +132,12 @@ impl Callers {
             }
         };
         Ok(with_cookie(&json!({ "csrf_token": csrf_token }), sender.origin, &cookie, LIFETIME))
+    }
+
+    /// The server gives this request none of the client's rights.
+    pub(crate) async fn emit_signed(&self, request: EmitSignedRequest) -> Result<EmitReply, Problem> {
+        let client = self.entrance.by_token.as_ref().or(self.entrance.by_link.as_ref());
+        Ok(client.ok_or_else(|| self.stranger())?.emit_signed(request).await?)
     }
 
     pub(crate) fn sign_out(&self, sender: &Sender<'_>) -> Response {

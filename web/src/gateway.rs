@@ -3,11 +3,12 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use berth_proto::v1::EmitSignedRequest;
 use futures_util::{StreamExt, stream};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Bytes, Incoming};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -25,6 +26,8 @@ use crate::{docs, files, live, logs, openapi};
 /// The largest body of a known caller, and that of a request to sign in.
 const BODY_BYTES_MAX: usize = 2 << 20;
 const SIGN_IN_BYTES_MAX: usize = 1 << 10;
+const HOOK_BYTES_MAX: usize = 4 << 10;
+const HOOKS: &str = "/v1/hooks/";
 const BODY_WITHIN: Duration = Duration::from_secs(30);
 /// How long the status of a log waits for the first line. A task that is followed may be silent.
 const FIRST_LINE_WITHIN: Duration = Duration::from_secs(2);
@@ -67,8 +70,28 @@ impl Gateway {
                 self.callers.sign_in(read(body, SIGN_IN_BYTES_MAX).await?, &sender).await
             }
             ("DELETE", "/v1/session") => Ok(self.callers.sign_out(&sender)),
+            ("POST", path) if path.starts_with(HOOKS) => self.hook(head, body).await,
             _ => pass_on(self.callers.identify(&sender)?, head, body).await.inspect(|_| connection.keep()),
         }
+    }
+
+    /// Passes a webhook on as it is, because the server checks the signature of its bytes.
+    async fn hook(&self, head: &Parts, body: Incoming) -> Result<Response, Problem> {
+        let named = head.uri.path().strip_prefix(HOOKS).and_then(|rest| rest.split_once('/'));
+        let (tenant, name) =
+            named.ok_or_else(|| Problem::invalid(format!("a webhook goes to {HOOKS}TENANT/NAME")))?;
+        let header = |name: &str| {
+            head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        };
+        let request = EmitSignedRequest {
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            id: header("webhook-id"),
+            timestamp: header("webhook-timestamp"),
+            signature: header("webhook-signature"),
+            body: bytes(body, HOOK_BYTES_MAX).await?,
+        };
+        Ok(response::json(&json!(self.callers.emit_signed(request).await?)))
     }
 }
 
@@ -115,13 +138,17 @@ async fn pass_on(caller: Caller, head: &Parts, body: Incoming) -> Result<Respons
 
 /// Reads a body of JSON. An empty one counts as an empty object.
 async fn read<T: DeserializeOwned>(body: Incoming, bytes_max: usize) -> Result<T, Problem> {
-    let too_large = format!("the body of this request may have at most {bytes_max} bytes");
-    let bytes = timeout(BODY_WITHIN, Limited::new(body, bytes_max).collect())
-        .await
-        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
-        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?
-        .to_bytes();
+    let bytes = bytes(body, bytes_max).await?;
     serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }).map_err(|error| {
         Problem::invalid(format!("the body is not the JSON object that this path takes: {error}"))
     })
+}
+
+async fn bytes(body: Incoming, bytes_max: usize) -> Result<Bytes, Problem> {
+    let too_large = format!("the body of this request may have at most {bytes_max} bytes");
+    let body = timeout(BODY_WITHIN, Limited::new(body, bytes_max).collect())
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
+        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    Ok(body.to_bytes())
 }

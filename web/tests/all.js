@@ -5,5 +5,6 @@ import "./link.js";
 import "./rest.js";
 import "./docs.js";
 import "./pages.js";
+import "./lineage.js";
 import "./scale.js";
 import "./fail-over.js";

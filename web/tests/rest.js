@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { randomUUID } from "node:crypto";
+import { createHmac, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import http2 from "node:http2";
@@ -9,6 +9,13 @@ import { describe, it } from "node:test";
 
 import { setUp } from "./support/browser.js";
 import { ask, fake, shell, until } from "./support/cluster.js";
+
+/** Paths that need a query, or a job with data or events. */
+const FILLED = {
+  "/v1/lineage": "/v1/lineage?tenant=acme&subject=hello-data",
+  "/v1/jobs/{tenant}/{job}/repair": "/v1/jobs/acme/hello-data/repair?window=2026-03-01",
+  "/v1/jobs/{tenant}/{job}/events": "/v1/jobs/acme/hello-events/events",
+};
 
 /** Checks the types of a value, and that the schema has all of its fields. */
 function conforms(value, schema, path) {
@@ -31,10 +38,18 @@ describe("REST", () => {
     await Promise.all([cluster.addTenant("acme", { cpu: 100 }), cluster.addTenant("other")]);
     const job = { schedule: { cron: "0 2 1 1 *" }, tasks: [shell("say", "echo hello")] };
     run = await cluster.ended(await cluster.submit("acme/hello", job));
+    await cluster.submit("acme/hello-data", { outputs: "/hello/{window:%Y/%m/%d}/", tasks: [fake("make")] }, {});
+    await cluster.submit("acme/hello-events", { events: { names: "order" }, tasks: [fake("take")] }, {});
+    await cluster.rest("POST", "jobs/acme/hello-data/repair", { window: "2026-03-01" });
+    await cluster.rest("POST", "events/acme/order", { id: "first" });
+    await until("all runs", async () => {
+      const { items } = await cluster.rest("GET", "runs?statuses=succeeded");
+      return items.length === 3;
+    });
     const { paths } = await cluster.rest("GET", "openapi.json");
     const name = (path) => (path.includes("nodes") ? "n1" : "acme");
     const filled = (path) =>
-      path
+      (FILLED[path] ?? path)
         .slice(4)
         .replace(/{(\w+)}/g, (_, field) => ({ tenant: "acme", job: "hello", run, name: name(path) })[field] ?? 1);
     operations = Object.entries(paths).flatMap(([path, verbs]) =>
@@ -63,7 +78,7 @@ describe("REST", () => {
 
   it("answers no stranger, and lets no viewer change anything", async () => {
     const viewer = await cluster.newToken("vera", "viewer");
-    for (const { verb, path } of operations.filter(({ path }) => path !== "session")) {
+    for (const { verb, path } of operations.filter(({ path }) => !/^(session|hooks)/.test(path))) {
       assert.equal((await ask(`${cluster.url}/v1/${path}`, { method: verb })).status, 401, path);
       for (const token of ["", ".", "berth_wrong"])
         assert.equal((await cluster.ask(verb, path, { token })).status, 401, path);
@@ -125,6 +140,28 @@ describe("REST", () => {
     assert.equal((await cluster.rest("GET", `runs/${checked}`)).reason.word, "succeeded");
     await cluster.rest("DELETE", "secrets/acme/db%2Fpassword?force=true");
     assert.deepEqual((await cluster.rest("GET", "secrets")).items, []);
+  });
+
+  it("starts one run for a signed webhook, and tells a stranger nothing", async (test) => {
+    const [key, body] = ["a key of the sender", { order: 1042 }];
+    await cluster.rest("PUT", "secrets/acme/events%2Forder", { value: `whsec_${btoa(key)}` });
+    test.after(() => cluster.rest("DELETE", "secrets/acme/events%2Forder?force=true"));
+    const send = ({ id = "forged", tenant = "acme", secret = key, age_s = 0 }) => {
+      const time = Math.floor(Date.now() / 1000) - age_s;
+      const signature = createHmac("sha256", secret).update(`${id}.${time}.${JSON.stringify(body)}`).digest("base64");
+      const headers = { "webhook-id": id, "webhook-timestamp": time, "webhook-signature": `v1,${signature}` };
+      return ask(`${cluster.url}/v1/hooks/${tenant}/order`, { method: "POST", headers, body });
+    };
+    const [first, second] = [(await send({ id: "msg-1" })).body, (await send({ id: "msg-1" })).body];
+    conforms(first, operations.find(({ path }) => path.startsWith("hooks")).content["application/json"].schema, "hook");
+    assert.deepEqual([first.jobs, second.jobs, second.repeated], [["hello-events"], [], ["hello-events"]]);
+    const refusals = await Promise.all([{ secret: "wrong" }, { age_s: 600 }, { tenant: "nobody" }].map(send));
+    for (const { status, body } of refusals) assert.deepEqual([status, body], [403, refusals[0].body]);
+    const events = async () => (await cluster.rest("GET", "jobs/acme/hello-events/events")).events;
+    const started = await cluster.ended(await until("a run", async () => (await events())[0].run));
+    assert.equal((await cluster.rest("GET", `runs/${started}`)).params.events.trim(), JSON.stringify(body));
+    assert.deepEqual((await events()).map(({ id }) => id), ["msg-1", "first"]);
+    assert.equal((await cluster.rest("GET", "runs?job=hello-events&tenant=acme")).items.length, 2);
   });
 
   it("changes the settings of the cluster", async () => {

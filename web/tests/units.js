@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 
+import { windowAt } from "../page/pages/lineage/axis.js";
+import { bands } from "../page/pages/lineage/merge.js";
 import { difference } from "../page/parts/difference.js";
 import { LogLines } from "../page/parts/log-lines.js";
 import { plain, styled } from "../page/parts/terminal.js";
@@ -38,6 +40,24 @@ describe("parts that need no browser", () => {
     ]) {
       assert.equal(String(styled(line).map(({ text, styles }) => `${text}:${styles}`)), shown);
     }
+  });
+
+  it("names a window in the zone of its job, and a larger one if it is too short", () => {
+    const [ms, hour] = [Date.parse("2026-03-01T23:30Z"), { size: "hour" }];
+    assert.deepEqual(
+      [windowAt(hour, ms), windowAt(hour, ms, 7_200_000), windowAt({ size: "day in Europe/Berlin" }, ms)],
+      ["2026-03-01T23", "2026-03-01", "2026-03-02"],
+    );
+  });
+
+  it("joins edges that share a window, and many that are side by side", () => {
+    const count = (hours, hoursOfResult) => {
+      const row = (job, size) =>
+        Array.from({ length: hours / size }, (_, at) => ({ job, span: { from_ms: at * size, until_ms: (at + 1) * size } }));
+      const edges = Array.from({ length: hours }, (_, from) => ({ from, to: hours + Math.floor(from / hoursOfResult) }));
+      return bands({ windows: [...row("in", 1), ...row("out", hoursOfResult)], edges }).length;
+    };
+    assert.deepEqual([count(48, 24), count(24, 1), count(500, 1)], [2, 24, 1]);
   });
 
   it("finds the lines that differ", () => {

@@ -8,7 +8,7 @@ use crate::machine::Machine;
 use crate::stores::{self, Programs};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 12] = [
+const BENCHMARKS: [&str; 13] = [
     "all",
     "array",
     "cluster",
@@ -18,6 +18,7 @@ const BENCHMARKS: [&str; 12] = [
     "launch",
     "log",
     "placement",
+    "lineage",
     "search",
     "state",
     "time",

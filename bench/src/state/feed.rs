@@ -132,7 +132,7 @@ impl Feed {
             _ => ("ann", Origin::Client),
         };
         let envelope = Envelope {
-            feature_level: 1,
+            feature_level: berth_core::level::KNOWN,
             cluster_epoch: 1,
             term: 1,
             time: self.now,

@@ -42,6 +42,9 @@ pub(crate) struct Dev {
     /// The socket for your commands; by default the one where they look for it
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// A folder that tasks may change; it is made if it is missing, and stays afterwards
+    #[arg(long, value_name = "DIR")]
+    writable: Vec<PathBuf>,
     /// Where notices go; the file has secrets, so only you may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<PathBuf>,
@@ -102,7 +105,9 @@ impl Dev {
         let server = daemons::start_server(&config, tasks).await?;
         // Where tasks can have no sandboxes and networks of their own, they run all the same.
         let shown = self.shown_dir()?;
+        let made = |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
         let policy = config::Policy {
+            writable_paths: self.writable.iter().map(made).collect::<Result<_, _>>()?,
             image_dir: Some(shown.join("images")),
             host_paths: [shown].into_iter().filter(|dir| dir.parent().is_some()).collect(),
             host_network: true,

@@ -95,7 +95,7 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    fn parts(&self) -> (&str, &str) {
+    pub(super) fn parts(&self) -> (&str, &str) {
         parts(&self.name, &self.tenant)
     }
 }

@@ -64,6 +64,9 @@ impl Change<'_> {
             Timer::Collapse(run) => self.collapse_run(run),
             Timer::ForgetRun(run) => self.forget_run(run),
             Timer::ForgetRequest(request) => self.forget_request(request),
+            // Each command ends with the chores.
+            Timer::Chores => {}
+            Timer::Inbox(job) => self.look_at_inbox(job),
             Timer::RetryStep(step) => self.go_on_retrying(step),
             Timer::Compact { step, from } => self.compact_step(step, from),
             Timer::ForgetDetails => self.forget_details(),

@@ -76,6 +76,10 @@ impl Change<'_> {
         if self.state.job(handle).enabled {
             self.begin_schedule(handle, schedule.as_ref(), pause.left, from);
         }
+        if let Some(stage) = self.state.stage_of(handle) {
+            self.look_at_stage(stage);
+        }
+        self.look_at_inbox(handle);
         self.emit(Event::JobPaused(handle));
     }
 
@@ -93,6 +97,13 @@ impl Change<'_> {
             return Err(Refusal::JobBusy { job: format!("{tenant}/{name}"), runs: active });
         }
         self.check_not_followed(handle)?;
+        self.remove_lister(handle);
+        self.remove_inbox(handle);
+        self.remove_job(handle);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn remove_job(&mut self, handle: JobHandle) {
         self.forget_end_of_pause(handle);
         let job = self.state.job(handle);
         let schedule = self.state.spec(job.spec).schedule.clone();
@@ -108,9 +119,9 @@ impl Change<'_> {
         let after = self.state.spec(self.state.job(handle).spec).after.clone();
         self.state.index.unfollow(key.0, handle, after.as_ref());
         self.forget_joins(handle);
+        self.leave_stage(handle);
         self.emit(Event::JobDeleted(handle));
         self.forget_deleted_job(handle);
-        Ok(Reply::Done)
     }
 
     /// Removes the record of a deleted job when nothing refers to it any more.

@@ -80,8 +80,8 @@ impl State {
         let from = match run.cause {
             RunCause::Schedule { .. } | RunCause::After => run.nominal,
             // Such a run may be for an instant long ago.
-            RunCause::Manual(_) => run.created,
-            RunCause::Backfill { .. } => return None,
+            RunCause::Manual(_) | RunCause::Inputs { .. } | RunCause::Arrivals { .. } => run.created,
+            RunCause::Backfill { .. } | RunCause::Repair { .. } => return None,
         };
         Some(from + deadline.after)
     }

@@ -14,6 +14,9 @@ use crate::reason::SkipReason;
 use crate::reply::Reply;
 use crate::time::Timestamp;
 
+/// A schedule starts no runs while its job has more than this many with windows.
+const WITH_WINDOWS_MAX: usize = 2_000;
+
 impl Change<'_> {
     /// Applies the leader's decisions about due instants. Each is a compare-and-set on the cursor of its
     /// schedule, so no instant is decided twice. Instants for which this entry has no room stay due.
@@ -148,6 +151,10 @@ impl Change<'_> {
         }
         let (cause, nominal) = (RunCause::Schedule { generation }, decision.nominal);
         let spec = std::sync::Arc::clone(self.state.spec(self.state.job(job).spec));
+        // Runs that wait for their inputs are not at work, so `overlap` does not bound them.
+        if spec.data.is_some() && self.state.index.active_runs_of(job).nth(WITH_WINDOWS_MAX).is_some() {
+            return OutcomeKind::Skipped(SkipReason::Upstream);
+        }
         let schedule = spec.schedule.as_ref().expect("a job with a cursor has a schedule");
         let begins = nominal + schedule.jitter.part(run_id(self.state, job, cause, nominal).0);
         let follows = spec.after.as_ref().is_some_and(|after| after.join == Join::Window);

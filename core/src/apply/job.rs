@@ -18,6 +18,21 @@ const SUPERSEDED_MAX: usize = 64;
 
 impl Change<'_> {
     pub(super) fn submit(&mut self, submit: Submit) -> Result<Reply, Refusal> {
+        let Some(spec) = submit.spec.clone() else { return self.register_and_start(submit) };
+        self.check_is_no_lister(&spec)?;
+        let register = |change: &mut Self| {
+            let reply = change.register_and_start(submit)?;
+            change.keep_inbox(&spec).map(|()| reply)
+        };
+        // Mistakes in links and in the lister show only when the job is there.
+        if spec.data.is_some() || spec.events.is_some() {
+            self.all_or_nothing(register)
+        } else {
+            register(self)
+        }
+    }
+
+    pub(super) fn register_and_start(&mut self, submit: Submit) -> Result<Reply, Refusal> {
         let tenant = self
             .state
             .tenant_named(&submit.tenant)
@@ -70,6 +85,9 @@ impl Change<'_> {
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("it was refused above"),
         };
+        if changed || submit.facts.is_some() {
+            self.declare_data(job, submit.facts.unwrap_or_default())?;
+        }
         if let Some(upload) = upload {
             self.use_upload(&upload, job);
         }
@@ -85,6 +103,13 @@ impl Change<'_> {
 
     pub(super) fn stop_job(&mut self, tenant: &str, job: &str) -> Result<Reply, Refusal> {
         let job = self.job_to_change(tenant, job)?;
+        for job in [Some(job), self.state.lister_of(job)].into_iter().flatten() {
+            self.disable_job(job);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn disable_job(&mut self, job: JobHandle) {
         if self.state.job(job).enabled {
             let schedule = self.state.spec(self.state.job(job).spec).schedule.clone();
             self.end_schedule(job, schedule.as_ref());
@@ -94,7 +119,6 @@ impl Change<'_> {
         self.stop_backfills(job);
         let (by, until) = (self.actor.clone(), RunHandle(self.state.tables.header.next.run));
         self.stop_runs(job, Stopping { by, from: RunHandle(0), until });
-        Ok(Reply::Done)
     }
 
     pub(super) fn go_on_stopping(&mut self, job: JobHandle) {

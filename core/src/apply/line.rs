@@ -63,7 +63,7 @@ impl Change<'_> {
         match wait {
             RunWait::Turn => drop(self.state.index.runs_in_line.insert((job, run))),
             RunWait::Until(instant) => self.arm(instant, Timer::Begin(run)),
-            RunWait::Window { .. } => {}
+            RunWait::Window { .. } | RunWait::Inputs => {}
         }
     }
 
@@ -72,7 +72,7 @@ impl Change<'_> {
         match wait {
             RunWait::Turn => drop(self.state.index.runs_in_line.remove(&(job, run))),
             RunWait::Until(instant) => self.disarm(instant, Timer::Begin(run)),
-            RunWait::Window { .. } => {}
+            RunWait::Window { .. } | RunWait::Inputs => {}
         }
     }
 
@@ -107,8 +107,20 @@ impl Change<'_> {
     pub(super) fn begin_run(&mut self, handle: RunHandle) {
         let RunState::Waiting(wait) = self.state.run(handle).state else { return };
         self.forget_wait(handle, wait);
+        if self.state.run(handle).making.as_deref().is_some_and(|making| self.blocker(*making).is_some()) {
+            self.state
+                .tables
+                .runs
+                .update(handle, |run| run.state.become_(RunState::Waiting(RunWait::Inputs)));
+            if let RunWait::Until(_) = wait {
+                // It no longer counts as being at work.
+                self.begin_runs_in_line(self.state.run(handle).job);
+            }
+            return;
+        }
         self.state.tables.runs.update(handle, |run| run.state.become_(RunState::Active));
         self.limit_run(handle);
+        self.begin_window(handle);
         self.open_first_steps(handle);
     }
 

@@ -30,6 +30,15 @@ impl Change<'_> {
     pub(super) fn retry_run(&mut self, retry: &RetryRun) -> Result<Reply, Refusal> {
         let handle = self.run_that_is_over(retry.run)?;
         let plan = Plan::new(self.state, self.state.run(handle), retry)?;
+        if self.state.spec(plan.spec).data != self.state.spec(self.state.run(handle).spec).data {
+            return Err(Refusal::SpecDiffers {
+                version: plan.version,
+                what: "it declares other data".into(),
+            });
+        }
+        if let Some(reach) = retry.repair {
+            self.repair_after(handle, reach)?;
+        }
         self.begin_again(handle, &plan);
         Ok(Reply::Done)
     }
@@ -41,7 +50,7 @@ impl Change<'_> {
         let record = self.state.run(handle);
         let first = self.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
         let from = first.map(|task| task.name.clone()).collect();
-        let retry = RetryRun { run, from, current: false, downstream: true };
+        let retry = RetryRun { run, from, current: false, downstream: true, repair: None };
         if let Ok(plan) = Plan::new(self.state, record, &retry) {
             self.begin_again(handle, &plan);
         }
@@ -64,6 +73,12 @@ impl Change<'_> {
         }
         if run.retries.as_ref().is_some_and(|retries| retries.count >= RETRIES_MAX) {
             return Err(Refusal::Full { what: "retries of a run".into(), limit: RETRIES_MAX.into() });
+        }
+        if let Some(blocker) = run.making.as_deref().and_then(|making| self.blocker(*making)) {
+            return Err(Refusal::InUse(format!(
+                "the run cannot begin again yet: {}",
+                blocker.words(self.state)
+            )));
         }
         self.check_room_for_run()?;
         Ok(handle)
@@ -112,6 +127,7 @@ impl Change<'_> {
                 Part::WaitsAgain { waits_for } => self.wait_again(step, *waits_for),
             }
         }
+        self.begin_window_again(handle);
     }
 
     /// Takes back what followed from the end of a run.

@@ -8,7 +8,7 @@ use crate::event::Event;
 use crate::hash;
 use crate::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
 use crate::job_spec::{Upon, Values};
-use crate::model::{Files, Run, RunCause, RunState, Step, StepState, TaskState, Timer};
+use crate::model::{Files, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, Timer};
 use crate::reason::EndReason;
 use crate::reply::{Refusal, Reply};
 use crate::time::Timestamp;
@@ -77,6 +77,10 @@ impl Change<'_> {
         let steps = u16::try_from(tasks.tasks.len()).expect("a spec has at most 5,000 tasks");
 
         self.spend_all(usize::from(steps));
+        let making = self.making_for(job, &tasks, nominal);
+        let is_blocked =
+            state == RunState::Active && making.is_some_and(|making| self.blocker(making).is_some());
+        let state = if is_blocked { RunState::Waiting(RunWait::Inputs) } else { state };
         let user = self.take_user_id();
         let next = &mut self.state.tables.header.next;
         let (handle, first_step) = (RunHandle(next.run), StepHandle(next.step));
@@ -104,10 +108,12 @@ impl Change<'_> {
             follows,
             alone,
             again: false,
+            making: making.map(Arc::new),
             user,
         };
         self.state.index.add_run(handle, &run);
         self.state.index.active_runs.insert((job, handle));
+        self.state.index.links.runs.extend(making.map(|making| (making.window, handle)));
         self.state.tables.runs.insert(handle, run);
         self.emit(Event::RunCreated { run: handle, id });
         for (place, task) in (0u16..).zip(&tasks.tasks) {
@@ -121,6 +127,7 @@ impl Change<'_> {
             RunState::Waiting(wait) => self.wait_with_run(job, handle, wait),
             RunState::Active | RunState::Cancelling { .. } | RunState::Ended { .. } => {
                 self.limit_run(handle);
+                self.begin_window(handle);
                 self.open_first_steps(handle);
             }
         }
@@ -241,8 +248,11 @@ impl Change<'_> {
         self.emit(Event::RunEnded { run: handle, id });
         self.forget_deadline(handle);
         self.tell_of_end(handle);
+        self.end_window(handle, reason.is_success());
         self.note_end_in_outcome(job, nominal, id, reason.is_success());
         self.begin_runs_in_line(job);
+        self.take_listing(handle);
+        self.look_at_inbox(job);
         self.tell_followers(handle, &reason);
         if let RunCause::Backfill { id } = cause {
             self.backfill_run_ended(id, reason.is_success());

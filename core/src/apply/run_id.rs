@@ -21,6 +21,9 @@ pub(super) fn run_id(state: &State, job: JobHandle, cause: RunCause, nominal: Ti
         RunCause::After => {
             hash.update(b"after").update(&job.0.to_le_bytes()).update(&nominal.0.to_le_bytes())
         }
+        RunCause::Inputs { at } | RunCause::Repair { at, .. } | RunCause::Arrivals { at } => {
+            hash.update(b"data").update(&at.0.to_le_bytes())
+        }
         RunCause::Backfill { id } => {
             hash.update(b"backfill").update(&id.to_le_bytes()).update(&nominal.0.to_le_bytes())
         }

@@ -4,6 +4,7 @@ use std::iter;
 
 use super::Change;
 use crate::id::TenantHandle;
+use crate::job_spec::CONNECTIONS;
 use crate::model::{EARLIER_MAX, Secret};
 use crate::name::is_secret_name;
 use crate::reply::{Refusal, Reply};
@@ -13,13 +14,19 @@ use crate::upload::Bytes;
 const SECRETS_MAX: usize = 10_000;
 
 impl Change<'_> {
-    pub(super) fn set_secret(&mut self, tenant: &str, name: String, sealed: Bytes) -> Result<Reply, Refusal> {
+    pub(super) fn set_secret(
+        &mut self,
+        tenant: &str,
+        name: String,
+        sealed: Bytes,
+        store: Option<String>,
+    ) -> Result<Reply, Refusal> {
         let tenant = self.tenant_of_secret(tenant)?;
         if !is_secret_name(&name) {
             let rule = "the name of a secret has letters, digits, `.`, `-`, `_` and, between these, `/`";
             return Err(Refusal::Invalid(rule.into()));
         }
-        let secrets = &mut self.state.tables.secrets;
+        let secrets = &self.state.tables.secrets;
         let known = secrets.get(&(tenant, name.clone()));
         if known.is_none() && secrets.len() >= SECRETS_MAX {
             return Err(Refusal::Full { what: "secrets of a cluster".into(), limit: SECRETS_MAX as u64 });
@@ -28,7 +35,10 @@ impl Change<'_> {
         let before = known.into_iter().flat_map(|secret| iter::once(&secret.sealed).chain(&secret.earlier));
         let earlier = before.take(EARLIER_MAX).cloned().collect();
         let secret = Secret { sealed, version, changed: self.now, by: self.actor.clone(), earlier };
-        secrets.insert((tenant, name), secret);
+        if let Some((connection, store)) = name.strip_prefix(CONNECTIONS).zip(store) {
+            self.all_or_nothing(|change| change.set_store(tenant, connection.to_owned(), store))?;
+        }
+        self.state.tables.secrets.insert((tenant, name), secret);
         Ok(Reply::Done)
     }
 

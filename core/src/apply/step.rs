@@ -53,6 +53,7 @@ impl Change<'_> {
 
     fn size_of(&self, step: &Step) -> Result<u32, EndReason> {
         match &self.state.task_spec(step).count {
+            Count::Single if self.waits_for_nothing(step) => Ok(0),
             Count::Single => Ok(1),
             Count::Fixed(count) => Ok(*count),
             Count::Each(values) => Ok(u32::try_from(values.len()).unwrap_or(u32::MAX)),

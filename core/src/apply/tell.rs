@@ -17,7 +17,7 @@ impl Change<'_> {
     pub(super) fn tell_of_end(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let RunState::Ended { reason, at } = &run.state else { return };
-        if let RunCause::Backfill { .. } = run.cause {
+        if let RunCause::Backfill { .. } | RunCause::Repair { .. } = run.cause {
             // Such a run is about the past, and whoever asked for it looks at the backfill.
             return;
         }
@@ -56,6 +56,9 @@ impl Change<'_> {
             return;
         }
         let record = self.state.job(job);
+        if matches!(news, News::Succeeded { .. }) && self.state.spec(record.spec).is_lister() {
+            return;
+        }
         let tenant = self.state.tenant(record.tenant);
         let notify = self.state.spec(record.spec).notify.as_ref().unwrap_or(&tenant.notify);
         let notices: Vec<Notice> = notify

@@ -8,6 +8,8 @@ mod compact;
 mod control;
 mod deadline;
 mod follow;
+mod inbox;
+mod lineage;
 mod line;
 mod nodes;
 mod random;

@@ -31,13 +31,27 @@ pub enum Occasion {
     NeverStarted,
     /// A run succeeded. Only those hear it who ask for it.
     Succeeded,
+    /// Windows have become stale, and nothing will make them again by itself.
+    Stale,
+    /// Windows were made again. Only those hear it who ask for it.
+    Rebuilt,
+    /// A repair of the job has succeeded, has failed or was cancelled.
+    RepairEnded,
 }
 
-canonical!(enum Occasion { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded });
+canonical!(enum Occasion { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale since 3, 7: Rebuilt since 3, 8: RepairEnded since 3 });
 
 impl Occasion {
-    pub const ALL: [Occasion; 5] =
-        [Occasion::Failed, Occasion::Recovered, Occasion::Late, Occasion::NeverStarted, Occasion::Succeeded];
+    pub const ALL: [Occasion; 8] = [
+        Occasion::Failed,
+        Occasion::Recovered,
+        Occasion::Late,
+        Occasion::NeverStarted,
+        Occasion::Succeeded,
+        Occasion::Stale,
+        Occasion::Rebuilt,
+        Occasion::RepairEnded,
+    ];
 
     /// The word for the occasion in specs and messages.
     pub fn word(self) -> &'static str {
@@ -47,6 +61,9 @@ impl Occasion {
             Occasion::Late => "late",
             Occasion::NeverStarted => "never_started",
             Occasion::Succeeded => "succeeded",
+            Occasion::Stale => "stale",
+            Occasion::Rebuilt => "rebuilt",
+            Occasion::RepairEnded => "repair_ended",
         }
     }
 }
@@ -59,7 +76,7 @@ impl Notify {
 
     pub fn includes(&self, occasion: Occasion) -> bool {
         match occasion {
-            Occasion::Succeeded => self.on.contains(&occasion),
+            Occasion::Succeeded | Occasion::Rebuilt => self.on.contains(&occasion),
             // It is a success, too.
             Occasion::Recovered if self.on.contains(&Occasion::Succeeded) => true,
             _ => self.on.is_empty() || self.on.contains(&occasion),

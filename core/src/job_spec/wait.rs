@@ -1,10 +1,11 @@
 //! Waits for conditions outside of the cluster: a file that is there, a service that answers.
 
 use super::transfer::{Transfer, connection_of};
-use super::{Cause, Retry};
+use super::{Cause, Container, Count, Handling, Placing, ProgramSpec, Retry, Rights, TaskSpec, Trigger};
 use crate::canonical::canonical;
 use crate::name::Named;
 use crate::reason::EndReason;
+use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::template::{Piece, Template};
 use crate::time::Millis;
 
@@ -56,11 +57,14 @@ pub enum ConditionKind {
     Command,
     /// The store of a connection lets us in.
     Connection,
+    /// A folder has files that a job has not had. Only [`super::JobSpec::lister`] waits for this.
+    New,
 }
 
-canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection });
+canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection, 7: New since 3 });
 
 impl ConditionKind {
+    /// Those that people can write.
     pub const ALL: [ConditionKind; 6] = [
         ConditionKind::Exists,
         ConditionKind::Absent,
@@ -79,6 +83,7 @@ impl ConditionKind {
             ConditionKind::Tcp => "tcp",
             ConditionKind::Command => "command",
             ConditionKind::Connection => "connection",
+            ConditionKind::New => "new",
         }
     }
 
@@ -86,7 +91,9 @@ impl ConditionKind {
     pub fn mistake(self, subject: &Template) -> Option<String> {
         let text = subject.to_string();
         match self {
-            ConditionKind::Exists | ConditionKind::Absent => Transfer::place_mistake(subject),
+            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New => {
+                Transfer::place_mistake(subject)
+            }
             ConditionKind::Http => (!text.starts_with("http://") && !text.starts_with("https://"))
                 .then(|| "is no address of the web: write https://...".to_owned()),
             ConditionKind::Tcp => (!text.contains(':')).then(|| "has no port: write HOST:PORT".to_owned()),
@@ -103,7 +110,9 @@ impl Condition {
     /// The connection that it needs.
     fn connection(&self) -> Option<&str> {
         match self.kind {
-            ConditionKind::Exists | ConditionKind::Absent => connection_of(&self.subject),
+            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New => {
+                connection_of(&self.subject)
+            }
             ConditionKind::Connection => self.subject.pieces().first().and_then(Piece::text),
             ConditionKind::Http | ConditionKind::Tcp | ConditionKind::Command => None,
         }
@@ -111,6 +120,16 @@ impl Condition {
 }
 
 impl Wait {
+    /// Waits without a limit, with the usual time between two looks.
+    pub fn until(conditions: Vec<Condition>) -> Wait {
+        Wait { conditions, every: Millis::from_secs(30), timeout: None, runs_anyway: false, skips: false }
+    }
+
+    /// What a task needs that only looks now and then: thousandths of a core, and bytes.
+    pub fn usual_resources() -> NamedResources {
+        [(CPU.to_owned(), 10), (MEMORY.to_owned(), 64 << 20)].into()
+    }
+
     /// The names of the connections that it uses.
     pub fn connections(&self) -> impl Iterator<Item = &str> {
         let mut names: Vec<&str> = self.conditions.iter().filter_map(Condition::connection).collect();
@@ -134,6 +153,34 @@ impl Wait {
             max: Millis::from_secs(1),
             not_on: [64, 77, TIMED_OUT].map(Cause::Exit).into(),
             ..Retry::default()
+        }
+    }
+}
+
+impl TaskSpec {
+    /// A task that waits on behalf of another one, with what that sees and reaches.
+    pub fn waiting_for(other: &TaskSpec, name: String, wait: Wait) -> TaskSpec {
+        TaskSpec {
+            name,
+            after: Vec::new(),
+            trigger: Trigger::default(),
+            count: Count::Single,
+            program: ProgramSpec::Wait(wait),
+            resources: Wait::usual_resources(),
+            memory_max: None,
+            env: Vec::new(),
+            retry: Wait::usual_retry(),
+            handling: Handling { timeout: None, ..other.handling },
+            on_disconnect: None,
+            constraints: other.constraints.clone(),
+            volumes: other.volumes.clone(),
+            container: Container::default(),
+            files: Vec::new(),
+            one_per_node: false,
+            placing: Placing::default(),
+            cpu_max: None,
+            disk_max: None,
+            rights: Rights::default(),
         }
     }
 }

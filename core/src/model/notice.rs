@@ -42,6 +42,8 @@ pub enum News {
     NeverStarted { run: Option<RunId>, nominal: Timestamp, due: Timestamp, skipped: Option<SkipReason> },
     /// A run succeeded, as the one before.
     Succeeded { run: RunId },
+    /// Something has happened to windows of the job.
+    Data(Arc<DataNews>),
     /// Nothing. This person wants to know whether the channel works.
     Test { by: String },
 }
@@ -53,7 +55,24 @@ canonical!(enum News {
     4: NeverStarted { 1: run, 2: nominal, 3: due, 4: skipped },
     5: Succeeded { 1: run },
     10: Test { 1: by },
+    40: Data(news) since 3,
 });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataNews {
+    pub occasion: Occasion,
+    /// All windows that it is about are between these instants.
+    pub from: Timestamp,
+    pub until: Timestamp,
+    /// The outputs of the job, as its spec names them.
+    pub outputs: Vec<String>,
+    /// What has happened, in words.
+    pub what: String,
+    /// The command that shows more.
+    pub command: String,
+}
+
+canonical!(DataNews { 1: occasion, 2: from, 3: until, 4: outputs, 5: what, 6: command });
 
 impl News {
     /// The occasion on which rules ask for the news. `None` for a test.
@@ -64,6 +83,7 @@ impl News {
             News::Late { .. } => Some(Occasion::Late),
             News::NeverStarted { .. } => Some(Occasion::NeverStarted),
             News::Succeeded { .. } => Some(Occasion::Succeeded),
+            News::Data(news) => Some(news.occasion),
             News::Test { .. } => None,
         }
     }
@@ -76,7 +96,7 @@ impl News {
             | News::Late { run, .. }
             | News::Succeeded { run } => Some(*run),
             News::NeverStarted { run, .. } => *run,
-            News::Test { .. } => None,
+            News::Data(_) | News::Test { .. } => None,
         }
     }
 

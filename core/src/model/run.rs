@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle};
 use crate::job_spec::Values;
-use crate::model::RunRetries;
+use crate::model::{Making, RunRetries};
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -48,6 +48,8 @@ pub struct Run {
     pub alone: bool,
     /// True if the run begins again when it ends, because a run before it was retried in the meantime.
     pub again: bool,
+    /// `None` if its spec declares no data.
+    pub making: Option<Arc<Making>>,
     /// The user id of the run's tasks and files. `None` if there was none left.
     pub user: Option<u32>,
 }
@@ -74,6 +76,7 @@ canonical!(Run {
     19: alone,
     20: retries,
     21: again,
+    40: making since 3,
     60: user,
 });
 
@@ -88,9 +91,23 @@ pub enum RunCause {
     After,
     /// A backfill asked for the run.
     Backfill { id: u64 },
+    /// The inputs of its window were made, or made again. No two runs have the same `at`.
+    Inputs { at: Timestamp },
+    /// A repair asked for the run.
+    Repair { id: u64, at: Timestamp },
+    /// Arrivals started the run. The first of them came at this instant, which no other one has.
+    Arrivals { at: Timestamp },
 }
 
-canonical!(enum RunCause { 1: Manual(key), 2: Schedule { 1: generation }, 3: After, 4: Backfill { 1: id } });
+canonical!(enum RunCause {
+    1: Manual(key),
+    2: Schedule { 1: generation },
+    3: After,
+    4: Backfill { 1: id },
+    40: Inputs { 1: at } since 3,
+    41: Repair { 1: id, 2: at } since 3,
+    42: Arrivals { 1: at } since 3,
+});
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunState {
@@ -116,9 +133,11 @@ pub enum RunWait {
     Until(Timestamp),
     /// All runs between this instant and the run's own have to succeed, of each job that the job follows.
     Window { from: Timestamp },
+    /// The inputs of its window have to be fresh, and no other run may make them or the window.
+    Inputs,
 }
 
-canonical!(enum RunWait { 1: Turn, 2: Until(instant), 3: Window { 1: from } });
+canonical!(enum RunWait { 1: Turn, 2: Until(instant), 3: Window { 1: from }, 40: Inputs since 3 });
 
 /// Where a run's directory is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,11 +212,15 @@ impl Run {
     }
 
     /// The place of the run's tasks in the queue of the tenant, from 0 for the first. `priority` is that of
-    /// the job. Runs of a backfill come last.
+    /// the job. Runs of a backfill or a repair come last.
     pub fn behind(&self, priority: u8) -> u8 {
         match self.cause {
-            RunCause::Backfill { .. } => u8::MAX,
-            RunCause::Manual(_) | RunCause::Schedule { .. } | RunCause::After => u8::MAX - 1 - priority,
+            RunCause::Backfill { .. } | RunCause::Repair { .. } => u8::MAX,
+            RunCause::Manual(_)
+            | RunCause::Schedule { .. }
+            | RunCause::After
+            | RunCause::Inputs { .. }
+            | RunCause::Arrivals { .. } => u8::MAX - 1 - priority,
         }
     }
 

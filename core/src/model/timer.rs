@@ -35,6 +35,10 @@ pub enum Timer {
     Resume(JobHandle),
     /// One entry had no room to retry all failed tasks of a step. The next one continues.
     RetryStep(StepHandle),
+    /// One entry had no room for all chores. The next one continues.
+    Chores,
+    /// The arrivals of a job have waited long enough.
+    Inbox(JobHandle),
     /// A run has reached its `timeout`.
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
@@ -70,6 +74,8 @@ canonical!(enum Timer {
     23: GangTimeout { 1: step, 2: attempts, 3: retried } since 2,
     30: Deadline(run),
     31: Missing { 1: job, 2: nominal },
+    40: Chores since 3,
+    41: Inbox(job) since 3,
     50: ForgetDetails,
     51: Compact { 1: step, 2: from },
 });

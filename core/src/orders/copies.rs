@@ -1,7 +1,7 @@
 //! What `berth-transfer` finds in its directory.
 
 use super::{Error, FileSource, LaunchFile, SECRET_MARK, Scene, TRANSFER_DIR};
-use crate::job_spec::{CONNECTIONS, Remote, Transfer, Wait};
+use crate::job_spec::{CONNECTIONS, ConditionKind, Remote, Transfer, Wait};
 use crate::model::Attempt;
 use crate::resources::MEMORY;
 
@@ -37,8 +37,18 @@ impl Scene<'_> {
             order.push_str(&line("on_timeout", "run"));
         }
         for condition in &wait.conditions {
-            order.push_str(&line(condition.kind.word(), &self.render(&condition.subject)?));
-            condition.settings.iter().for_each(|(name, value)| order.push_str(&line(name, value)));
+            let subjects = match self.state.uris_to_look_at(self.run, condition) {
+                Some(uris) => uris,
+                None => vec![self.render(&condition.subject)?],
+            };
+            for subject in subjects {
+                order.push_str(&line(condition.kind.word(), &subject));
+                condition.settings.iter().for_each(|(name, value)| order.push_str(&line(name, value)));
+            }
+            if condition.kind == ConditionKind::New {
+                let known = self.state.files_known_to(self.run.job).iter().map(|hash| format!("{hash:x}"));
+                order.push_str(&line("known", &known.collect::<Vec<_>>().join(" ")));
+            }
         }
         Ok(transfer_dir("wait", order, wait.connections()))
     }

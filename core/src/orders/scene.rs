@@ -7,7 +7,7 @@ use super::{
     TEXT_BYTES_MAX, Volume,
 };
 use crate::job_spec::{FileContent, ProgramSpec, TaskFile, TaskSpec};
-use crate::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, Task, UserIds};
+use crate::model::{Attempt, AttemptState, Making, Node, Run, RunOrigin, Step, Task, UserIds};
 use crate::resources::{CPU, MEMORY};
 use crate::state::State;
 use crate::template::{Template, Variable};
@@ -191,6 +191,17 @@ impl<'a> Scene<'a> {
         .into();
         if let Some(before) = self.run.follows.and_then(|run| self.state.tables().runs.get(run)) {
             env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
+        }
+        if let Some(&Making { window, recipe, .. }) = self.run.making.as_deref() {
+            let reads = self.state.recipe(window.stage, recipe).reads.iter();
+            let read: Vec<String> = reads.flat_map(|read| self.state.uris_read(window, read)).collect();
+            env.push(("BERTH_WINDOW_START".to_owned(), self.value(&Variable::WindowStart)?));
+            env.push(("BERTH_WINDOW_END".to_owned(), self.value(&Variable::WindowEnd)?));
+            env.push(("BERTH_READS".to_owned(), read.join("\n")));
+            env.push((
+                "BERTH_WRITES".to_owned(),
+                Vec::from_iter(self.state.uris_written(window, recipe)).join("\n"),
+            ));
         }
         if self.spec.uses_run_dir() {
             env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()));

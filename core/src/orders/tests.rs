@@ -285,7 +285,7 @@ fn a_job_elsewhere_is_looked_for_by_the_names_of_the_tasks_own_attempts() {
     let other = names(&mut scenario, 1, EndReason::Succeeded);
     assert!(other.len() == 1 && !second.contains(&other[0]));
     let run = scenario.cluster.state.run(scenario.run).id;
-    let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false };
+    let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false, repair: None };
     assert_eq!(scenario.cluster.ask(Command::RetryRun(retry)), Reply::Done);
     let repeated = names(&mut scenario, 0, EndReason::Succeeded);
     assert!(repeated.len() == 1 && !second.contains(&repeated[0]), "it is a new job: {repeated:?}");

@@ -34,6 +34,8 @@ pub(crate) struct Ceilings {
     pub(crate) upload_bytes_of_tenant: u64,
     /// What people have done, as far as it is remembered: so many deeds of each kind.
     pub(crate) deeds: usize,
+    /// Pages of windows that are kept, of all stages.
+    pub(crate) pages: usize,
 }
 
 /// The most decisions about due instants that are kept for one job. A day has 1,440 minutes.
@@ -56,5 +58,6 @@ impl Ceilings {
         upload_bytes: 256 << 20,
         upload_bytes_of_tenant: 64 << 20,
         deeds: 10_000,
+        pages: 100_000,
     };
 }

@@ -26,6 +26,8 @@ pub struct Header {
     /// True once nobody gets in any more without a certificate or token, whatever the servers' own settings say.
     pub closed: bool,
     pub restore: Option<Restore>,
+    /// The latest instant in the records of windows and arrivals.
+    pub data_time: Timestamp,
 }
 
 canonical!(Header {
@@ -36,6 +38,7 @@ canonical!(Header {
     5: stop_after_s,
     6: hold,
     7: restore,
+    40: data_time since 3,
     50: keep,
     60: user_ids,
     61: closed,
@@ -75,6 +78,8 @@ pub struct Counters {
     pub node: u32,
     pub backfill: u64,
     pub notice: u64,
+    /// The last repair. The first one has the number 1.
+    pub repair: u64,
     /// The place of the next user id in its range.
     pub user: u32,
 }
@@ -92,5 +97,6 @@ canonical!(Counters {
     10: node,
     11: backfill,
     30: notice,
+    40: repair since 3,
     60: user,
 });

@@ -12,7 +12,7 @@ use crate::model::{
     StepState, TaskState,
 };
 use crate::resources::Resources;
-use crate::state::{Details, End, History, Ledger, Tables};
+use crate::state::{Details, End, History, Ledger, Links, Tables};
 use crate::table::HandleSet;
 use crate::time::Timestamp;
 
@@ -73,6 +73,7 @@ pub struct Index {
     pub open_steps: OrdMap<TaskHandle, StepHandle>,
     /// What live attempts use, by tenant.
     pub ledger: Ledger,
+    pub(crate) links: Links,
     /// Live attempts that were told to stop.
     pub stopping: OrdSet<AttemptHandle>,
     /// Live attempts and what they use, by node. The attempts of one node often change together, so they
@@ -99,7 +100,7 @@ pub struct QueueKey {
 
 impl Index {
     pub(super) fn of(tables: &Tables) -> Index {
-        let mut index = Index::default();
+        let mut index = Index { links: Links::of(tables), ..Index::default() };
         for (handle, tenant) in tables.tenants.iter().filter(|(_, tenant)| !tenant.deleted) {
             index.tenants.insert(tenant.name.clone(), *handle);
         }

@@ -5,13 +5,14 @@ use crate::command::Trace;
 use crate::hash;
 use crate::id::{
     AttemptHandle, ClassHandle, JobHandle, JournalId, NodeHandle, NoticeHandle, RequestId, ResourceHandle,
-    RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
+    RunHandle, RunId, SpecHandle, StageHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
 };
 use crate::job_spec::JobSpec;
 use crate::model::{
-    Attempt, Backfill, DeedRecord, DoneTask, Job, Machine, Node, Notice, Outcome, Outputs, Pool, Preemption,
-    Progress, Published, Removed, RequestClass, Reservation, Run, RunSummary, Secret, SpecRecord, Step, Task,
-    Tenant, TenantDay, Timer, Token, Upload, Usage, Volume,
+    Arrival, Attempt, Backfill, Chore, DeedRecord, DoneTask, Inbox, Job, Machine, Made, Node, Notice,
+    Outcome, Outputs, Pool, Preemption, Progress, Published, Rebuild, Recipe, Removed, Repair, RequestClass,
+    Reservation, Run, RunSummary, Secret, SpecRecord, Stage, Stale, Step, Task, Tenant, TenantDay, Timer,
+    Token, Upload, Usage, Volume, Window,
 };
 use crate::reply::Reply;
 use crate::state::header::{Header, STOP_AFTER_S};
@@ -24,6 +25,7 @@ use crate::stored::{Error, Reader, Stored, Writer};
 use crate::table::{ColdTable, HotTable};
 use crate::time::Timestamp;
 use crate::upload::Bytes;
+use crate::window::Offset;
 
 /// Makes the state's tables from one list. Each table has a number that never changes. Its records are hashed
 /// and stored under this number. A snapshot holds the tables in the order of the list.
@@ -52,6 +54,16 @@ macro_rules! tables {
 
             pub fn hash(&self) -> u128 {
                 let sum = 0u128 $(.wrapping_add(self.$name.hash().sum()))+;
+                sum.wrapping_add(hash::of(&self.header))
+            }
+
+            /// Computes what [`Tables::hash`] must be, from all records.
+            pub(crate) fn hash_anew(&self) -> u128 {
+                let sum = 0u128 $(.wrapping_add({
+                    let mut sum = hash::TableHash::new($number);
+                    self.$name.iter().for_each(|(key, record)| sum.put(&key, record));
+                    sum.sum()
+                }))+;
                 sum.wrapping_add(hash::of(&self.header))
             }
 
@@ -171,6 +183,24 @@ tables! {
     110: pools: ColdTable<String, Pool>,
     /// The machines that pools have asked for, by the names of their nodes.
     111: machines: ColdTable<String, Machine>,
+    /// The time zones of stages.
+    120: zones: ColdTable<String, Arc<Vec<Offset>>>,
+    /// Where the connections lead that declared data names.
+    121: stores: ColdTable<(TenantHandle, String), String>,
+    122: stages: ColdTable<StageHandle, Stage>,
+    123: recipes: ColdTable<(StageHandle, u16), Arc<Recipe>>,
+    /// Pages of windows, each ordered by window and then by time.
+    124: made: ColdTable<(StageHandle, u32), Arc<Vec<Made>>>,
+    125: stale: ColdTable<Window, Stale>,
+    126: chores: ColdTable<Chore, ()>,
+    127: repairs: ColdTable<u64, Repair>,
+    128: rebuilds: ColdTable<(Window, u64), Rebuild>,
+    /// Windows that get a run as soon as their job may start one.
+    129: deferred: ColdTable<Window, ()>,
+    130: inboxes: ColdTable<(TenantHandle, JobHandle), Inbox>,
+    131: arrivals: ColdTable<(JobHandle, u64), Arrival>,
+    /// The files that a job has had, as sorted hashes of their URIs and versions.
+    132: listed: ColdTable<JobHandle, Arc<Vec<u64>>>,
 }
 
 /// The reply to a request with a key.

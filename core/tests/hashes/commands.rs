@@ -90,6 +90,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 from: vec!["load".into()],
                 current: true,
                 downstream: false,
+                repair: None,
             }),
         ),
         (

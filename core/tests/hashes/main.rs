@@ -2,6 +2,7 @@
 //! So a hash in the golden list is never another one later. Each example sets every field, so that none is forgotten.
 
 mod commands;
+mod data;
 mod notices;
 mod pools;
 mod shares;
@@ -30,6 +31,7 @@ impl Hashes {
         notices::add(&mut hashes);
         pools::add(&mut hashes);
         shares::add(&mut hashes);
+        data::add(&mut hashes);
         hashes
     }
 

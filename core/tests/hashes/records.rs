@@ -269,6 +269,7 @@ fn a_run() -> Run {
         follows: None,
         alone: false,
         again: false,
+        making: None,
         user: None,
     }
 }
@@ -457,6 +458,7 @@ fn a_header() -> Header {
         node: 10,
         backfill: 11,
         notice: 0,
+        repair: 0,
         user: 0,
     };
     let hold = Some(Hold { until: Timestamp(2), announced: Timestamp(3), begun: Timestamp(1) });
@@ -471,5 +473,6 @@ fn a_header() -> Header {
         keep: None,
         user_ids: None,
         closed: false,
+        data_time: Timestamp(0),
     }
 }

@@ -81,6 +81,8 @@ pub(crate) fn a_job() -> JobSpec {
         after: Some(After { jobs: vec!["import".into()], join: Join::Latest, on: Upon::Succeeded }),
         timeout: None,
         queue_timeout: None,
+        data: None,
+        events: None,
         notify: None,
         deadline: None,
         upload: None,

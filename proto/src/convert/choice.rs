@@ -44,7 +44,7 @@ choice!(JobKind: Job, Service);
 choice!(Join: SameRun, Latest, Window);
 choice!(MachineState: Asked, Starting, Up, Leaving, Off);
 choice!(Missed: Latest, Skip, All);
-choice!(Occasion: Failed, Recovered, Late, NeverStarted, Succeeded);
+choice!(Occasion: Failed, Recovered, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(ParamKind: Text, Integer, Bool, Date);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);

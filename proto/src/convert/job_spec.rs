@@ -3,6 +3,7 @@
 //! that exist when they are used.
 
 mod after;
+mod data;
 mod file;
 mod order;
 mod params;
@@ -87,10 +88,19 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         after: spec.after.map(after::from_proto).transpose().map_err(|error| error.inside("after"))?,
         timeout: spec.timeout_ms.map(|span| span_of(span, 1, "timeout_ms")).transpose()?,
         queue_timeout: spec.queue_timeout_ms.map(|span| span_of(span, 1, "queue_timeout_ms")).transpose()?,
+        data: spec.data.map(data::from_proto).transpose().map_err(|error| error.inside("data"))?,
+        events: spec
+            .events
+            .map(data::events_from_proto)
+            .transpose()
+            .map_err(|error| error.inside("events"))?,
         notify: spec.notify.map(|list| notify::from_proto(list.items, "notify")).transpose()?,
         deadline: spec.deadline.map(deadline_from_proto).transpose()?,
         upload,
     };
+    for (field, mistake) in [("data", spec.data_mistake()), ("events", spec.events_mistake())] {
+        mistake.map_or(Ok(()), |mistake| Err(Error::at(field, Fault::Mistake(mistake))))?;
+    }
     check_size(&spec)?;
     Ok(spec)
 }
@@ -102,6 +112,9 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 /// As [`from_proto`].
 pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     let spec = from_proto(spec)?;
+    if spec.is_lister() {
+        return Err(Error::at("tasks", Fault::Wrong("wait for new files, which only `events.files` can do")));
+    }
     for (place, task) in spec.tasks.iter().enumerate() {
         if let Some(OnDisconnect::StopAfter(span)) = task.on_disconnect {
             within(span.0, STOP_AFTER_MIN.0, SPAN_MS_MAX, "on_disconnect.stop_after_ms")
@@ -127,6 +140,8 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         after: spec.after.as_ref().map(after::to_proto),
         timeout_ms: spec.timeout.map(|span| span.0),
         queue_timeout_ms: spec.queue_timeout.map(|span| span.0),
+        data: spec.data.as_ref().map(data::to_proto),
+        events: spec.events.as_ref().map(data::events_to_proto),
         notify: spec.notify.as_deref().map(|list| v1::NotifyList { items: notify::to_proto(list) }),
         deadline: spec
             .deadline

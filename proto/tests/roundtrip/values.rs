@@ -318,6 +318,8 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
             after: None,
             timeout: None,
             queue_timeout: None,
+            data: None,
+            events: None,
             notify,
             deadline,
         },

@@ -21,6 +21,16 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Runs/Retry", Action::Submit),
     ("berth.v1.Runs/MarkTask", Action::Submit),
     ("berth.v1.Runs/Watch", Action::Read),
+    ("berth.v1.Lineage/ListStages", Action::Read),
+    ("berth.v1.Lineage/Trace", Action::Read),
+    ("berth.v1.Lineage/PlanRepair", Action::Read),
+    ("berth.v1.Lineage/Repair", Action::Submit),
+    ("berth.v1.Lineage/Accept", Action::Submit),
+    ("berth.v1.Lineage/ListRepairs", Action::Read),
+    ("berth.v1.Lineage/GetRepair", Action::Read),
+    ("berth.v1.Lineage/SteerRepair", Action::Submit),
+    ("berth.v1.Events/Emit", Action::Submit),
+    ("berth.v1.Events/List", Action::Read),
     ("berth.v1.Tenants/Apply", Action::Operate),
     ("berth.v1.Tenants/Get", Action::Read),
     ("berth.v1.Tenants/List", Action::Read),
@@ -98,6 +108,9 @@ const PUBLIC: &[&str] = &[
     "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
+/// A method without a caller. Its request has a signature, which the handler checks.
+const SIGNED: &str = "berth.v1.Events/EmitSigned";
+
 /// Who may call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Entry {
@@ -112,7 +125,7 @@ pub(crate) fn entry(path: &str) -> Option<Entry> {
     let name = path.strip_prefix('/')?;
     // Most names differ in length, so this search costs less than hashing the name.
     let action = METHODS.iter().find(|(known, _)| *known == name).map(|(_, action)| Entry::Action(*action));
-    action.or_else(|| PUBLIC.contains(&name).then_some(Entry::Public))
+    action.or_else(|| (name == SIGNED || PUBLIC.contains(&name)).then_some(Entry::Public))
 }
 
 #[cfg(test)]
@@ -132,7 +145,8 @@ mod tests {
             })
         });
         let served: BTreeSet<String> = methods.collect();
-        let known: BTreeSet<String> = METHODS.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let known: BTreeSet<String> =
+            METHODS.iter().map(|(name, _)| *name).chain([SIGNED]).map(str::to_owned).collect();
         assert_eq!(served, known);
     }
 

@@ -7,7 +7,7 @@ use berth_calendar::Plan;
 use berth_core::apply::backfill::INSTANTS_MAX;
 use berth_core::due::Owner;
 use berth_core::id::{JobHandle, RequestId};
-use berth_core::model::{OutcomeKind, RunCause, RunState};
+use berth_core::model::{OutcomeKind, RunCause, RunState, Window};
 use berth_core::reason::EndReason;
 use berth_core::reply::Reply;
 use berth_core::state::OUTCOMES_OF_JOB_MAX;
@@ -88,6 +88,10 @@ fn by_hand(state: &State, job: JobHandle, mode: BackfillMode) -> BTreeSet<Timest
 }
 
 fn wants(state: &State, job: JobHandle, mode: BackfillMode, at: Timestamp) -> bool {
+    let window = state.stage_of(job).map(|stage| Window { stage, number: state.grid(stage).before(at) });
+    if mode != BackfillMode::All && window.is_some_and(|window| state.is_fresh(window)) {
+        return false;
+    }
     let outcome = state.tables().outcomes.get(&(job, at)).map(|outcome| outcome.kind);
     match (mode, outcome) {
         (BackfillMode::All, _) | (_, None | Some(OutcomeKind::Skipped(_))) => true,

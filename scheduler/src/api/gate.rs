@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::command::Command;
+use berth_core::command::{Command, Origin};
 use berth_core::id::RequestId;
 use berth_core::model::Deed;
 use berth_core::reply::Reply;
@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
 
 use super::{failed, unknown};
-use crate::access::{Action, Grant, Resource, Role, Scope, Way, Who, check_role};
+use crate::access::{Action, Caller, Grant, Resource, Role, Scope, Way, Who, authorize, check_role};
 use crate::door::Access;
 use crate::log::{Bounds, Log};
 use crate::publish::View;
@@ -38,6 +38,30 @@ impl<S> Gate<S> {
         let grant = access.authorize(resource(request.get_ref()));
         let grant = grant.map_err(|denied| unknown(ErrorCode::Denied, denied.to_string()))?;
         Ok((Admitted { behind: &self.0, grant, bounds: Bounds::from_now() }, request.into_inner()))
+    }
+
+    /// Admits a request without a caller as a submitter of one tenant, if `is_signed` finds its signature good.
+    pub(super) fn admit_signed(
+        &self,
+        tenant: &str,
+        subject: String,
+        is_signed: impl FnOnce(&S) -> bool,
+    ) -> Option<Admitted<'_, S>> {
+        let caller = Caller {
+            subject,
+            scope: Scope::Tenant(tenant.to_owned()),
+            role: Role::Submitter,
+            certificate: None,
+            stranger: false,
+            origin: Origin::Client,
+            from: String::new(),
+            way: Way::Open,
+            token: None,
+        };
+        let grant = authorize(&caller, Action::Submit, Resource::Tenant(tenant))
+            .ok()
+            .filter(|_| is_signed(&self.0))?;
+        Some(Admitted { behind: &self.0, grant, bounds: Bounds::from_now() })
     }
 }
 

@@ -13,7 +13,7 @@ use berth_proto::v1::{self, ErrorCode};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{Api, backfill, failed, invalid, job_list, key, render, spec_text, unknown};
+use super::{Api, backfill, facts, failed, invalid, job_list, key, render, spec_text, unexpected, unknown};
 use crate::access::{Resource, Scope};
 use crate::{admission, courier};
 
@@ -34,7 +34,14 @@ impl Jobs for Api {
         if spec.is_none() && !request.start {
             return Err(invalid("start", "asks for nothing: neither a spec nor a start"));
         }
+        let facts = match spec.as_ref().filter(|spec| spec.data.is_some()) {
+            Some(spec) => {
+                facts::of(&admitted.read(false).await?.state, admitted.behind.vault.as_deref(), spec)?
+            }
+            None => None,
+        };
         let submit = Submit {
+            facts,
             tenant: request.tenant,
             job: request.job,
             spec: spec.map(Arc::new),
@@ -50,7 +57,7 @@ impl Jobs for Api {
                 run: run.map(|run| run.to_string()).unwrap_or_default(),
                 index,
             })),
-            (_, other) => Err(unknown(ErrorCode::Internal, format!("an answer of another kind: {other:?}"))),
+            (_, other) => Err(unexpected(&other)),
         }
     }
 
@@ -72,6 +79,10 @@ impl Jobs for Api {
             }
         };
         let (mut violations, changes) = admission::violations(&view.state, &spec);
+        let facts = facts::of(&view.state, admitted.behind.vault.as_deref(), &spec)?;
+        if violations.iter().all(|found| found.severity() != v1::Severity::Error) {
+            violations.extend(admission::data::violations(&view.state, &spec, facts));
+        }
         if spec.notify.iter().any(|told| !told.is_empty()) {
             let file = admitted.behind.channels.clone();
             let doubts = spawn_blocking(move || courier::doubts(&spec, file.as_deref())).await;
@@ -160,7 +171,7 @@ impl Jobs for Api {
             (index, Reply::Backfilling { id }) => {
                 Ok(Response::new(v1::BackfillReply { id, instants_ms, index }))
             }
-            (_, other) => Err(unknown(ErrorCode::Internal, format!("an answer of another kind: {other:?}"))),
+            (_, other) => Err(unexpected(&other)),
         }
     }
 

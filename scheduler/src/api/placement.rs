@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::run_list::FoundRun;
 use super::run_named::run_with_prefix;
 use super::runs::steps_named;
-use super::{Api, failed, invalid, render};
+use super::{Api, facts, failed, invalid, render};
 use crate::access::Resource;
 use crate::scaler::Provider;
 
@@ -40,7 +40,8 @@ impl Placement for Api {
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.whole_scope().clone());
         let now = admitted.behind.log.time().time;
         let file = admitted.behind.providers.clone();
-        let reply = self.planning.run(move || match dry_run::of_job(&view.state, spec, now) {
+        let facts = facts::of(&view.state, admitted.behind.vault.as_deref(), &spec)?;
+        let reply = self.planning.run(move || match dry_run::of_job(&view.state, spec, facts, now) {
             Ok((state, run)) => render::plan(&state, &scope, &providers(file.as_deref()), run),
             Err(refusal) => v1::PlanReply { refusal: of_refusal(&refusal).message, ..Default::default() },
         });

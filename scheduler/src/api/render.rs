@@ -2,9 +2,11 @@
 
 mod event;
 mod job;
+mod lineage;
 mod node;
 mod notice;
 mod pool;
+mod repair;
 mod run;
 mod task;
 mod tenant;
@@ -12,9 +14,11 @@ mod why;
 
 pub(super) use event::run_event;
 pub(super) use job::{backfills, job, next_instants, outcomes};
+pub(super) use lineage::{graph, sees_stage, stage};
 pub(super) use node::node;
 pub(super) use notice::notice;
 pub(super) use pool::{machines, pools};
+pub(super) use repair::{planned_repair, repair, repair_in_short};
 pub(super) use run::{found_run, run, run_with_steps, step, summary};
 pub(super) use task::task;
 pub(super) use tenant::{tenant, tenant_usage};

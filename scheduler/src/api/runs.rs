@@ -14,7 +14,7 @@ use super::jobs::NOTE_BYTES_MAX;
 use super::run_list::{self, FoundRun, Place, Wanted};
 use super::run_named::run_with_prefix;
 use super::watch::{self, Selection};
-use super::{Api, Replies, invalid, key, page, render, unknown};
+use super::{Api, Replies, invalid, key, page, reach, render, unknown};
 use crate::access::{Resource, Scope};
 
 #[tonic::async_trait]
@@ -102,8 +102,18 @@ impl Runs for Api {
                 steps_named(&view.state, handle, name)?;
             }
         }
-        let retry =
-            RetryRun { run, from: request.from, current: request.current, downstream: request.downstream };
+        // Older releases know no repairs, and have no runs with windows.
+        let has_window = view.state.run_with_id(run).is_some_and(|run| view.state.run(run).making.is_some());
+        let repair = (request.downstream && has_window)
+            .then(|| reach(admitted.whole_scope(), &view.state))
+            .transpose()?;
+        let retry = RetryRun {
+            run,
+            from: request.from,
+            current: request.current,
+            downstream: request.downstream,
+            repair,
+        };
         let (index, _) = admitted.write(key, Command::RetryRun(retry)).await?;
         Ok(Response::new(v1::RetryRunReply { run: run.to_string(), index }))
     }

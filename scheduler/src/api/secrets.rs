@@ -7,7 +7,7 @@ use berth_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
 use super::job_list::jobs_of;
-use super::{Api, invalid, key, unknown};
+use super::{Api, facts, invalid, key, unknown};
 use crate::access::Resource;
 
 /// The most jobs that are named because they use a secret.
@@ -42,8 +42,9 @@ impl Secrets for Api {
             unknown(ErrorCode::Membership, why)
         })?;
         let sealed = vault.seal(&tenant, &name, &value, &request_key);
+        let store = facts::changed_store(&admitted.read(false).await?.state, vault, &tenant, &name, &sealed);
         let (index, _) =
-            admitted.write(key(&request_key)?, Command::SetSecret { tenant, name, sealed }).await?;
+            admitted.write(key(&request_key)?, Command::SetSecret { tenant, name, sealed, store }).await?;
         Ok(Response::new(v1::SetSecretReply { index }))
     }
 

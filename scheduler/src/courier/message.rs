@@ -29,6 +29,7 @@ impl Message<'_> {
             | News::Recovered { .. }
             | News::Late { .. }
             | News::NeverStarted { .. }
+            | News::Data(_)
             | News::Succeeded { .. } => format!("{}/{}", self.notice.tenant, self.notice.job),
         }
     }
@@ -50,6 +51,7 @@ impl Message<'_> {
             News::NeverStarted { nominal, .. } => {
                 format!("{subject} has not begun for {}", seconds(*nominal))
             }
+            News::Data(news) => format!("{subject} {}", news.what),
             News::Test { by } => format!("{by} tries the channel {subject}: it works"),
         }
     }
@@ -75,6 +77,7 @@ impl Message<'_> {
                         format!("berth job run {subject} --as-of {nominal}"),
                     ]
                 }
+                News::Data(news) => vec![news.command.clone()],
                 _ => vec![format!("berth notify deliveries --channel {}", self.notice.channel)],
             };
         };
@@ -112,6 +115,11 @@ impl Message<'_> {
                 if let Some(reason) = skipped {
                     fact("skipped", why_skipped(*reason).to_owned());
                 }
+            }
+            News::Data(news) => {
+                fact("from", seconds(news.from));
+                fact("until", seconds(news.until));
+                news.outputs.iter().for_each(|output| fact("output", output.clone()));
             }
             News::Test { .. } => fact("cluster", self.cluster.to_string()),
         }

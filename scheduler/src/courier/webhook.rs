@@ -1,16 +1,14 @@
 //! A message as the body and headers of an HTTP request: JSON by CloudEvents 1.0, signed by Standard Webhooks.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use berth_core::model::{Failing, News};
 use berth_core::reason::{EndReason, SkipReason};
 use berth_core::time::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use ring::hmac;
 use serde_json::json;
 
 use super::channels::Secret;
 use super::message::Message;
+use crate::signature::Signed;
 
 /// The type of [`body`].
 pub(super) const EVENT: HeaderValue = HeaderValue::from_static("application/cloudevents+json");
@@ -34,7 +32,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         News::Recovered { failing, .. } => (None, Some(failing), None),
         News::Late { due, .. } => (None, None, Some(*due)),
         News::NeverStarted { due, skipped: reason, .. } => (reason.as_ref().map(skipped), None, Some(*due)),
-        News::Succeeded { .. } | News::Test { .. } => (None, None, None),
+        News::Succeeded { .. } | News::Data(_) | News::Test { .. } => (None, None, None),
     };
     let witness = message.witness.as_ref().map(|witness| {
         json!({
@@ -48,6 +46,12 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         })
     });
     let succeeded = matches!(notice.news, News::Recovered { .. } | News::Succeeded { .. });
+    let windows = match &notice.news {
+        News::Data(news) => Some(
+            json!({ "from": news.from.rfc3339(), "until": news.until.rfc3339(), "outputs": news.outputs }),
+        ),
+        _ => None,
+    };
     let event = json!({
         "specversion": "1.0",
         "id": message.id,
@@ -69,6 +73,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "first_failed_run": failing.map(|failing| failing.first.to_string()),
             "failure": witness.as_ref().filter(|_| !succeeded),
             "result": witness.as_ref().filter(|_| succeeded),
+            "windows": windows,
             "link": message.link(),
             "commands": message.commands(),
         },
@@ -84,20 +89,18 @@ pub(super) fn headers(id: &str, now: Timestamp, body: &[u8], secrets: &[Secret])
     headers.insert(ID, text(id.to_owned()));
     headers.insert(TIMESTAMP, text(seconds.to_string()));
     if !secrets.is_empty() {
-        let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
-        let signatures: Vec<String> = secrets.iter().map(|secret| signature(secret, &signed)).collect();
+        let signed = Signed { id, seconds, body };
+        let signatures: Vec<String> = secrets.iter().map(|secret| signed.signature(&secret.0)).collect();
         headers.insert(SIGNATURE, text(signatures.join(" ")));
     }
     headers
 }
 
-fn signature(secret: &Secret, signed: &[u8]) -> String {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
-    format!("v1,{}", STANDARD.encode(hmac::sign(&key, signed)))
-}
-
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     /// The example in the documentation of Standard Webhooks' libraries.

@@ -9,7 +9,9 @@ use berth_proto::agent::agents_server::AgentsServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::entry_server::EntryServer;
+use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::jobs_server::JobsServer;
+use berth_proto::v1::lineage_server::LineageServer;
 use berth_proto::v1::logs_server::LogsServer;
 use berth_proto::v1::nodes_server::NodesServer;
 use berth_proto::v1::notices_server::NoticesServer;
@@ -66,6 +68,8 @@ pub(super) fn routes(
         .add_service(reflection)
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
+        .add_service(LineageServer::from_arc(Arc::clone(&api)))
+        .add_service(EventsServer::from_arc(Arc::clone(&api)))
         .add_service(TenantsServer::from_arc(Arc::clone(&api)))
         .add_service(TokensServer::from_arc(Arc::clone(&api)))
         .add_service(AuditServer::from_arc(Arc::clone(&api)))

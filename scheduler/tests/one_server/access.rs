@@ -150,6 +150,17 @@ fn of_nothing() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Runs/Retry", Some(Invalid)),
         ("berth.v1.Runs/MarkTask", Some(Invalid)),
         ("berth.v1.Runs/Watch", None),
+        ("berth.v1.Lineage/ListStages", None),
+        ("berth.v1.Lineage/Trace", Some(ErrorCode::UnknownJob)),
+        ("berth.v1.Lineage/PlanRepair", Some(ErrorCode::UnknownJob)),
+        ("berth.v1.Lineage/Repair", Some(Invalid)),
+        ("berth.v1.Lineage/Accept", Some(ErrorCode::UnknownJob)),
+        ("berth.v1.Lineage/ListRepairs", None),
+        ("berth.v1.Lineage/GetRepair", Some(ErrorCode::UnknownRun)),
+        ("berth.v1.Lineage/SteerRepair", Some(Invalid)),
+        ("berth.v1.Events/Emit", Some(Invalid)),
+        ("berth.v1.Events/EmitSigned", Some(ErrorCode::Denied)),
+        ("berth.v1.Events/List", Some(Invalid)),
         ("berth.v1.Tenants/Apply", Some(Invalid)),
         ("berth.v1.Tenants/Get", Some(UnknownTenant)),
         ("berth.v1.Tenants/List", None),
@@ -252,7 +263,8 @@ async fn every_method_reaches_its_handler_for_those_whose_role_allows_its_action
             ("server", &[Action::Join]),
         ] {
             let answer = cluster.call(Saying { role, scope: None }, method).await;
-            if !allowed.contains(&actions[method]) {
+            // A webhook has no action, and no role helps it.
+            if actions.get(method).is_some_and(|action| !allowed.contains(action)) {
                 assert_eq!(failure(answer), denied(), "{method} for a {role}");
                 continue;
             }

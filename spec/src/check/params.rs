@@ -1,5 +1,6 @@
 //! Tasks use only parameters that there are, and defaults are values of their parameter.
 
+use berth_core::job_spec::EVENTS_PARAM;
 use berth_core::template::{Template, Variable};
 
 use crate::code::Code;
@@ -43,7 +44,8 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             reader.note(default.mistake(Code::IllegalValue, message));
         }
     }
-    let names: Vec<&str> = params.iter().map(|(name, _)| name.as_str()).collect();
+    let of_events = (!matches!(job.events, Slot::Absent)).then_some(EVENTS_PARAM);
+    let names: Vec<&str> = params.iter().map(|(name, _)| name.as_str()).chain(of_events).collect();
     let Some(tasks) = job.tasks.value() else { return };
     for task in &tasks.tasks {
         for (template, span, path) in task.value.templates() {

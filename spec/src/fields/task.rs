@@ -8,6 +8,7 @@ use crate::shape::amount::{Amount, Cpu, Memory};
 use crate::shape::cause::Causes;
 use crate::shape::constraint::ConstraintText;
 use crate::shape::count::CountShape;
+use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::{DurationIn, WithoutContact};
 use crate::shape::env::Env;
 use crate::shape::file::FileMap;
@@ -99,6 +100,10 @@ object! {
         /// What it may do beyond the usual. Only nodes whose policy allows that take it.
         optional rights: RightsFields = "{}", aka "security", aka "securitycontext", aka "privileges",
             aka "capabilities", aka "privileged", aka "user";
+        /// What it reads. These are `inputs` of the job, and only this task waits for those that no job produces.
+        optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
+        /// What it writes. These are `outputs` of the job. A copy needs neither if `from` and `to` have a window.
+        optional outputs: OneOrMore<OutputShape>, aka "writes", aka "outlets";
         /// What must be true before it starts, in the form of `wait`. A task of its own waits for it: `NAME-ready`.
         optional preconditions: WaitShape, aka "precondition", aka "pre", aka "requires_files";
         /// What must be true when it has ended, or it counts as failed for all that come after it. A task of its own looks:

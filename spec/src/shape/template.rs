@@ -106,6 +106,9 @@ fn undefined(name: &str, span: Span) -> Diagnostic {
         .why(format!("defined are {}, and `tasks.NAME.outputs.KEY` of an earlier task", list(known.clone())));
     if !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
         found = found.help(format!("if a shell is to replace it, write `$${{{name}}}`"));
+    } else if name == "window" || name.starts_with("window:") {
+        found =
+            found.help("write a format with `%Y`, `%m`, `%d`, `%H` or `%M`, such as `${window:%Y/%m/%d}`");
     } else if name.starts_with("tasks.") {
         found = found.help(
             "write `tasks.NAME.outputs.KEY`, for one of its values `tasks.NAME.outputs.KEY[0]` or `[index]`",

@@ -9,6 +9,7 @@ use crate::object::Object;
 use crate::quote::quote;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
+use crate::shape::data::with_window;
 use crate::shape::template::TemplateText;
 use crate::shape::text::FreeText;
 use crate::tree::Node;
@@ -19,7 +20,7 @@ pub(crate) struct Place(pub(crate) Template);
 
 impl Shape for Place {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let place = TemplateText::read(node, reader)?.0;
+        let place = with_window(node, reader)?;
         let mistake = match reader.field() {
             "to" => Transfer::destination_mistake(&place),
             _ => Transfer::place_mistake(&place),

@@ -9,6 +9,7 @@ use crate::fields::{ConditionFields, WaitFields};
 use crate::quote::quote;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
+use crate::shape::data::with_window;
 use crate::shape::duration::DurationIn;
 use crate::shape::template::TemplateText;
 use crate::tree::{self, Node};
@@ -20,7 +21,7 @@ pub(crate) struct ConditionShape(pub(crate) Condition);
 impl Shape for ConditionShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if !matches!(node.value, tree::Value::Map(_)) {
-            let subject = TemplateText::read(node, reader)?.0;
+            let subject = with_window(node, reader)?;
             return checked(node, reader, (ConditionKind::Exists, subject), Vec::new());
         }
         let fields = ConditionFields::read(node, reader)?;
@@ -50,7 +51,11 @@ impl Shape for ConditionShape {
             ("status", fields.status.value().map(|status| status.0.to_string())),
         ];
         let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        checked(node, reader, (kind, subject.value()?.0.clone()), settings.collect())
+        let mut subject = subject.value()?.0.clone();
+        if let ConditionKind::Exists | ConditionKind::Absent = kind {
+            subject = with_window(node.get(kind.word())?, reader)?;
+        }
+        checked(node, reader, (kind, subject), settings.collect())
     }
 
     fn schema() -> Value {
@@ -97,8 +102,7 @@ impl Shape for WaitShape {
             }
             _ => vec![ConditionShape::read(node, reader)?.0],
         };
-        let (runs_anyway, skips) = (false, false);
-        Some(WaitShape(Wait { conditions, every: EVERY, timeout: None, runs_anyway, skips }))
+        Some(WaitShape(Wait::until(conditions)))
     }
 
     fn schema() -> Value {
@@ -106,9 +110,6 @@ impl Shape for WaitShape {
         json!({ "oneOf": [TemplateText::schema(), ConditionFields::schema(), WaitFields::schema(), list] })
     }
 }
-
-/// The usual time between two looks; the same as in the table of fields.
-const EVERY: Millis = Millis(30_000);
 
 fn wait(fields: &WaitFields) -> Option<Wait> {
     let DurationIn(every) = fields.every.value()?;

@@ -3,6 +3,7 @@
 use std::convert::identity;
 
 use berth_core::job_spec::{Dst, Join, Missed, Network, Occasion, Overlap, ParamKind, Trigger, Upon};
+use berth_core::window::Size;
 use serde_json::{Value, json};
 
 use crate::quote::{list, quote};
@@ -38,6 +39,9 @@ word!(
     [ParamKind::Text, ParamKind::Integer, ParamKind::Bool, ParamKind::Date],
     ParamKind::word
 );
+
+word!(SizeWord(Size), Size::ALL, Size::word);
+word!(StaleWord(&'static str), ["mark", "rebuild"], identity);
 
 word!(DialectWord(&'static str), ["unix", "quartz"], identity);
 word!(DstWord(Dst), [Dst::Vixie, Dst::Literal], Dst::word);

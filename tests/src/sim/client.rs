@@ -171,7 +171,7 @@ impl Client {
                 let from = self.random.pick(&[None, None, Some(workload::FIRST_TASK)]);
                 let from = from.into_iter().map(str::to_owned).collect();
                 let downstream = self.random.chance(500);
-                Command::RetryRun(RetryRun { run, from, current: false, downstream })
+                Command::RetryRun(RetryRun { run, from, current: false, downstream, repair: None })
             }
             80 if !self.runs.is_empty() => {
                 let (run, task) = (self.recent_run(20), workload::FIRST_TASK.to_owned());

@@ -49,9 +49,13 @@ impl Fires {
             RunCause::Schedule { .. } if !self.runs.insert((run.job, run.nominal)) => {
                 Err(format!("{:?} runs twice for {:?}", run.job, run.nominal))
             }
-            RunCause::Schedule { .. } | RunCause::Manual(_) | RunCause::After | RunCause::Backfill { .. } => {
-                Ok(())
-            }
+            RunCause::Schedule { .. }
+            | RunCause::Manual(_)
+            | RunCause::After
+            | RunCause::Backfill { .. }
+            | RunCause::Inputs { .. }
+            | RunCause::Repair { .. }
+            | RunCause::Arrivals { .. } => Ok(()),
         }
     }
 

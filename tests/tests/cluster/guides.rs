@@ -38,6 +38,16 @@ fn a_fan_out_goes_as_it_is_written() {
 }
 
 #[test]
+fn a_bad_hour_is_repaired_as_it_is_written() {
+    beside_dev("guides/repair.md");
+}
+
+#[test]
+fn files_and_events_start_a_job_as_it_is_written() {
+    beside_dev("guides/events.md");
+}
+
+#[test]
 fn tenants_share_a_cluster_as_it_is_written() {
     beside_dev("guides/tenants.md");
 }
@@ -65,7 +75,7 @@ fn beside_dev(guide: &str) {
         let (place, mut command) = dev_of_nobody(cluster, "reader")?;
         let mut shell = prepare(&place)?;
         command
-            .args(["--listen", "127.0.0.1:0", "--socket"])
+            .args(["--listen", "127.0.0.1:0", "--writable", "lake", "--socket"])
             .arg(place.join("dev.sock"))
             .stdout(Stdio::null());
         let mut dev = Daemon::start("berth dev", &mut command, &cluster.path().join("dev.log"))?;

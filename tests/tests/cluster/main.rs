@@ -40,6 +40,7 @@ mod elsewhere;
 mod shell;
 mod guides;
 mod joining;
+mod lineage;
 mod machines;
 mod restore;
 mod kept_releases;

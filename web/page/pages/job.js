@@ -4,11 +4,13 @@ import { useLive, useOnce } from "../live/hooks.js";
 import { Card, Choice, Heading, Loaded, Time } from "../parts/basics.js";
 import { Calendar, useHistory } from "../parts/calendar.js";
 import { Graph } from "../parts/graph.js";
+import { LineageLink } from "../parts/lineage.js";
 import { RUN_COLUMNS, StateFilter } from "../parts/runs.js";
 import { PagedTable, Table } from "../parts/table.js";
 import { html } from "../ui.js";
 import { day, instant } from "../words.js";
 import { Backfill, BackfillNote, Pause, Start } from "./job/actions.js";
+import { Events, hasEvents } from "./job/events.js";
 import { Versions } from "./job/versions.js";
 
 const COLUMNS = RUN_COLUMNS.map((column) =>
@@ -38,6 +40,7 @@ function Details({ job, parts, query }) {
       : html`<${Versions} job=${job} spec=${spec} runs=${history.data?.items ?? []} against=${query.against} />`;
   return html`
     <${Heading} title=${job.name} above=${above} state=${job.enabled ? pause && "paused" : "stopped"}>
+      <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
       ${schedule && html`<${Backfill} job=${job} /><${Pause} job=${job} />`}
       ${withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
@@ -58,6 +61,7 @@ function Details({ job, parts, query }) {
           empty=${schedule ? "No fire is planned." : "This job has no schedule."} />
       <//>
     </div>
+    ${hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
     <${Card}>
       <div class="toolbar">${tabs}${!query.tab && html`<div class="tools"><${RunFilter} query=${query} /></div>`}</div>
       ${

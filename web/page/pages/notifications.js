@@ -17,7 +17,7 @@ const again = ({ id, state }) =>
 const COLUMNS = [
   { name: "Made", width: "6.5rem", cell: (notice) => html`<${Time} ms=${notice.made_ms} />` },
   { name: "About", cell: about },
-  { name: "Occasion", width: "8rem", cell: (notice) => notice.on.replace("_", " ") },
+  { name: "Occasion", width: "8.5rem", cell: (notice) => notice.on.replaceAll("_", " ") },
   { name: "Channel", width: "8rem", cell: (notice) => notice.channel },
   { name: "State", width: "8rem", cell: (notice) => html`<${State} of=${notice.state} />` },
   { name: "Tries", width: "4.5rem", cell: (notice) => notice.tries },

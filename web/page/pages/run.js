@@ -3,10 +3,11 @@ import { useLive, useOnce } from "../live/hooks.js";
 import { Action } from "../parts/action.js";
 import { Card, Choice, Empty, Facts, Heading, Loaded } from "../parts/basics.js";
 import { Graph } from "../parts/graph.js";
+import { LineageLink } from "../parts/lineage.js";
 import { JobName, RunId, TaskCounts, Took } from "../parts/runs.js";
 import { Timeline } from "../parts/timeline.js";
 import { html } from "../ui.js";
-import { counted, instant, runState, shortId } from "../words.js";
+import { counted, instant, runCause, runState, shortId } from "../words.js";
 import { Cause, NotStarted, Waits } from "./run/notes.js";
 import { Task } from "./run/task.js";
 import { Why } from "./run/why.js";
@@ -21,6 +22,7 @@ export function Run({ parts, query }) {
   const above = html`<a href="/runs">Runs</a> / <${JobName} tenant=${run.tenant} job=${run.job} />`;
   return html`
     <${Heading} title="${run.job} ${shortId(run.id)}" above=${above} state=${runState(run)}>
+      <${LineageLink} tenant=${run.tenant} job=${run.job} version=${run.version} subject=${run.id} />
       <${Actions} run=${run} />
     <//>
     <${Facts} of=${facts(run)} />
@@ -35,7 +37,7 @@ const facts = (run) => ({
   Created: instant(run.created_ms),
   Took: html`<${Took} run=${run} />${run.retries && " since it was repeated"}`,
   Tasks: html`<${TaskCounts} run=${run} />`,
-  Trigger: run.cause,
+  Trigger: runCause(run),
   "Scheduled for": run.nominal_ms !== run.created_ms && instant(run.nominal_ms),
   Version: run.newer_version ? `${run.version} (the job has ${run.newer_version})` : run.version,
   Follows: run.follows && html`<${RunId} id=${run.follows} />`,

@@ -7,7 +7,7 @@ import { amount, instant, relative, sentence, span, tone } from "../words.js";
 
 export const percent = (part, whole) => `${Math.max(0, Math.min(100, (100 * part) / whole || 0))}%`;
 
-export const State = ({ of }) => html`<span class="state ${tone(of)}">${of.replaceAll("_", " ")}</span>`;
+export const State = ({ of, kind = tone(of) }) => html`<span class="state ${kind}">${of.replaceAll("_", " ")}</span>`;
 
 export function Time({ ms }) {
   const now = useNow();

@@ -2,7 +2,7 @@
 
 import { jobLink, runLink } from "../address.js";
 import { html } from "../ui.js";
-import { instant, number, runState, shortId, tone } from "../words.js";
+import { instant, number, runCause, runState, shortId, tone } from "../words.js";
 import { Choice, Lasted, State, Time, percent } from "./basics.js";
 
 export const JobName = ({ tenant, job, href = jobLink(tenant, job) }) =>
@@ -43,7 +43,7 @@ export const RUN_COLUMNS = [
   { name: "Job", width: "24%", cell: (run) => html`<${JobName} tenant=${run.tenant} job=${run.job} />` },
   { name: "State", width: "9rem", cell: (run) => html`<${State} of=${runState(run)} />` },
   { name: "Tasks", cell: (run) => html`<${TaskCounts} run=${run} />` },
-  { name: "Trigger", cell: (run) => run.cause },
+  { name: "Trigger", cell: runCause },
   { name: "Scheduled for", width: "12rem", cell: (run) => instant(run.nominal_ms) },
   { name: "Created", cell: (run) => html`<${Time} ms=${run.created_ms} />` },
   { name: "Took", cell: (run) => html`<${Took} run=${run} />` },

@@ -7,13 +7,47 @@ use crate::live::TOPICS_MAX;
 use crate::response::{JSON, JSON_LINES};
 
 pub(super) fn paths() -> Value {
-    json!({ "/v1/live": { "post": live() }, "/v1/session": session() })
+    json!({
+        "/v1/hooks/{tenant}/{name}": { "post": hook() },
+        "/v1/live": { "post": live() },
+        "/v1/session": session(),
+    })
 }
 
 pub(super) fn session_scheme() -> Value {
     let description =
         "The `csrf_token` of POST /v1/session. It counts only together with the cookie of the same reply.";
     json!({ "type": "apiKey", "in": "header", "name": CSRF_HEADER, "description": description })
+}
+
+fn hook() -> Value {
+    let text = json!({ "type": "string" });
+    let parameters = [
+        ("tenant", "path", "The tenant of the jobs."),
+        ("name", "path", "The name of the event, as in `events.names` of a spec."),
+        ("webhook-id", "header", "A job takes one event with this name and id."),
+        ("webhook-timestamp", "header", "Seconds since 1970, at most five minutes from the server's time."),
+        ("webhook-signature", "header", "`v1,` and the HMAC-SHA256 of `ID.TIMESTAMP.BODY` in base64."),
+    ];
+    let parameters = parameters.map(|(name, place, description)| {
+        json!({ "name": name, "in": place, "required": true, "description": description, "schema": text })
+    });
+    let jobs = json!({ "type": "array", "items": text });
+    let reply = json!({ "id": text, "jobs": jobs, "repeated": jobs, "index": { "type": "integer" } });
+    json!({
+        "operationId": "Events_EmitSigned",
+        "tags": ["Events"],
+        "description": "Gives an event to each job of a tenant that waits for its name. It needs no token, but a \
+                        signature by the tenant's secret `events/NAME`, by the rules of Standard Webhooks. \
+                        `jobs` have taken the event now, and `repeated` had it already.",
+        "security": [],
+        "parameters": parameters,
+        "requestBody": {
+            "description": "The line that the run gets: at most 4,096 bytes of UTF-8.",
+            "content": { "*/*": { "schema": text } },
+        },
+        "responses": responses(JSON, &json!({ "type": "object", "properties": reply })),
+    })
 }
 
 fn live() -> Value {

@@ -12,7 +12,10 @@ const require = createRequire(import.meta.url);
 const { chromium } = require("playwright-core");
 const axe = require("axe-core");
 
-export const SECTIONS = ["", "jobs", "runs", "search", "nodes", "tenants", "notifications", "audit", "servers"];
+export const SECTIONS = [
+  ...["", "jobs", "runs", "lineage", "search"],
+  ...["nodes", "tenants", "notifications", "audit", "servers"],
+];
 
 /** Call this within `describe`. A test fails if a page has thrown an error or has broken the content security policy. */
 export function setUp(prepare) {

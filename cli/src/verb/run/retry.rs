@@ -23,7 +23,7 @@ pub(crate) struct Retry {
     /// Go on with the newest version of the job instead of the run's own
     #[arg(long)]
     current: bool,
-    /// When it has succeeded, repeat the runs of other jobs that follow it, too
+    /// When it has succeeded, repeat the runs of other jobs that follow it, and repair what was made from its window
     #[arg(long)]
     downstream: bool,
     /// Follow the runs to their end; exits 20 when one does not succeed

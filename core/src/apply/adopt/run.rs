@@ -69,7 +69,7 @@ impl Change<'_> {
             }
         }
         let run = self.state.run_with_id(id)?;
-        if !matches!(cause, RunCause::Manual(_)) {
+        if matches!(cause, RunCause::Schedule { .. } | RunCause::After | RunCause::Backfill { .. }) {
             self.keep_outcome(job, nominal, Outcome::new(OutcomeKind::Run(id)));
         }
         if let RunCause::Backfill { id } = cause {
@@ -104,7 +104,7 @@ impl Change<'_> {
                 *name == trace.labels.task || self.waiting_trace(task_key(trace, name, None)).is_some()
             };
             let from = names.filter(has_trace).collect();
-            let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false });
+            let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false, repair: None });
         }
         self.budget = budget;
         self.state.tables.runs.update(step.run, |run| {

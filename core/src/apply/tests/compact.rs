@@ -17,7 +17,7 @@ impl Cluster {
     fn retry_from(&mut self, run: RunHandle, from: &[&str]) {
         let from = from.iter().map(|name| (*name).to_owned()).collect();
         let run = self.state.run(run).id;
-        let retry = RetryRun { run, from, current: false, downstream: false };
+        let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
         assert_eq!(self.ask(Command::RetryRun(retry)), Reply::Done);
     }
 

@@ -60,7 +60,11 @@ impl Watched {
             News::Late { nominal, .. } | News::NeverStarted { nominal, .. } => {
                 (news.occasion().unwrap(), nominal.since(FIRST).0 / MINUTE.0)
             }
-            News::Failed { .. } | News::Recovered { .. } | News::Succeeded { .. } | News::Test { .. } => {
+            News::Failed { .. }
+            | News::Recovered { .. }
+            | News::Succeeded { .. }
+            | News::Data(_)
+            | News::Test { .. } => {
                 panic!("{news:?}")
             }
         };

@@ -62,7 +62,7 @@ impl Jobs {
     fn retry(&mut self, run: RunHandle, from: &[&str], downstream: bool) {
         let (run, current) = (self.cluster.state.run(run).id, false);
         let from = from.iter().map(|task| (*task).to_owned()).collect();
-        let retry = Command::RetryRun(RetryRun { run, from, current, downstream });
+        let retry = Command::RetryRun(RetryRun { run, from, current, downstream, repair: None });
         assert_eq!(self.cluster.ask(retry), Reply::Done);
     }
 
@@ -235,7 +235,13 @@ fn a_repetition_downstream_repeats_the_runs_that_stand_on_the_old_data() {
     let parent = state.job_named(state.tenant_named("default").unwrap(), "a").unwrap();
     let first = run_of(&jobs, parent);
     let (id, from) = (jobs.cluster.state.run(first).id, vec!["t".to_owned()]);
-    jobs.cluster.ask(Command::RetryRun(RetryRun { run: id, from, current: false, downstream: true }));
+    jobs.cluster.ask(Command::RetryRun(RetryRun {
+        run: id,
+        from,
+        current: false,
+        downstream: true,
+        repair: None,
+    }));
     for run in [first, run, last] {
         assert_eq!(jobs.cluster.end_of(run), None);
         jobs.end(run, OK);

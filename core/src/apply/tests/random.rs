@@ -175,7 +175,13 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
             let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
             let from = from.iter().map(|task| ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned());
-            Command::RetryRun(RetryRun { run, from: from.collect(), current: *current, downstream: *current })
+            Command::RetryRun(RetryRun {
+                run,
+                from: from.collect(),
+                current: *current,
+                downstream: *current,
+                repair: None,
+            })
         }
         Step::Mark { run, task, succeeded } => {
             let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();

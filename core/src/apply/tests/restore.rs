@@ -1,6 +1,6 @@
 //! A cluster that is restored from a backup takes over what its nodes have done since.
 
-mod former;
+pub(super) mod former;
 
 use std::collections::BTreeMap;
 
@@ -182,6 +182,7 @@ fn a_run_that_was_retried_after_the_backup_has_its_later_end() {
             from: Vec::new(),
             current: false,
             downstream: false,
+            repair: None,
         }));
         former.finish(run, (0, 0), 1, OK);
         assert_eq!(former.restore(&[0, 1]).resumed().end_of(run), Some(OK));
@@ -211,7 +212,13 @@ fn a_cancel_a_retry_and_a_mark_from_after_the_backup_count() {
                     succeeded: true,
                     note: String::new(),
                 }),
-                _ => Command::RetryRun(RetryRun { run, from: Vec::new(), current: false, downstream: false }),
+                _ => Command::RetryRun(RetryRun {
+                    run,
+                    from: Vec::new(),
+                    current: false,
+                    downstream: false,
+                    repair: None,
+                }),
             });
             former.start(handle, (u16::from(case == "mark"), 0), 1);
         }

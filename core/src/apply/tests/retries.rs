@@ -17,6 +17,7 @@ impl Cluster {
             from,
             current: false,
             downstream: false,
+            repair: None,
         }))
     }
 
@@ -207,7 +208,13 @@ fn a_run_that_is_not_over_or_forgotten_is_not_retried_and_a_repeated_request_ret
     assert_eq!(cluster.retry(run, &[]), Reply::Refused(Refusal::RunNotOver(id)));
     cluster.do_task((run, 0, 0), node, FAILED);
     assert!(matches!(cluster.retry(run, &["x"]), Reply::Refused(Refusal::Invalid(_))));
-    let retry = Command::RetryRun(RetryRun { run: id, from: vec![], current: false, downstream: false });
+    let retry = Command::RetryRun(RetryRun {
+        run: id,
+        from: vec![],
+        current: false,
+        downstream: false,
+        repair: None,
+    });
     for _ in 0..2 {
         assert_eq!(cluster.apply(Some(RequestId(9)), retry.clone()).reply, Reply::Done);
     }
@@ -231,6 +238,7 @@ fn a_retry_goes_on_with_the_newest_spec_only_if_its_tasks_are_the_same() {
         from: vec![],
         current: true,
         downstream: false,
+        repair: None,
     });
     let mut spec = a_chain();
     spec.tasks[2].after = vec![0];

@@ -32,7 +32,9 @@ impl Cluster {
             News::Failed { failing, .. } => (Occasion::Failed, failing.runs),
             News::Recovered { failing, .. } => (Occasion::Recovered, failing.runs),
             News::Succeeded { .. } => (Occasion::Succeeded, 0),
-            News::Late { .. } | News::NeverStarted { .. } | News::Test { .. } => panic!("{news:?}"),
+            News::Late { .. } | News::NeverStarted { .. } | News::Data(_) | News::Test { .. } => {
+                panic!("{news:?}")
+            }
         };
         notices.map(|(_, notice)| told(&notice.news)).collect()
     }
@@ -205,7 +207,13 @@ fn a_job_does_not_work_again_when_only_an_old_run_of_it_was_repaired() {
     cluster.pass(HOUR);
     assert_eq!(cluster.run_to(spec.clone(), node, EndReason::FailedExit(1)), 1);
     let run = cluster.state.run(old).id;
-    cluster.ask(Command::RetryRun(RetryRun { run, from: vec![], current: false, downstream: false }));
+    cluster.ask(Command::RetryRun(RetryRun {
+        run,
+        from: vec![],
+        current: false,
+        downstream: false,
+        repair: None,
+    }));
     let attempt = cluster.place(cluster.task(old, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.told(), [(Occasion::Failed, 1)]);

@@ -49,7 +49,13 @@ fn a_handler_runs_after_a_failure_and_is_skipped_after_a_success() {
     assert_eq!(cluster.end_of(run), Some(BAD));
 
     let id = cluster.state.run(run).id;
-    cluster.ask(Command::RetryRun(RetryRun { run: id, from: vec![], current: false, downstream: false }));
+    cluster.ask(Command::RetryRun(RetryRun {
+        run: id,
+        from: vec![],
+        current: false,
+        downstream: false,
+        repair: None,
+    }));
     assert_eq!(states(&cluster, run), [Open, Waiting, Waiting, Waiting]);
     end(&mut cluster, run, 0, node, OK);
     end(&mut cluster, run, 1, node, OK);
@@ -175,7 +181,13 @@ fn what_waited_for_a_task_goes_on_when_a_person_says_that_it_succeeded() {
     // Nothing goes on after a failure. A retry repeats the task and all that comes after it.
     assert_eq!(cluster.ask(mark("b", false)), Reply::Done);
     assert!(matches!(cluster.end_of(run), Some(EndReason::PostconditionFailed(_))));
-    cluster.ask(Command::RetryRun(RetryRun { run: id, from: vec![], current: false, downstream: false }));
+    cluster.ask(Command::RetryRun(RetryRun {
+        run: id,
+        from: vec![],
+        current: false,
+        downstream: false,
+        repair: None,
+    }));
     assert_eq!(states(&cluster, run), [Succeeded, Open, Waiting]);
 }
 

@@ -4,6 +4,7 @@ use super::Scene;
 use crate::job_spec::Count;
 use crate::orders::{Error, SECRET_MARK, TEXT_BYTES_MAX};
 use crate::template::{Element, Variable};
+use crate::window::Grid;
 
 impl Scene<'_> {
     pub(super) fn value(&self, variable: &Variable) -> Result<String, Error> {
@@ -17,6 +18,9 @@ impl Scene<'_> {
                 let schedule = self.state.spec(self.run.spec).schedule.as_ref();
                 (self.day_in)(schedule.map_or("", |schedule| &schedule.when.timezone), self.run.nominal)
             }
+            Variable::WindowStart => self.of_window(|grid, number| grid.start(number).rfc3339())?,
+            Variable::WindowEnd => self.of_window(|grid, number| grid.start(number + 1).rfc3339())?,
+            Variable::Window(format) => self.of_window(|grid, number| grid.render(format, number))?,
             Variable::TaskName => self.spec.name.clone(),
             Variable::TaskIndex => self.task.index.to_string(),
             Variable::TaskCount => self.step.size.to_string(),
@@ -27,6 +31,11 @@ impl Scene<'_> {
             Variable::Secret(name) => format!("{SECRET_MARK}{name}{SECRET_MARK}"),
             Variable::Output { task, key, element } => self.output(task, key, *element)?,
         })
+    }
+
+    fn of_window(&self, text: impl FnOnce(Grid<'_>, u32) -> String) -> Result<String, Error> {
+        let window = self.run.making.as_ref().ok_or(Error::NoWindow)?.window;
+        Ok(text(self.state.grid(window.stage), window.number))
     }
 
     /// Which of the values of `count` is for this task.

@@ -167,7 +167,7 @@ fn a_dry_run_preempts_and_places_what_the_real_run_does() {
     let mut led = Led::with(&["4", "2"], &["a guarantee=3", "b guarantee=3"]);
     led.hold("b", tasks(5, "1"));
     let job = led.job("a", tasks(4, "1"));
-    let (planned, _) = dry_run::of_job(led.state(), job.clone(), led.cluster.now).unwrap();
+    let (planned, _) = dry_run::of_job(led.state(), job.clone(), None, led.cluster.now).unwrap();
     led.run(job);
     assert_eq!(led.settle().len(), 2);
     assert_eq!(planned.index().on_node, led.state().index().on_node);

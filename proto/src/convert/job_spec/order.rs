@@ -33,6 +33,9 @@ fn outputs_of(task: &TaskSpec) -> impl Iterator<Item = &str> {
         | Variable::RunDir
         | Variable::RunNominal
         | Variable::RunDate
+        | Variable::WindowStart
+        | Variable::WindowEnd
+        | Variable::Window(_)
         | Variable::TaskName
         | Variable::TaskIndex
         | Variable::TaskCount

@@ -66,7 +66,10 @@ fn wait_from_proto(wait: v1::WaitProgram) -> Result<Wait, Error> {
         return Err(Error::at("conditions", Fault::Missing));
     }
     let conditions = each(wait.conditions, "conditions", |condition| {
-        let kind = ConditionKind::ALL.into_iter().find(|kind| kind.word() == condition.kind);
+        let kind = ConditionKind::ALL
+            .into_iter()
+            .chain([ConditionKind::New])
+            .find(|kind| kind.word() == condition.kind);
         let kind = kind.ok_or_else(|| Error::at("kind", Fault::Wrong("is no kind of a condition")))?;
         let subject = template(&condition.subject, "subject")?;
         if let Some(mistake) = kind.mistake(&subject) {

@@ -1,7 +1,7 @@
 use berth_calendar::Plan;
 use berth_core::due::Owner;
 use berth_core::id::{JobHandle, RunId};
-use berth_core::job_spec::{After, JobSpec};
+use berth_core::job_spec::After;
 use berth_core::model::{OutcomeKind, RunState};
 use berth_core::state::State;
 use berth_core::time::Timestamp;
@@ -30,7 +30,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         kind: spec.kind.to_proto(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(job_spec::schedule_to_proto),
-        schedule_text: starts(spec),
+        schedule_text: starts(state, handle),
         next_fire_ms: job.next_fire().map(|next| next.0),
         updated_ms: job.updated.0,
         tasks: u32::try_from(spec.tasks.len()).unwrap_or(u32::MAX),
@@ -128,7 +128,13 @@ fn state_of(state: &State, id: RunId) -> String {
 }
 
 /// What starts the job by itself, for people; empty if nothing does.
-fn starts(spec: &JobSpec) -> String {
+fn starts(state: &State, job: JobHandle) -> String {
+    let spec = state.spec(state.job(job).spec);
+    let mut reads = state.stage_of(job).into_iter().flat_map(|stage| &state.present_recipe(stage).reads);
+    let is_linked = reads.any(|read| !read.optional && !read.producers.is_empty());
     let schedule = spec.schedule.as_ref().map(|schedule| schedule.when.to_string());
-    schedule.into_iter().chain(spec.after.as_ref().map(After::to_string)).collect::<Vec<_>>().join(", ")
+    let events = spec.events.as_ref().map(|_| "by events".to_owned());
+    let inputs = (is_linked && spec.starts_by_inputs()).then(|| "by its inputs".to_owned());
+    let all = [schedule, spec.after.as_ref().map(After::to_string), events, inputs];
+    all.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

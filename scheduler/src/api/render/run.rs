@@ -196,5 +196,8 @@ fn cause(cause: RunCause) -> &'static str {
         RunCause::Schedule { .. } => "schedule",
         RunCause::After => "after",
         RunCause::Backfill { .. } => "backfill",
+        RunCause::Inputs { .. } => "inputs",
+        RunCause::Repair { .. } => "repair",
+        RunCause::Arrivals { .. } => "events",
     }
 }

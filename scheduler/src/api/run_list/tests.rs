@@ -30,6 +30,7 @@ fn a_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         follows: None,
         alone: false,
         again: false,
+        making: None,
         user: None,
     }
 }

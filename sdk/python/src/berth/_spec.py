@@ -28,6 +28,11 @@ class JobFields(TypedDict, total=False):
     queue_timeout: Span
     deadline: Span | Table
     after: Sequence[str] | Table
+    events: Table
+    inputs: str | Table | Sequence[str | Table]
+    outputs: str | Table | Sequence[str | Table]
+    window: str | Table
+    on_stale: str
     params: Table
 
 
@@ -53,6 +58,8 @@ class SharedFields(TypedDict, total=False):
     gang: bool
     gang_timeout: Span
     rights: Table
+    inputs: str | Table | Sequence[str | Table]
+    outputs: str | Table | Sequence[str | Table]
     preconditions: str | Table | Sequence[str | Table]
     postconditions: str | Table | Sequence[str | Table]
 

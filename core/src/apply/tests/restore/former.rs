@@ -11,40 +11,51 @@ use crate::reason::{EndReason, Fault};
 use crate::reply::Reply;
 use crate::state::State;
 
-pub(super) struct Former {
-    pub(super) cluster: Cluster,
-    pub(super) journals: BTreeMap<AttemptHandle, (NodeHandle, Trace)>,
-    pub(super) volumes: Vec<String>,
+pub(in crate::apply::tests) struct Former {
+    pub(in crate::apply::tests) cluster: Cluster,
+    pub(in crate::apply::tests) journals: BTreeMap<AttemptHandle, (NodeHandle, Trace)>,
+    pub(in crate::apply::tests) volumes: Vec<String>,
     backup: State,
 }
 
 impl Former {
     /// It has the nodes `n0` and `n1`.
-    pub(super) fn new() -> Former {
+    pub(in crate::apply::tests) fn new() -> Former {
         let mut cluster = Cluster::new();
         cluster.node("n0");
         cluster.node("n1");
         Former { backup: cluster.state.clone(), cluster, journals: BTreeMap::new(), volumes: Vec::new() }
     }
 
-    pub(super) fn save(&mut self) {
+    pub(in crate::apply::tests) fn save(&mut self) {
         self.backup = self.cluster.state.clone();
     }
 
     /// Places the task with this place in the spec and this index.
-    pub(super) fn start(&mut self, run: RunHandle, (place, index): (u16, u32), node: u32) -> AttemptHandle {
+    pub(in crate::apply::tests) fn start(
+        &mut self,
+        run: RunHandle,
+        (place, index): (u16, u32),
+        node: u32,
+    ) -> AttemptHandle {
         let attempt = self.cluster.place(self.cluster.task(run, place, index), NodeHandle(node)).unwrap();
         self.write_journals();
         attempt
     }
 
-    pub(super) fn finish(&mut self, run: RunHandle, task: (u16, u32), node: u32, reason: EndReason) {
+    pub(in crate::apply::tests) fn finish(
+        &mut self,
+        run: RunHandle,
+        task: (u16, u32),
+        node: u32,
+        reason: EndReason,
+    ) {
         let attempt = self.start(run, task, node);
         self.cluster.end_with_output(attempt, reason, "k=1\nk=2\n");
         self.write_journals();
     }
 
-    pub(super) fn write_journals(&mut self) {
+    pub(in crate::apply::tests) fn write_journals(&mut self) {
         let state = &self.cluster.state;
         for (handle, attempt) in state.tables().attempts.iter() {
             if attempt.is_live()
@@ -80,7 +91,7 @@ impl Former {
     }
 
     /// Restores the backup. These nodes send their traces.
-    pub(super) fn restore(&self, nodes: &[u32]) -> Cluster {
+    pub(in crate::apply::tests) fn restore(&self, nodes: &[u32]) -> Cluster {
         let mut restored = Cluster { state: self.backup.clone().restored(2), ..self.cluster };
         for node in nodes {
             self.send_traces(&mut restored, *node);
@@ -88,7 +99,7 @@ impl Former {
         restored
     }
 
-    pub(super) fn send_traces(&self, restored: &mut Cluster, node: u32) {
+    pub(in crate::apply::tests) fn send_traces(&self, restored: &mut Cluster, node: u32) {
         let Some(record) = self.cluster.state.tables().nodes.get(NodeHandle(node)) else { return };
         let own = self.journals.values().filter(|(own, _)| own.0 == node);
         let traces = own.map(|(_, trace)| trace.clone()).collect();
@@ -102,7 +113,7 @@ impl Former {
 
 impl Cluster {
     /// Resumes, and adopts all traces.
-    pub(super) fn resumed(mut self) -> Cluster {
+    pub(in crate::apply::tests) fn resumed(mut self) -> Cluster {
         self.ask(Command::Resume { force: true });
         while self.state.restore().unwrap().adopts() {
             self.ask(Command::Adopt);
@@ -110,7 +121,7 @@ impl Cluster {
         self
     }
 
-    pub(super) fn active(&self) -> Vec<RunHandle> {
+    pub(in crate::apply::tests) fn active(&self) -> Vec<RunHandle> {
         self.state.index().active_runs.iter().map(|(_, run)| *run).collect()
     }
 }

@@ -1,0 +1,175 @@
+//! `berth repair`
+
+use std::time::{Duration, Instant};
+
+use berth_client::api::RepairView;
+use berth_client::{Client, Error, RequestKey, Steer};
+use clap::{Args, Subcommand};
+use clap_complete::engine::ArgValueCandidates;
+use serde_json::json;
+
+use super::job::{Named, parts};
+use crate::contexts::usual_tenant;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::span::Span;
+use crate::view::repair as view;
+use crate::{complete, units};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    arg_required_else_help = true
+)]
+pub(crate) struct Repair {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    /// The job whose windows are bad, as NAME or TENANT/NAME
+    #[arg(required = true, add = ArgValueCandidates::new(complete::jobs))]
+    job: Option<String>,
+    /// 2026-03-01T05 (in UTC), 2026-03-01, 2026-03, or FIRST..LAST with both ends; missing windows are made, too
+    #[arg(long, required_unless_present = "stale")]
+    window: Option<String>,
+    /// Of the job itself, make only the stale windows again
+    #[arg(long)]
+    stale: bool,
+    /// Only list what would be made again, with cost and time
+    #[arg(long, visible_alias = "plan", conflicts_with_all = ["wait", "key"])]
+    dry_run: bool,
+    /// How many runs may be active at the same time [default: 8]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_parallel: Option<u32>,
+    #[command(flatten)]
+    follow: Follow,
+    /// Repeat a request whose outcome is not known (E504) with its key, so that it counts only once
+    #[arg(long, value_name = "KEY")]
+    key: Option<RequestKey>,
+    /// The tenant of a job given without one
+    #[arg(long, env = "BERTH_TENANT", default_value = usual_tenant())]
+    tenant: String,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List the repairs, the newest first
+    List,
+    /// Show how far a repair is, or its report
+    Show {
+        id: u64,
+        #[command(flatten)]
+        follow: Follow,
+    },
+    /// Start no more runs of a repair; active ones go on
+    Pause { id: u64 },
+    /// Let a repair go on, and try its failed windows again
+    Resume {
+        id: u64,
+        #[command(flatten)]
+        follow: Follow,
+    },
+    /// End a repair and cancel its runs; what is stale stays so
+    Cancel { id: u64 },
+    /// Count missing and stale windows as made, without a run
+    Accept {
+        #[command(flatten)]
+        job: Named,
+        /// 2026-03-01T05 (in UTC), 2026-03-01, 2026-03, or FIRST..LAST with both ends
+        #[arg(long)]
+        window: String,
+    },
+}
+
+#[derive(Debug, Default, Args)]
+struct Follow {
+    /// Follow the repair to its end; exits 20 when it fails or is cancelled
+    #[arg(long)]
+    wait: bool,
+    /// With --wait: exit 8 after this time; the repair goes on
+    #[arg(long, requires = "wait", value_name = "TIME")]
+    wait_timeout: Option<Span>,
+}
+
+impl Repair {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let client = session.client()?;
+        let (repair, follow) = match self.verb {
+            Some(Verb::List) => {
+                let repairs = client.repairs("").await?;
+                return session
+                    .output
+                    .data(|| view::list(&repairs, units::now_ms()), || json!({ "repairs": repairs }));
+            }
+            Some(Verb::Accept { job, window }) => {
+                let (tenant, job) = job.parts();
+                client.accept_windows(tenant, job, &window).await?;
+                let text = format!("{tenant}/{job} {window} counts as made\n");
+                return session
+                    .output
+                    .data(|| text, || json!({ "tenant": tenant, "job": job, "accepted": window }));
+            }
+            Some(Verb::Show { id, follow }) => (client.repair_with_id(id).await?, follow),
+            Some(Verb::Pause { id }) => (client.steer_repair(id, Steer::Pause).await?, Follow::default()),
+            Some(Verb::Resume { id, follow }) => (client.steer_repair(id, Steer::Resume).await?, follow),
+            Some(Verb::Cancel { id }) => (client.steer_repair(id, Steer::Cancel).await?, Follow::default()),
+            None => (self.begin(&client).await?, self.follow),
+        };
+        let (repair, exit) =
+            if follow.wait { follow.to_end(session, &client, repair).await? } else { (repair, Exit::Ok) };
+        session.output.data(|| view::show(&repair), || json!(repair))?;
+        Ok(exit)
+    }
+
+    async fn begin(&self, client: &Client) -> Result<RepairView, Failure> {
+        let (tenant, job) = parts(self.job.as_deref().unwrap_or_default(), &self.tenant);
+        let repair = berth_client::Repair {
+            tenant: tenant.to_owned(),
+            job: job.to_owned(),
+            window: self.window.clone().unwrap_or_default(),
+            only_stale: self.stale,
+            max_parallel: self.max_parallel.unwrap_or_default(),
+        };
+        if self.dry_run {
+            return Ok(client.plan_repair(repair).await?);
+        }
+        let key = self.key.unwrap_or_else(RequestKey::random);
+        client.repair(repair, key).await.map_err(|error| Failure::from(error).of_request(key))
+    }
+}
+
+impl Follow {
+    async fn to_end(
+        &self,
+        session: &Session,
+        client: &Client,
+        mut repair: RepairView,
+    ) -> Result<(RepairView, Exit), Failure> {
+        let until = self.wait_timeout.map(|limit| Instant::now() + limit.get());
+        let mut said = String::new();
+        loop {
+            match repair.state.as_str() {
+                "succeeded" => return Ok((repair, Exit::Ok)),
+                "failed" | "cancelled" => return Ok((repair, Exit::RunFailed)),
+                _ if until.is_some_and(|until| Instant::now() >= until) => {
+                    return Ok((repair, Exit::TimedOut));
+                }
+                _ => {}
+            }
+            let line = view::progress(&repair);
+            if line != said {
+                session.output.say(&line);
+                said = line;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+            match client.repair_with_id(repair.id).await {
+                Ok(newer) => repair = newer,
+                // The repair is in the log, and goes on when there is a leader again.
+                Err(Error::Unreachable { .. } | Error::NoLeader { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Declared data: a URI or a word, or a table that says more.
+
+use berth_core::job_spec::{Input, Output, Uri};
+use berth_core::template::Template;
+use berth_core::window::Size;
+use serde_json::{Value, json};
+
+use crate::diagnostic::Diagnostic;
+use crate::fields::{InputFields, OutputFields, WindowFields};
+use crate::quote::quote;
+use crate::reader::Reader;
+use crate::shape::Shape;
+use crate::shape::template::{TemplateText, parse};
+use crate::shape::word::SizeWord;
+use crate::tree::{self, Node};
+
+/// Reads a text in which `{window:...}` needs no `$`.
+pub(crate) fn with_window(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
+    match node.scalar().filter(|scalar| scalar.text.contains("{window:")) {
+        Some(scalar) => {
+            let text = scalar.text.replace("${window:", "{window:").replace("{window:", "${window:");
+            parse(&text, node, reader)
+        }
+        None => TemplateText::read(node, reader).map(|text| text.0),
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct UriText(pub(crate) Uri);
+
+impl Shape for UriText {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let uri = Uri(with_window(node, reader)?);
+        let text = uri.to_string();
+        let has_braces = uri.format("", "").contains('{');
+        let braces =
+            || has_braces.then(|| "has braces without a window; write `{window:%Y/%m/%d}`".to_owned());
+        match uri.mistake().or_else(braces) {
+            Some(mistake) => reader.refuse(reader.illegal(node.span, format!("{} {mistake}", quote(&text)))),
+            None => Some(UriText(uri)),
+        }
+    }
+
+    fn schema() -> Value {
+        TemplateText::schema()
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct InputShape(pub(crate) Input);
+
+impl Shape for InputShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            return Some(InputShape(Input::new(UriText::read(node, reader)?.0)));
+        }
+        let fields = InputFields::read(node, reader)?;
+        Some(InputShape(Input {
+            uri: fields.uri.value()?.0.clone(),
+            from: fields.from.value().map(|name| name.0.clone()).unwrap_or_default(),
+            back: u32::try_from(fields.back.value()?.0).ok()?,
+            optional: fields.optional.value()?.0,
+        }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [UriText::schema(), InputFields::schema()] })
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct OutputShape(pub(crate) Output);
+
+impl Shape for OutputShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            return Some(OutputShape(Output::new(UriText::read(node, reader)?.0)));
+        }
+        let fields = OutputFields::read(node, reader)?;
+        let readers = fields.readers.value().into_iter().flat_map(|names| &names.0);
+        Some(OutputShape(Output {
+            uri: fields.uri.value()?.0.clone(),
+            readers: readers.map(|name| name.value.0.clone()).collect(),
+            shared: fields.shared.value()?.0,
+        }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [UriText::schema(), OutputFields::schema()] })
+    }
+}
+
+/// `day`, or `{ size: day, timezone: Europe/Berlin }`.
+#[derive(Debug)]
+pub(crate) struct WindowShape {
+    pub(crate) size: Size,
+    pub(crate) timezone: Option<String>,
+}
+
+impl Shape for WindowShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            return Some(WindowShape { size: SizeWord::read(node, reader)?.0, timezone: None });
+        }
+        let fields = WindowFields::read(node, reader)?;
+        let size = fields.size.value()?.0;
+        if let Some(zone) = fields.timezone.good().filter(|_| !size.has_zone()) {
+            let found =
+                reader.illegal(zone.span, "minutes and hours are always those of UTC; remove `timezone`");
+            return reader
+                .refuse(found.why("elsewhere two hours have the same name when the clocks are changed"));
+        }
+        Some(WindowShape { size, timezone: fields.timezone.value().map(|zone| zone.0.clone()) })
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [SizeWord::schema(), WindowFields::schema()] })
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct ZoneName(String);
+
+impl Shape for ZoneName {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let name = reader.text(node, "a time zone")?;
+        match berth_calendar::time_zone(name) {
+            Ok(zone) => Some(ZoneName(zone.iana_name().unwrap_or(name).to_owned())),
+            Err(mistake) => reader
+                .refuse(Diagnostic::new(mistake.code, node.span, mistake.message).maybe_help(mistake.help)),
+        }
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string" })
+    }
+}
