@@ -4,6 +4,7 @@
 //!   node thread    inputs (bounded) -> Driver -> outputs; ticks by time-out; never blocks on another thread
 //!   writer thread  WriteBatch, all that wait together -> one durable transaction -> messages, Persisted
 //!   apply thread   committed entries -> StateMachine -> Observer, watch of the applied entry -> Applied
+//!   peers thread   the connections to other members, on a runtime of their own
 //!   builder        a view -> SnapshotStore; lives as long as one snapshot takes
 //! ```
 //!
@@ -17,6 +18,7 @@ mod handle;
 mod inbox;
 mod log_file;
 pub mod offline;
+mod peers;
 mod threads;
 mod turns;
 mod writer;
@@ -34,7 +36,6 @@ use redb::backends::FileBackend;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::config::Settings;
 use crate::driver::Driver;
@@ -74,7 +75,7 @@ pub struct Config {
     /// Determines the election time-outs, and tells this start from others. Drawn from the operating system
     /// at each start.
     pub seed: u64,
-    /// Runs the transport's tasks.
+    /// Runs [`Deps::forward`].
     pub runtime: tokio::runtime::Handle,
     pub shutdown: CancellationToken,
 }
@@ -142,17 +143,13 @@ impl Node {
         let (apply_queue, work) = sync_channel(APPLY_QUEUE);
         let (status_in, status) = watch::channel(driver.status().clone());
         let (applied_in, applied) = watch::channel(opened.applier.applied());
-        let tasks = Tasks {
-            runtime: config.runtime.clone(),
-            shutdown: config.shutdown.clone(),
-            tracker: TaskTracker::new(),
-        };
+        let dialer = peering.dialer().map_err(StartError::Keys)?;
+        let (peers, tasks, listener) = peers::start(&config, listener)?;
         let budget = budget::Budget::new(&config.settings);
         let inbox = inbox::Inbox::new(inbox, budget, Arc::clone(&metrics));
         let admission =
             Admission::new(identity.clone(), peering.keys.clone(), Arc::clone(&log), status.clone());
         let local = Arc::new(inbox.clone());
-        let dialer = peering.dialer().map_err(StartError::Keys)?;
         let own = transport::Own { identity: &identity, address: &config.address, start: config.seed };
         let transport = Transport::new(own, admission, local, dialer, tasks.clone());
         transport.set_members(&driver.status().membership, &config.peers);
@@ -205,6 +202,7 @@ impl Node {
             threads::start("raft-writer", move || writer.run())?,
             threads::start("raft-apply", move || apply.run())?,
             threads::start("raft-node", move || turns.run())?,
+            peers,
         ];
         let handle = NodeHandle::new(inbox, status, applied, transport, identity);
         Ok((Self { threads, tasks, fatal }, handle))
@@ -215,9 +213,7 @@ impl Node {
     pub async fn ended(self) -> Result<(), Fatal> {
         let Self { threads, tasks, fatal } = self;
         tasks.shutdown.cancelled().await;
-        tasks.tracker.close();
-        tasks.tracker.wait().await;
-        let joined = tasks.runtime.spawn_blocking(move || {
+        let joined = tasks.server.spawn_blocking(move || {
             for thread in threads {
                 // A panic on the thread has already ended the process.
                 let _ = thread.join();

@@ -166,6 +166,25 @@ async fn stop_all(running: Vec<Option<Running>>) {
     }
 }
 
+/// The runtime of this test has one thread, so nothing else runs on it while the test sleeps.
+#[tokio::test]
+async fn a_leader_stays_while_the_runtime_of_its_server_is_busy() {
+    let (mut members, listeners) = Members::new(3).await;
+    members.settings = Settings::default();
+    let running: Vec<_> = (1..).zip(listeners).map(|(id, l)| Some(members.start(id, l))).collect();
+    let index = propose(&running, "before").await;
+    wait(|| running.iter().flatten().all(|member| member.handle.applied().borrow().index >= index)).await;
+    let leaders = || -> Vec<_> {
+        let statuses = running.iter().flatten().map(|member| member.handle.status().borrow().clone());
+        statuses.map(|status| (status.term, status.leader)).collect()
+    };
+    let before = leaders();
+    // This is more than twice the longest time before an election.
+    std::thread::sleep(Duration::from_millis(2_200));
+    assert_eq!(leaders(), before);
+    stop_all(running).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_takes_writes_when_the_old_one_is_gone_and_everything_is_still_there() {
     let (members, mut running) = three().await;

@@ -107,7 +107,9 @@ impl Peer for Service {
         let who = who(&request);
         let ForwardRequest { identity, requests } = request.into_inner();
         self.admit(who, identity).await?;
-        let answers = forward::answer(&*self.forward, requests).await;
+        let (handler, tasks) = (Arc::clone(&self.forward), &self.transport.shared.tasks);
+        let answers = tasks.at_server(async move { forward::answer(&*handler, requests).await }).await;
+        let answers = answers.ok_or_else(|| Status::unavailable("shutting down"))?;
         Ok(Response::new(ForwardReply { answers }))
     }
 
