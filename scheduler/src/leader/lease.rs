@@ -5,8 +5,14 @@ use berth_core::model::NodeState;
 use berth_core::state::State;
 use berth_core::time::Millis;
 
+/// Agents are still on their way to a new leader if one has come within a lease divided by this number.
+const GAPS_IN_LEASE: u64 = 5;
+/// A new leader waits for them at most so many leases.
+const RETURN_LEASES_MAX: u64 = 6;
+
 /// How long each node counts as alive, on the leader's steady clock. Leases are not in the log: a new leader
-/// gives every node a full lease before it declares any node lost.
+/// gives every node a full lease before it declares any node lost. Thousands of agents may need longer
+/// to dial again, so it also waits while they keep coming.
 #[derive(Debug)]
 pub(super) struct Leases {
     span: Millis,
@@ -16,29 +22,41 @@ pub(super) struct Leases {
     granted: BTreeMap<NodeHandle, Lease>,
     /// The nodes whose leases had expired at the last judgement, the first one last. Some may have a new lease by now.
     suspects: Vec<NodeHandle>,
+    /// Until this time no node is judged that this leader has not heard.
+    returning_until: Millis,
+    returning_until_max: Millis,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     epoch: NodeEpoch,
     until: Millis,
+    /// False for a lease that the node has only because the term began.
+    heard: bool,
 }
 
 impl Leases {
     pub(super) fn new(span: Millis, state: &State, now: Millis) -> Leases {
-        let mut leases = Leases { span, judged: now, granted: BTreeMap::new(), suspects: Vec::new() };
-        for (node, record) in state.tables().nodes.iter() {
-            if record.state == NodeState::Ready {
-                leases.renew(node, record.epoch, now);
-            }
+        let ready = state.tables().nodes.iter().filter(|(_, record)| record.state == NodeState::Ready);
+        let lease = |epoch| Lease { epoch, until: Millis(now.0 + span.0), heard: false };
+        Leases {
+            span,
+            judged: now,
+            granted: ready.map(|(node, record)| (node, lease(record.epoch))).collect(),
+            suspects: Vec::new(),
+            returning_until: now,
+            returning_until_max: Millis(now.0 + RETURN_LEASES_MAX * span.0),
         }
-        leases
     }
 
     /// Renews the lease of a node. Ignores a late message from an earlier registration than the lease's.
     pub(super) fn renew(&mut self, node: NodeHandle, epoch: NodeEpoch, now: Millis) {
         if self.granted.get(&node).is_none_or(|lease| lease.epoch <= epoch) {
-            self.granted.insert(node, Lease { epoch, until: Millis(now.0 + self.span.0) });
+            let lease = Lease { epoch, until: Millis(now.0 + self.span.0), heard: true };
+            if self.granted.insert(node, lease).is_some_and(|before| !before.heard) {
+                self.returning_until =
+                    Millis(now.0 + self.span.0 / GAPS_IN_LEASE).min(self.returning_until_max);
+            }
         }
     }
 
@@ -46,6 +64,7 @@ impl Leases {
     pub(super) fn judge(&mut self, now: Millis) {
         self.judged = now;
         let over = self.granted.iter().rev().filter(|(_, lease)| lease.until <= now);
+        let over = over.filter(|(_, lease)| lease.heard || self.returning_until <= now);
         self.suspects = over.map(|(node, _)| *node).collect();
     }
 

@@ -214,6 +214,42 @@ fn a_new_leader_waits_a_full_lease_before_it_declares_a_node_lost() {
     assert_eq!(cluster.lost, 1);
 }
 
+/// A new leader, to which one of seventy nodes after the other returns, two a second. Returns how many nodes it has
+/// declared lost half a second after the last one of `returning`.
+fn slow_return(cluster: &mut Cluster, returning: u8) -> usize {
+    let hello = |cluster: &mut Cluster, number: u8, epoch| {
+        cluster.hello(number.into(), |hello| {
+            (hello.node, hello.journal, hello.epoch) = (format!("n{number}"), vec![number; 16].into(), epoch);
+        });
+    };
+    (1..=70).for_each(|number| hello(cluster, number, 0));
+    cluster.leader = Leader::new(Config::default(), CLUSTER, 1, Arc::new(cluster.view.clone()), cluster.now);
+    for number in 1..=returning {
+        let epoch =
+            cluster.view.state.node(cluster.view.state.node_named(&format!("n{number}")).unwrap()).epoch;
+        hello(cluster, number, epoch.0);
+        for back in 1..=number {
+            cluster.say(back.into(), from_agent::Message::Heartbeat(agent::Heartbeat::default()));
+        }
+        cluster.pass(500);
+    }
+    cluster.lost
+}
+
+#[test]
+fn a_new_leader_declares_no_node_lost_while_agents_keep_returning() {
+    let mut cluster = Cluster::new();
+    assert_eq!(slow_return(&mut cluster, 40), 0);
+    cluster.pass(500);
+    assert_eq!(cluster.lost, 30, "nobody has come for a second");
+}
+
+#[test]
+fn a_new_leader_waits_at_most_six_leases_for_agents_to_return() {
+    assert_eq!(slow_return(&mut Cluster::new(), 59), 0);
+    assert_eq!(slow_return(&mut Cluster::new(), 60), 10);
+}
+
 #[test]
 fn another_process_of_an_agent_gets_an_epoch_of_its_own() {
     let mut cluster = Cluster::new();
