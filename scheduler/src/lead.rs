@@ -189,11 +189,14 @@ impl Lead {
                 proposals.push(self.propose(term, ticket, request));
             }
             Output::Send(id, message) => {
-                let cut = self.agents.get(&id).is_some_and(|agent| agent.try_send(*message).is_err());
-                if cut {
+                let Some(Err(error)) = self.agents.get(&id).map(|agent| agent.try_send(*message)) else {
+                    return;
+                };
+                // It is normal that an agent has closed its connection.
+                if matches!(error, mpsc::error::TrySendError::Full(_)) {
                     tracing::warn!(connection = id.0, "an agent does not read: its connection is cut");
-                    self.agents.remove(&id);
                 }
+                self.agents.remove(&id);
             }
             Output::Close(id) => {
                 self.agents.remove(&id);
