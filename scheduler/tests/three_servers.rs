@@ -136,9 +136,12 @@ fn applied(running: &Running) -> u64 {
 
 /// Waits until this member has applied the entry at `index`.
 async fn catch_up(running: &Running, index: u64) {
-    let mut status = running.server.log().node().status();
-    let caught_up = status.wait_for(|status| status.applied.index >= index);
-    tokio::time::timeout(DEADLINE, caught_up).await.unwrap().unwrap();
+    let caught_up = async {
+        while applied(running) < index {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, caught_up).await.unwrap();
 }
 
 /// Writes at this member until the log reaches the index at which members compare their states.

@@ -107,7 +107,8 @@ impl<O: Send + 'static> NodeHandle<O> {
         }
     }
 
-    /// The member's status, and a way to wait for its changes.
+    /// The member's status, and a way to wait for its changes. A change of only the applied or the committed
+    /// index wakes nobody; see [`NodeHandle::applied`].
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }

@@ -215,7 +215,12 @@ impl<O: Send + 'static> Turns<O> {
             tracing::info!(term = status.term, leader = status.leader, role = ?status.role, "the leader has changed");
         }
         let removed = status.removed;
-        self.status.send_replace(status);
+        // The indexes change in almost every turn, and nobody waits for them here.
+        let is_news = before != Status { applied: before.applied, commit: before.commit, ..status.clone() };
+        self.status.send_if_modified(|published| {
+            *published = status;
+            is_news
+        });
         if removed {
             self.end.with(Fatal::Removed { member: self.member });
         }
