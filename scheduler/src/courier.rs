@@ -50,6 +50,7 @@ use under_way::UnderWay;
 use witness::Witness;
 
 pub(crate) use hook::Hook;
+pub use lacking::ChannelsInSpecs;
 pub(crate) use lacking::{alarms, doubts};
 pub(crate) use post::Post;
 pub(crate) use section::check_keys;

@@ -30,7 +30,7 @@ use crate::agreement::{self, Agreement};
 use crate::api::Parts;
 use crate::clock_watch::ClockWatch;
 use crate::config::{self, Birth, Config};
-use crate::courier::Courier;
+use crate::courier::{ChannelsInSpecs, Courier};
 use crate::disk::Prober;
 use crate::door;
 use crate::door::{Bearers, HandOnLayer, Identify};
@@ -240,6 +240,7 @@ impl Server {
             started: Instant::now(),
             metrics: registry.clone(),
             channels: config.channels,
+            channels_in_specs: ChannelsInSpecs::default(),
             providers: config.providers,
             insecure: config.insecure,
             keys: keys.clone(),

@@ -237,8 +237,10 @@ impl Operator for Api {
         let disk = log.room().alarm().map(str::to_owned);
         let restored = view.state.stands_still().then(|| WAITS_FOR_RESUME.to_owned());
         let open = open(parts, &view.state);
-        let (state, file) = (view.state.clone(), parts.channels.clone());
-        let channels = tokio::task::spawn_blocking(move || courier::alarms(&state, file.as_deref())).await;
+        let (state, known, file) =
+            (view.state.clone(), parts.channels_in_specs.clone(), parts.channels.clone());
+        let channels =
+            tokio::task::spawn_blocking(move || courier::alarms(&state, &known, file.as_deref())).await;
         let channels =
             channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
         let others = [

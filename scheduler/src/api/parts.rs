@@ -9,6 +9,7 @@ use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_tls::Keys;
 
+use crate::courier::ChannelsInSpecs;
 use crate::known_agents::KnownAgents;
 use crate::log::Log;
 use crate::log_hub::LogHub;
@@ -27,6 +28,7 @@ pub struct Parts {
     pub metrics: Registry,
     /// The file that says where messages to people go.
     pub channels: Option<PathBuf>,
+    pub channels_in_specs: ChannelsInSpecs,
     /// The file that says what adds and removes the machines of pools.
     pub providers: Option<PathBuf>,
     /// Everybody may do everything.

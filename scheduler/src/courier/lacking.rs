@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use berth_core::job_spec::JobSpec;
 use berth_core::state::State;
 
@@ -13,9 +15,32 @@ use super::channels::Channels;
 /// The most channels that are named.
 const NAMED_MAX: usize = 5;
 
+/// The channels in all specs, with the hash of those specs. Each request for a server's status needs them, and there
+/// may be millions of specs. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct ChannelsInSpecs(Arc<ArcSwap<(u128, BTreeSet<String>)>>);
+
+impl ChannelsInSpecs {
+    /// Reads the specs only if they have changed. Some channels may be only in earlier versions of jobs.
+    fn of(&self, state: &State) -> BTreeSet<String> {
+        let (specs, known) = (&state.tables().specs, self.0.load_full());
+        if known.0 == specs.hash().sum() {
+            return known.1.clone();
+        }
+        let notify = specs.iter().filter_map(|(_, record)| record.spec.notify.as_ref()).flatten();
+        let names: BTreeSet<&str> = notify.map(|notify| notify.channel.as_str()).collect();
+        let names: BTreeSet<String> = names.into_iter().map(str::to_owned).collect();
+        self.0.store(Arc::new((specs.hash().sum(), names.clone())));
+        names
+    }
+}
+
 /// What an operator has to mend, for people. This reads the file, and so it blocks.
-pub(crate) fn alarms(state: &State, file: Option<&Path>) -> Vec<String> {
-    let named = named(state);
+pub(crate) fn alarms(state: &State, in_specs: &ChannelsInSpecs, file: Option<&Path>) -> Vec<String> {
+    let in_specs = in_specs.of(state);
+    let of_tenants = state.tables().tenants.iter().flat_map(|(_, tenant)| &tenant.notify);
+    let named: BTreeSet<&str> =
+        in_specs.iter().chain(of_tenants.map(|notify| &notify.channel)).map(String::as_str).collect();
     let channels = match Channels::read(file) {
         Ok(channels) => channels,
         // A file that cannot be read is a mistake, even if nobody needs it yet.
@@ -46,13 +71,6 @@ pub(crate) fn doubts(spec: &JobSpec, file: Option<&Path>) -> Vec<(usize, String)
 
 fn sentence(channel: &str, user: &str, error: &str) -> String {
     format!("{user} uses the channel `{channel}`, and this server cannot send there: {error}")
-}
-
-/// The channels in all specs and tenants. Some may be only in earlier versions of jobs.
-fn named(state: &State) -> BTreeSet<&str> {
-    let specs = state.tables().specs.iter().filter_map(|(_, record)| record.spec.notify.as_ref());
-    let tenants = state.tables().tenants.iter().map(|(_, tenant)| &tenant.notify);
-    specs.chain(tenants).flatten().map(|notify| notify.channel.as_str()).collect()
 }
 
 /// A tenant or a job that uses the channel now, for each of these channels that is in use. This looks at every job
@@ -110,19 +128,19 @@ mod tests {
     fn a_channel_that_a_job_uses_and_the_file_lacks_is_named_until_the_job_uses_another() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("channels.toml");
-        let mut state = State::new();
-        assert_eq!(alarms(&state, None), [""; 0], "nobody needs a file");
-        assert!(alarms(&state, Some(&path))[0].contains("cannot read"));
+        let (mut state, known) = (State::new(), ChannelsInSpecs::default());
+        assert_eq!(alarms(&state, &known, None), [""; 0], "nobody needs a file");
+        assert!(alarms(&state, &known, Some(&path))[0].contains("cannot read"));
         fs::write(&path, "[ops]\nkind = \"webhook\"\nurl = \"https://example.org\"\n").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
 
         register(&mut state, "chat");
         let alarm = "job default/nightly uses the channel `chat`, and this server cannot send there: ";
         for (file, why) in [(Some(&*path), "has no channel `chat`"), (None, "no file of channels")] {
-            let alarms = alarms(&state, file);
+            let alarms = alarms(&state, &known, file);
             assert!(alarms[0].starts_with(alarm) && alarms[0].contains(why), "{alarms:?}");
         }
         register(&mut state, "ops");
-        assert_eq!(alarms(&state, Some(&path)), [""; 0]);
+        assert_eq!(alarms(&state, &known, Some(&path)), [""; 0]);
     }
 }
