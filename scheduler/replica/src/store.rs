@@ -4,6 +4,7 @@
 //! returns, the batch survives any crash. If the disk returns other bytes than were written, opening fails
 //! with [`Error::Damaged`]. No error here is ever retried.
 
+mod compaction;
 mod peers;
 mod read;
 mod tail;
@@ -26,6 +27,7 @@ use crate::wire;
 
 pub use tail::Tail;
 
+use compaction::Compaction;
 use peers::Peers;
 use witness::Witness;
 
@@ -111,7 +113,8 @@ pub struct WriteBatch {
     pub entries: Vec<Entry>,
     /// Term, vote and commit index.
     pub hard_state: Option<HardState>,
-    /// A durable snapshot covers the entries up to and including this one. They may be deleted.
+    /// A durable snapshot covers the entries up to and including this one. They may be deleted, by this
+    /// write or by later ones.
     pub compact: Option<EntryId>,
     /// Messages to send once the batch is durable.
     pub messages: Vec<Message>,
@@ -150,6 +153,7 @@ pub struct LogStore {
     /// The sequence number of the last durable transaction.
     written: AtomicU64,
     peers: Peers,
+    compaction: Compaction,
 }
 
 impl LogStore {
@@ -163,7 +167,8 @@ impl LogStore {
             .set_check_integrity_on_open(true)
             .create_with_backend(behind)
             .map_err(|error| Error::new(DOING, error))?;
-        let mut store = Self { database, witness, written: AtomicU64::new(0), peers: Peers::default() };
+        let (written, peers, compaction) = (AtomicU64::new(0), Peers::default(), Compaction::default());
+        let mut store = Self { database, witness, written, peers, compaction };
         let found = store.prepare()?;
         if found < confirmed {
             return Err(Error::damaged(format!(
@@ -280,6 +285,7 @@ impl LogStore {
             for batch in batches {
                 write_batch(&mut rows, &mut meta, batch).map_err(|error| Error::new(DOING, error))?;
             }
+            self.compaction.go_on(&mut rows, &mut meta, batches)?;
             match batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
                 Some(state) => put(&mut meta, HARD_STATE, &sealed(wire::encode_hard_state(state)), DOING),
                 None => Ok(()),
@@ -345,10 +351,6 @@ fn write_batch(
     }
     if let Some(last) = batch.entries.last() {
         rows.retain_in(last.index + 1.., |_, _| false)?;
-    }
-    if let Some(compact) = batch.compact {
-        rows.retain_in(..=compact.index, |_, _| false)?;
-        meta.insert(START, encode_id(compact).as_slice())?;
     }
     Ok(())
 }

@@ -18,6 +18,9 @@ use crate::snapshots::{self, SnapshotStore};
 
 /// How often the idle apply thread checks for the shutdown and for a wanted snapshot.
 const LOOK_AROUND: Duration = Duration::from_millis(50);
+/// A snapshot of a large state takes a core for seconds, and all members begin one at about the same time. With this
+/// niceness it gets a tenth of what another busy thread gets, so that requests do not wait for it.
+const SNAPSHOT_NICENESS: i32 = 10;
 
 /// A message to the apply thread.
 pub(super) enum ApplyInput {
@@ -100,6 +103,8 @@ impl<M: StateMachine, W: Observer<M>> Apply<M, W> {
         let snapshots = Arc::clone(&self.snapshots);
         let (queue, inbox, metrics) = (self.queue.clone(), self.inbox.clone(), Arc::clone(&self.metrics));
         let started = threads::start("raft-snapshot", move || {
+            // On Linux this concerns only the calling thread. If it fails, the snapshot is written all the same.
+            let _ = rustix::process::nice(SNAPSHOT_NICENESS);
             match job.write(&snapshots) {
                 Ok(manifest) => {
                     Metrics::add(&metrics.snapshots, 1);

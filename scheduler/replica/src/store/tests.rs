@@ -2,6 +2,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft::eraftpb::{Entry, HardState};
 
+use super::compaction::SURPLUS_MAX;
 use super::{Error, FORMAT, FORMAT_NOW, LogStore, META, Recovered, WriteBatch, put};
 use crate::entry::EntryId;
 use crate::identity::ClusterId;
@@ -97,6 +98,25 @@ fn a_compacted_log_begins_after_what_the_snapshot_covers() {
     let recovered = reopened(&disk);
     assert_eq!(recovered.start, upto);
     assert_eq!(recovered.entries, entries(2, 8..=10));
+}
+
+#[test]
+fn a_long_compaction_is_spread_over_writes_and_leaves_a_whole_log_after_each() {
+    let upto = EntryId { term: 2, index: 2 * SURPLUS_MAX };
+    for (writes, start) in [(0, SURPLUS_MAX), (1, upto.index), (2, upto.index)] {
+        let disk = SimDisk::new(1);
+        let store = founded(&disk);
+        let last = 3 * SURPLUS_MAX;
+        store.write(&[batch(2, 1..=last)]).unwrap();
+        store.write(&[WriteBatch { compact: Some(upto), ..WriteBatch::default() }]).unwrap();
+        for index in last + 1..=last + writes {
+            store.write(&[batch(2, index..=index)]).unwrap();
+        }
+        drop(store);
+        let recovered = reopened(&disk);
+        assert_eq!(recovered.start, EntryId { term: 2, index: start });
+        assert_eq!(recovered.entries, entries(2, start + 1..=last + writes));
+    }
 }
 
 #[test]
