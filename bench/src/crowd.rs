@@ -3,6 +3,8 @@
 
 mod load;
 
+use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -22,6 +24,8 @@ const LIVE_BYTES_MAX: f64 = 1024.0;
 const WAIT_SECONDS_MAX: f64 = 0.1;
 const DONE_MAX: Duration = Duration::from_secs(1_800);
 const IDLE: Duration = Duration::from_secs(3);
+/// With this niceness a busy thread of a server gets a third of what a thread of the nodes gets.
+const SERVER_NICENESS: i32 = 5;
 const OTHERS: &str =
     "kube-scheduler 680 to 810 /s, YuniKorn 617 /s, Nomad 3,750 /s, each on far larger machines";
 
@@ -48,7 +52,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         (yardstick::changes(), yardstick::syncs(directory.path(), Duration::from_secs(1))?);
     // The clients do not wait behind the nodes.
     let (of_nodes, of_clients) = (Runtime::new()?, Runtime::new()?);
-    let cluster = Cluster::without_agent(directory.path(), 3)?;
+    let cluster = start_servers(directory.path())?;
     let nodes = of_nodes.block_on(Nodes::start(count, cluster.endpoints(), None))?;
     report.section(&format!("three servers and {count} agents"));
     let measured = async {
@@ -67,6 +71,17 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     of_nodes.block_on(nodes.stop())?;
     measured.context("the tasks took too long")??;
     cluster.stop()
+}
+
+/// Starts the servers at a lower priority than the nodes. Real agents have a machine each. Here all share a few threads,
+/// and if those wait behind the servers, the agents are silent and their nodes are lost.
+fn start_servers(directory: &Path) -> Result<Cluster> {
+    // On Linux each thread has a niceness of its own, which its children inherit.
+    let start = || {
+        rustix::process::nice(SERVER_NICENESS)?;
+        Cluster::without_agent(directory, 3)
+    };
+    thread::scope(|scope| scope.spawn(start).join()).ok().context("the start of the servers has panicked")?
 }
 
 impl Bench<'_> {
