@@ -189,9 +189,8 @@ impl Lead {
                 proposals.push(self.propose(term, ticket, request));
             }
             Output::Send(id, message) => {
-                let Some(Err(error)) = self.agents.get(&id).map(|agent| agent.try_send(*message)) else {
-                    return;
-                };
+                let Some(agent) = self.agents.get(&id) else { return };
+                let Err(error) = agent.try_send(*message) else { return };
                 // It is normal that an agent has closed its connection.
                 if matches!(error, mpsc::error::TrySendError::Full(_)) {
                     tracing::warn!(connection = id.0, "an agent does not read: its connection is cut");

@@ -166,7 +166,6 @@ async fn stop_all(running: Vec<Option<Running>>) {
     }
 }
 
-/// The runtime of this test has one thread, so nothing else runs on it while the test sleeps.
 #[tokio::test]
 async fn a_leader_stays_while_the_runtime_of_its_server_is_busy() {
     let (mut members, listeners) = Members::new(3).await;
@@ -179,8 +178,7 @@ async fn a_leader_stays_while_the_runtime_of_its_server_is_busy() {
         statuses.map(|status| (status.term, status.leader)).collect()
     };
     let before = leaders();
-    // This is more than twice the longest time before an election.
-    std::thread::sleep(Duration::from_millis(2_200));
+    std::thread::sleep(Duration::from_millis(2_200)); // Blocks the only thread, for two elections.
     assert_eq!(leaders(), before);
     stop_all(running).await;
 }
