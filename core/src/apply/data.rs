@@ -16,7 +16,7 @@ use std::ops::Range;
 use super::Change;
 use crate::id::{RunHandle, StageHandle};
 use crate::lineage::ALWAYS;
-use crate::model::{Chore, RunCause, RunState, RunWait, Stale, StaleCause, Timer, Window};
+use crate::model::{Chore, Made, RunCause, RunState, RunWait, Stale, StaleCause, Timer, Window};
 use crate::time::{Millis, Timestamp};
 
 const EDGES_A_CHANGE: usize = 16;
@@ -108,11 +108,16 @@ impl Change<'_> {
     }
 
     fn wake(&mut self, input: Window, starts: bool) {
+        // Data that no run has made asks for no missing windows.
+        let has_run = self.state.times_made(input).iter().any(|made| made.run != Made::ACCEPTED);
+        self.spend_on_edges(self.state.count_readers(input, |_| starts));
         let mut chores = BTreeSet::new();
         for (stage, numbers, _) in self.state.readers_of(input) {
             chores.extend(self.checks_in(stage, numbers.clone()));
             if starts {
-                chores.extend(self.may_start_in(stage, numbers).map(Chore::Start));
+                let windows =
+                    self.may_start_in(stage, numbers).filter(|window| has_run || self.state.is_made(*window));
+                chores.extend(windows.map(Chore::Start));
             }
         }
         chores.into_iter().for_each(|chore| self.add_chore(chore));

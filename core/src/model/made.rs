@@ -82,7 +82,7 @@ canonical!(Seal(_));
 impl Seal {
     pub fn of(text: &str) -> Seal {
         let half = |from: usize| {
-            u64::from_le_bytes(std::array::from_fn(|at| text.bytes().nth(from + at).unwrap_or(0)))
+            u64::from_le_bytes(std::array::from_fn(|at| text.as_bytes().get(from + at).copied().unwrap_or(0)))
         };
         Seal((half(0), half(8)))
     }
