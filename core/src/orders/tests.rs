@@ -86,7 +86,9 @@ fn launch_of(order: Order) -> Launch {
 
 #[test]
 fn every_variable_is_replaced() {
-    let plain = crate::template::PLAIN_VARIABLES.map(|(name, _)| format!("{name}=${{{name}}}"));
+    // This job has no windows. The guide and the example of repairs use their variables.
+    let known = crate::template::PLAIN_VARIABLES.into_iter().filter(|(_, variable)| !variable.is_of_window());
+    let plain: Vec<String> = known.map(|(name, _)| format!("{name}=${{{name}}}")).collect();
     let command: Vec<&str> = plain.iter().map(String::as_str).collect();
     let count = Count::Each(vec!["de".into()]);
     let mut scenario = Scenario::of(vec![TaskSpec { count, ..exec("split", &[], &command) }]);
