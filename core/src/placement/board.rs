@@ -173,13 +173,13 @@ impl<'a> Board<'a> {
         if nodes.is_empty() {
             return None;
         }
-        let Some(spread) = &ask.spec.placing.spread else { return self.hosts.best(nodes) };
+        let Some(spread) = &ask.spec.placing.spread else { return self.hosts.best(nodes, ask.request) };
         let spreading = ask.spreading.get_or_insert_with(|| {
             let seated: Vec<_> = ask.seats.iter().map(|slot| self.hosts.handle(*slot)).collect();
             let running = self.state.nodes_of(ask.step).chain(seated).map(|node| self.state.node(node));
             Spreading::new(self.hosts, spread, running)
         });
-        spreading.choose(self.hosts, nodes)
+        spreading.choose(self.hosts, nodes, ask.request)
     }
 
     /// Gives the next task room on a node. It does not count for the tenant before [`Board::charge`].

@@ -31,6 +31,8 @@ pub(super) struct Hosts {
     with_need: BTreeMap<Need, NodeSet>,
     /// The open nodes that meet all needs of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
+    /// Classes for which no node has room. That holds until a node changes or gets more room.
+    without_room: BTreeSet<ClassHandle>,
     /// For an attribute, the nodes with each of its values.
     by_value: BTreeMap<String, Arc<Vec<(String, NodeSet)>>>,
     /// Nodes to read again.
@@ -103,7 +105,11 @@ impl Hosts {
         let used = state.index().used_on(handle);
         for (resource, room) in &mut self.rooms {
             let capacity = node.map_or(0, |node| node.capacity.get(*resource));
-            room.set(slot, i128::from(capacity) - i128::from(used.get(*resource)));
+            let free = i128::from(capacity) - i128::from(used.get(*resource));
+            if free > room.free(slot) {
+                self.without_room.clear();
+            }
+            room.set(slot, free);
         }
     }
 
@@ -125,6 +131,7 @@ impl Hosts {
             nodes.set(slot, node.is_some_and(|node| wanted.is_of(node)));
         }
         self.for_class.clear();
+        self.without_room.clear();
         self.by_value.clear();
     }
 
@@ -235,6 +242,7 @@ impl Hosts {
 
     /// Frees room on a node until the next refresh.
     pub(super) fn give_back(&mut self, node: Slot, amounts: &Resources) {
+        self.without_room.clear();
         self.add(node, amounts, 1);
     }
 
@@ -253,18 +261,31 @@ impl Hosts {
         }
     }
 
+    /// True if it was noted that no node has room for a task of the class.
+    pub(super) fn lacks_room(&self, class: ClassHandle) -> bool {
+        self.without_room.contains(&class)
+    }
+
+    /// Notes it if no node has room for a task of the class.
+    pub(super) fn note_lack(&mut self, state: &State, class: ClassHandle) {
+        let mut nodes = self.for_class(state, class);
+        self.keep_fitting(&mut nodes, &state.class(class).resources);
+        self.without_room.extend(nodes.is_empty().then_some(class));
+    }
+
     /// Chooses among nodes that have room. The fullest one wins. Devices count first, so that their nodes stay free
     /// for tasks that need them. If only pools that spread have room, the node with the most free cpu wins.
-    pub(super) fn best(&self, mut nodes: NodeSet) -> Option<Slot> {
+    pub(super) fn best(&self, mut nodes: NodeSet, request: &Resources) -> Option<Slot> {
         let usual = [self.cpu, self.memory];
         let devices = self.rooms.iter().filter(|(resource, _)| !usual.contains(&Some(**resource)));
-        let mut usual_rooms = usual.iter().filter_map(|resource| self.rooms.get(resource.as_ref()?));
+        let mut usual_rooms =
+            usual.iter().filter_map(|resource| self.rooms.get_key_value(resource.as_ref()?));
         if nodes.is_subset(&self.spreading) {
-            return usual_rooms.next().unwrap_or(&Room::default()).emptiest(nodes);
+            return usual_rooms.next().map_or(&Room::default(), |(_, room)| room).emptiest(nodes);
         }
         nodes.remove(&self.spreading);
-        for room in devices.map(|(_, room)| room).chain(usual_rooms) {
-            room.keep_fullest(&mut nodes);
+        for (resource, room) in devices.chain(usual_rooms) {
+            room.keep_fullest(&mut nodes, request.get(*resource));
         }
         nodes.iter().next()
     }

@@ -119,11 +119,17 @@ impl<'a> Pass<'a> {
     }
 
     fn node_for(&self, board: &mut Board<'a>, ask: &mut Ask<'a>, reserved: &[Slot]) -> Option<Slot> {
+        if board.hosts.lacks_room(ask.group.class) {
+            return self.gap_for(board, ask);
+        }
         let suitable = board.suitable(ask);
         let mut own: NodeSet = reserved.iter().copied().filter(|node| suitable.contains(*node)).collect();
         board.hosts.keep_fitting(&mut own, ask.request);
         let own = own.iter().next();
-        own.or_else(|| board.choose(ask, suitable)).or_else(|| self.gap_for(board, ask))
+        own.or_else(|| board.choose(ask, suitable)).or_else(|| {
+            board.hosts.note_lack(board.state, ask.group.class);
+            self.gap_for(board, ask)
+        })
     }
 
     /// Finds reserved room in which the task is over before the room is needed.

@@ -41,9 +41,10 @@ impl Room {
         }
     }
 
-    /// Keeps the nodes of the lowest band that has any.
-    pub(super) fn keep_fullest(&self, nodes: &mut NodeSet) {
-        nodes.remove(self.above(nodes.count_supersets(&self.above)));
+    /// Keeps the nodes of the lowest band that has any. Each node has at least this amount free.
+    pub(super) fn keep_fullest(&self, nodes: &mut NodeSet, amount: u64) {
+        let lowest = band(amount.into()).min(self.above.len());
+        nodes.remove(self.above(lowest + nodes.count_supersets(&self.above[lowest..])));
     }
 
     pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
@@ -88,7 +89,7 @@ mod tests {
             prop_assert_eq!(&nodes.iter().collect::<Vec<_>>(), &fitting);
             let amounts = || fitting.iter().map(|node| free[*node]);
             prop_assert_eq!(room.emptiest(nodes.clone()).map(|node| free[node]), amounts().max());
-            room.keep_fullest(&mut nodes);
+            room.keep_fullest(&mut nodes, asked);
             prop_assert_eq!(nodes.is_empty(), fitting.is_empty());
             prop_assert!(nodes.iter().all(|node| amounts().all(|other| free[node] * 8 <= other * 9)));
         }

@@ -48,6 +48,12 @@ impl Share {
 
 impl Ord for Share {
     fn cmp(&self, other: &Share) -> Ordering {
+        // The products of such numbers cannot overflow, and each takes one instruction.
+        if (self.parts | self.of | other.parts | other.of) >> u64::BITS == 0 {
+            let low = |number: u128| number & u128::from(u64::MAX);
+            let product = |left, right| low(left).wrapping_mul(low(right));
+            return product(self.parts, other.of).cmp(&product(other.parts, self.of));
+        }
         match (self.parts.checked_mul(other.of), other.parts.checked_mul(self.of)) {
             (Some(left), Some(right)) => left.cmp(&right),
             _ => compare_large((self.parts, self.of), (other.parts, other.of)),

@@ -6,6 +6,7 @@ use super::node_set::{NodeSet, Slot};
 use super::share::Share;
 use crate::job_spec::{Constraint, Spread};
 use crate::model::Node;
+use crate::resources::Resources;
 
 /// Divides the tasks of one step among the values of an attribute, as the method of Sainte-Laguë divides seats.
 pub(super) struct Spreading {
@@ -53,7 +54,7 @@ impl Spreading {
     }
 
     /// Chooses among nodes that have room, and counts the task. Nodes without a share come last.
-    pub(super) fn choose(&mut self, hosts: &Hosts, mut nodes: NodeSet) -> Option<Slot> {
+    pub(super) fn choose(&mut self, hosts: &Hosts, mut nodes: NodeSet, request: &Resources) -> Option<Slot> {
         while let Some(Tally { value, tasks, share, .. }) = self.order.pop_first() {
             if nodes.intersects(&self.values[value].1) {
                 nodes.intersect(&self.values[value].1);
@@ -61,6 +62,6 @@ impl Spreading {
                 break;
             }
         }
-        hosts.best(nodes)
+        hosts.best(nodes, request)
     }
 }

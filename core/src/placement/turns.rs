@@ -1,6 +1,7 @@
 //! The order in which tenants are served.
 
 use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use super::board::{Ask, Board};
@@ -130,7 +131,8 @@ impl<'a> Turns<'a> {
             requests.extend(parent.zip(request));
         }
         for at in (0..turns.branches.len()).rev() {
-            turns.enter(ledger, at, requests.get(&at).copied());
+            let standing = turns.standing(ledger, at, requests.get(&at).copied());
+            turns.siblings(at).extend(standing);
         }
         turns
     }
@@ -145,9 +147,13 @@ impl<'a> Turns<'a> {
         let mut next = self.leaf();
         while let Some(at) = next {
             self.branches[at].grants += granted;
-            self.siblings(at).pop();
-            self.enter(ledger, at, request.take());
+            let standing = self.standing(ledger, at, request.take());
             next = self.branches[at].parent;
+            let mut first = self.siblings(at).peek_mut().expect("the branch has the turn");
+            match standing {
+                Some(standing) => *first = standing,
+                None => drop(PeekMut::pop(first)),
+            }
         }
     }
 
@@ -157,17 +163,22 @@ impl<'a> Turns<'a> {
         path.last().map(|first| first.0.branch)
     }
 
-    /// Puts a branch among its siblings, if it has a request or one of its children has.
-    fn enter(&mut self, ledger: &Ledger, at: usize, request: Option<&'a Resources>) {
+    /// Where a branch stands among its siblings; `None` if it has no request, and none of its children has.
+    fn standing(
+        &self,
+        ledger: &Ledger,
+        at: usize,
+        request: Option<&'a Resources>,
+    ) -> Option<Reverse<Standing<'a>>> {
         let Branch { party, name, weight, grants, ref children, .. } = self.branches[at];
-        let Some(next) = request.or_else(|| children.peek().map(|first| first.0.next)) else { return };
+        let next = request.or_else(|| children.peek().map(|first| first.0.next))?;
         let balance = ledger.balance(party);
         let has_to_borrow = !balance.covers(next);
         let share = match has_to_borrow {
             true => Share::borrowed(balance, &self.total, weight),
             false => Share::dominant(balance.used.iter(), &self.total, weight),
         };
-        self.siblings(at).push(Reverse(Standing { has_to_borrow, share, grants, name, branch: at, next }));
+        Some(Reverse(Standing { has_to_borrow, share, grants, name, branch: at, next }))
     }
 
     fn siblings(&mut self, at: usize) -> &mut BinaryHeap<Reverse<Standing<'a>>> {
