@@ -53,6 +53,8 @@ pub struct Attempts {
     ages: BTreeSet<(bool, Timestamp, AttemptHandle)>,
     names: BTreeSet<String>,
     live: usize,
+    /// How many live attempts have not started.
+    starting: usize,
     /// When live attempts reach their timeout.
     deadlines: BTreeSet<(Boot, AttemptHandle)>,
     /// How long live attempts go on without contact to the servers.
@@ -117,6 +119,11 @@ impl Attempts {
     /// How many attempts are not over.
     pub fn live(&self) -> usize {
         self.live
+    }
+
+    /// How many attempts are neither over nor started.
+    pub fn starting(&self) -> usize {
+        self.starting
     }
 
     /// How many attempts are over and not forgotten.
@@ -206,6 +213,7 @@ impl Attempts {
             return;
         }
         self.live += 1;
+        self.starting += usize::from(attempt.state.started.is_none());
         if !attempt.stopping {
             self.deadlines.extend(attempt.deadline().map(|deadline| (deadline, handle)));
             self.leashes.extend(attempt.leash().map(|leash| (leash, handle)));
@@ -217,6 +225,7 @@ impl Attempts {
             return;
         }
         self.live -= 1;
+        self.starting -= usize::from(attempt.state.started.is_none());
         if let Some(deadline) = attempt.deadline() {
             self.deadlines.remove(&(deadline, handle));
         }

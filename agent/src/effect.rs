@@ -46,6 +46,13 @@ pub enum Effect {
     KillRogue { kind: ExecutorKind, name: String },
 }
 
+impl Effect {
+    /// True for notes that nothing relies on. An agent can die before it has written them, however soon it tries.
+    pub(crate) fn can_wait(&self) -> bool {
+        matches!(self, Effect::NoteState { state: State { stop: None, .. }, .. } | Effect::NoteEnd { .. })
+    }
+}
+
 /// The result of an effect, where the supervisor needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {

@@ -4,7 +4,7 @@
 //! the performer: while it works, the supervisor's driver collects effects, which are then performed as one
 //! batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use berth_core::id::AttemptHandle;
@@ -79,8 +79,15 @@ impl<D: Disk> Performer<D> {
         self.learn(&effects)?;
         let refused = self.take_on(&effects)?;
         let mut answers = Vec::new();
+        let ended = effects.iter().filter_map(|effect| match effect {
+            Effect::NoteEnd { name, .. } => Some(name.clone()),
+            _ => None,
+        });
+        let ended: BTreeSet<String> = ended.collect();
         for effect in effects {
             match effect {
+                // The end says when it has started.
+                Effect::NoteState { name, state } if state.stop.is_none() && ended.contains(&name) => {}
                 Effect::Learn(_) => {}
                 Effect::Welcomed(home) => {
                     self.executors.values_mut().for_each(|executor| executor.welcomed(home));

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use berth_core::command::{AttemptReport, AttemptUpdate};
 use berth_core::id::AttemptHandle;
+use berth_core::time::Millis;
 use berth_proto::convert::report;
 
 use crate::clock::Boot;
@@ -16,6 +17,10 @@ const BATCH_MAX: usize = 1_000;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// The most bytes of a report without its text and its output.
 const REPORT_BYTES: usize = 128;
+/// A node with so many attempts to start gains nothing from new ones, and the servers gain much from large batches.
+const BUSY_FROM: usize = 16;
+/// The time between two batches of such a node.
+const BUSY_EVERY: Millis = Millis(100);
 
 /// Reports that the server has not acknowledged. There are at most two for each attempt.
 ///
@@ -30,6 +35,7 @@ pub struct Reports {
     /// Reports with numbers, sorted by them.
     sent: Vec<AttemptReport>,
     in_flight: Option<Boot>,
+    last_sent: Option<Boot>,
     waiting: VecDeque<(AttemptHandle, AttemptUpdate)>,
     /// Attempts whose end is in `sent` or `waiting`.
     ends: BTreeSet<AttemptHandle>,
@@ -109,6 +115,12 @@ impl Reports {
         self.in_flight
     }
 
+    /// Until when the waiting reports are held back on a node that has this number of attempts to start.
+    pub fn held_until(&self, starting: usize) -> Option<Boot> {
+        let holds = starting >= BUSY_FROM && self.sent.is_empty() && !self.waiting.is_empty();
+        self.last_sent.filter(|_| holds).map(|sent| sent + BUSY_EVERY)
+    }
+
     /// Allows the batch in flight to be sent again, because no answer came.
     pub fn retry(&mut self) {
         self.in_flight = None;
@@ -131,7 +143,7 @@ impl Reports {
         if self.sent.is_empty() {
             return None;
         }
-        self.in_flight = Some(now);
+        (self.in_flight, self.last_sent) = (Some(now), Some(now));
         Some(self.sent.clone())
     }
 }

@@ -163,7 +163,17 @@ impl Supervisor {
         let look = self.trouble.wake();
         let in_flight = self.reports.in_flight().filter(|_| self.session.open().is_some());
         let resend = in_flight.map(|sent| sent + self.session.lease());
-        [deadline, leash, resend, look].into_iter().flatten().fold(self.session.wake(), Boot::min)
+        let held = self.reports_held_until();
+        [deadline, leash, resend, held, look].into_iter().flatten().fold(self.session.wake(), Boot::min)
+    }
+
+    /// True while reports are gathered for a larger batch. [`Supervisor::wake`] names the end of that.
+    pub(crate) fn holds_reports(&self, now: Now) -> bool {
+        self.reports_held_until().is_some_and(|until| now.boot < until)
+    }
+
+    fn reports_held_until(&self) -> Option<Boot> {
+        self.session.open().and(self.reports.held_until(self.attempts.starting()))
     }
 
     /// True when no attempt is live.
@@ -297,7 +307,9 @@ impl Supervisor {
         if self.reports.in_flight().is_some_and(|sent| sent + self.session.lease() <= now.boot) {
             self.reports.retry();
         }
-        if let Some(reports) = self.reports.batch(now.boot) {
+        if !self.holds_reports(now)
+            && let Some(reports) = self.reports.batch(now.boot)
+        {
             let epoch = self.known.epoch;
             out.push(Output::Send { session, message: FromAgent::Reports { epoch, reports } });
         }

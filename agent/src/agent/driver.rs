@@ -171,6 +171,10 @@ impl Driver {
         if self.performing || self.effects.is_empty() {
             return;
         }
+        // Notes wait with the reports, so that a short task needs only that of its end.
+        if self.deps.supervisor.holds_reports(Now::read()) && self.effects.iter().all(Effect::can_wait) {
+            return;
+        }
         // There is room for one batch, and none is under way. If the performer is gone, the agent is ending.
         let _ = self.deps.performer.try_send(std::mem::take(&mut self.effects));
         self.performing = true;

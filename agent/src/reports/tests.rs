@@ -62,6 +62,24 @@ fn the_first_goes_at_once_and_later_ones_wait_for_its_answer() {
 }
 
 #[test]
+fn only_a_node_with_much_to_start_holds_reports_back() {
+    let mut reports = Reports::default();
+    reports.welcomed(0);
+    reports.push(AttemptHandle(1), ended());
+    assert_eq!(reports.held_until(BUSY_FROM), None, "the first one goes at once");
+    reports.batch(NOW);
+    reports.acknowledged(1);
+    assert_eq!(reports.held_until(BUSY_FROM), None, "there is nothing to wake up for");
+    reports.push(AttemptHandle(2), ended());
+    assert_eq!(reports.held_until(BUSY_FROM), Some(NOW + BUSY_EVERY));
+    assert_eq!(reports.held_until(BUSY_FROM - 1), None);
+    reports.batch(NOW);
+    reports.retry();
+    reports.push(AttemptHandle(3), ended());
+    assert_eq!(reports.held_until(BUSY_FROM), None, "a batch without an answer is repeated at once");
+}
+
+#[test]
 fn an_end_replaces_a_start_that_was_not_sent() {
     let mut reports = Reports::default();
     reports.welcomed(0);
