@@ -11,14 +11,17 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use berth_shim::group::Groups;
 
 pub use mounts::Mounts;
 use mounts::NEEDED;
+use spares::{SPARE, Spares};
 
 mod controllers;
 mod mounts;
+mod spares;
 #[cfg(test)]
 mod tests;
 
@@ -87,6 +90,7 @@ pub struct Cgroups {
     mode: Mode,
     /// The agent's own group in each hierarchy.
     roots: Groups,
+    spares: Mutex<Spares>,
 }
 
 /// Uses the control groups of this machine, below the group `root` (a path below the mount, such as `berth`).
@@ -123,7 +127,9 @@ impl Cgroups {
                 }
             }
         }
-        Ok(Cgroups { mode, roots })
+        let cgroups = Cgroups { mode, roots, spares: Mutex::default() };
+        cgroups.remove_spares();
+        Ok(cgroups)
     }
 
     pub fn mode(&self) -> Mode {
@@ -162,16 +168,7 @@ impl Cgroups {
     /// # Errors
     /// The kernel refuses for another reason.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
-        let mut removed = true;
-        for path in self.groups(name).paths() {
-            match fs::remove_dir(path) {
-                Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => removed = false,
-                Err(source) => return Err(Error::Remove { path: path.to_owned(), source }),
-            }
-        }
-        Ok(removed)
+        if self.keep(name) { Ok(true) } else { remove(&self.groups(name)) }
     }
 
     /// The attempts that have a group.
@@ -179,6 +176,10 @@ impl Cgroups {
     /// # Errors
     /// The groups cannot be read.
     pub fn names(&self) -> Result<Vec<String>, Error> {
+        Ok(self.all_names()?.into_iter().filter(|name| !name.starts_with(SPARE)).collect())
+    }
+
+    fn all_names(&self) -> Result<BTreeSet<String>, Error> {
         let mut names = BTreeSet::new();
         for path in self.roots.paths().map(|root| root.join(TASKS)) {
             let error = |source| Error::List { path: path.clone(), source };
@@ -189,13 +190,16 @@ impl Cgroups {
                 }
             }
         }
-        Ok(names.into_iter().collect())
+        Ok(names)
     }
 
-    /// The groups to which shims move to leave the agent's account of memory. With v1, service managers track processes
+    /// The groups to which shims move to leave the agent's accounts of memory and processor time. With v1, service managers track processes
     /// in a hierarchy of their own, and a unit with `KillMode=process` leaves them alone.
     pub(crate) fn shim_groups(&self) -> Vec<PathBuf> {
-        Vec::from_iter(self.roots.of("memory").map(|root| root.join(SHIMS)))
+        let roots = BTreeSet::from_iter(
+            ["cpu", "memory"].into_iter().filter_map(|controller| self.roots.of(controller)),
+        );
+        roots.into_iter().map(|root| root.join(SHIMS)).collect()
     }
 
     /// A group of the v2 tree without limits, in which a process can start as a test; `None` when there is no
@@ -224,6 +228,19 @@ fn below(groups: &Groups, path: &Path) -> Groups {
         unified: groups.unified.as_ref().map(|group| group.join(path)),
         v1: groups.v1.iter().map(|(controller, group)| (controller.clone(), group.join(path))).collect(),
     }
+}
+
+fn remove(groups: &Groups) -> Result<bool, Error> {
+    let mut removed = true;
+    for path in groups.paths() {
+        match fs::remove_dir(path) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => removed = false,
+            Err(source) => return Err(Error::Remove { path: path.to_owned(), source }),
+        }
+    }
+    Ok(removed)
 }
 
 /// Makes a directory that must not exist yet.

@@ -32,6 +32,7 @@ use crate::policy::Policy;
 use crate::secrets::Secrets;
 use crate::visits::Visits;
 
+use free_shims::FreeShims;
 use isolation::Isolation;
 use launcher::Launcher;
 use queue::Queue;
@@ -40,6 +41,7 @@ use straggler::Stuck;
 use visits::ExecVisits;
 use watcher::Watcher;
 
+mod free_shims;
 mod images;
 mod isolation;
 mod launcher;
@@ -100,7 +102,7 @@ pub struct Config {
     pub launchers: usize,
 }
 
-/// What the executor's threads share. Only a counter in it changes.
+/// What the executor's threads share.
 #[derive(Debug)]
 struct Machine {
     config: Config,
@@ -109,6 +111,7 @@ struct Machine {
     stuck: Stuck,
     /// Starts shims faster than this process could; `None` if it cannot be used.
     nursery: Option<Nursery>,
+    free_shims: FreeShims,
 }
 
 impl Machine {
@@ -167,6 +170,7 @@ impl ExecExecutor {
             boot_id: boot_id.unwrap_or_default(),
             stuck: Stuck::default(),
             nursery,
+            free_shims: FreeShims::default(),
         });
         let (watcher, handle) = Watcher::new(Arc::clone(&machine), sink);
         spawn("exec-watch", move || watcher.run());
@@ -333,6 +337,8 @@ impl Drop for ExecExecutor {
     /// launcher may be about to use them.
     fn drop(&mut self) {
         self.launches.iter().for_each(|queue| queue.close());
+        self.machine.free_shims.end_all();
+        self.machine.cgroups().inspect(|cgroups| cgroups.remove_spares());
         if self.known.is_empty()
             && self.owns_groups()
             && let Some(cgroups) = self.machine.cgroups()

@@ -44,7 +44,22 @@ pub struct Launch {
 /// The user of tasks whose run has none.
 const NOBODY: u32 = 65_534;
 
+/// Tasks of one array have the same user, rights and limits. So one of them can use what was made for the one before.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Array {
+    run: berth_core::id::RunId,
+    user: u32,
+    task: String,
+}
+
 impl Launch {
+    /// The array to which the task belongs; `None` if there is no other task in it.
+    pub(crate) fn array(&self) -> Option<Array> {
+        let (labels, env) = (&self.what.labels, &self.what.env);
+        let has_others = env.iter().any(|(name, value)| name == "BERTH_TASK_COUNT" && value != "1");
+        Some(Array { run: labels.run, user: self.user().filter(|_| has_others)?, task: labels.task.clone() })
+    }
+
     /// The number of the task's user and group; `None` if the agent is not root, so that its tasks run as itself.
     pub(crate) fn user(&self) -> Option<u32> {
         // The smaller numbers belong to people and to the system, whatever a server says.

@@ -48,11 +48,53 @@ fn script(ground: &ExecGround, user: u32, script: &str) -> Launch {
 
 /// Runs a script as the task of a run, and returns what it printed.
 fn run(ground: &ExecGround, agent: &mut Agent, user: u32, text: &str) -> String {
-    let launch = script(ground, user, text);
+    // Only a task on a base has a parent that it does not see.
+    let is_on_base = exec_ground::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
+    let launch = script(ground, user, &format!("test $PPID = {} || exit 99; {text}", u8::from(!is_on_base)));
     let end = agent.end_of(&launch);
     let errors = String::from_utf8(ground.log_of(&launch, Stream::Stderr)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{text}: {errors}");
     String::from_utf8(ground.log_of(&launch, Stream::Stdout)).unwrap()
+}
+
+#[test]
+fn tasks_of_an_array_are_kept_as_well_as_others() {
+    exec_ground::IN_ARRAY.set(true);
+    a_task_is_nobody_on_the_machine();
+    a_task_cannot_change_the_machine();
+    a_task_reaches_nothing_of_another_run();
+    tasks_of_a_run_share_its_directory_and_other_users_of_the_machine_do_not();
+    programs_find_what_they_need();
+    a_task_sees_its_image_in_place_of_the_machine_and_no_image_reaches_out();
+}
+
+#[test]
+fn the_agents_data_is_hidden_from_tasks_of_an_array_wherever_it_is() {
+    exec_ground::IN_ARRAY.set(true);
+    for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| nix::unistd::Uid::effective().is_root())
+    {
+        let ground = ExecGround::below(parent, Best);
+        fs::write(ground.path().join("journal"), "secret").unwrap();
+        let (mut agent, data) = (ground.start(), ground.path().display());
+        for _ in 0..2 {
+            let seen =
+                run(&ground, &mut agent, A, &format!("echo 1 > file; ls {data}; ls {data}/attempts | wc -l"));
+            assert_eq!(seen, "attempts\n1\n", "{parent}");
+        }
+    }
+}
+
+#[test]
+fn a_sibling_that_a_task_has_made_does_not_keep_its_shim() {
+    exec_ground::IN_ARRAY.set(true);
+    // The ground fails at its end if a shim is left.
+    let Some((ground, mut agent)) = ground() else { return };
+    let (call, flags) = (nix::libc::SYS_clone, nix::libc::CLONE_PARENT | nix::libc::SIGCHLD);
+    let program = format!(
+        "import ctypes, time; ctypes.CDLL(None).syscall({call}, {flags}, 0, 0, 0, 0) or time.sleep(300)"
+    );
+    run(&ground, &mut agent, A, &format!("exec python3 -c '{program}'"));
+    assert_eq!(run(&ground, &mut agent, A, "cat /proc/[0-9]*/comm | grep -c python; true"), "0\n");
 }
 
 #[test]

@@ -5,6 +5,8 @@
 
 #[path = "support/exec_ground.rs"]
 mod exec_ground;
+#[path = "behaviour/arrays.rs"]
+mod arrays;
 
 use berth_executors::exec::IsolationChoice;
 

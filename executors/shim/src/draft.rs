@@ -40,21 +40,13 @@ impl Draft {
         Ok(Draft { file, path })
     }
 
-    /// Writes the record in place. A loss of power can tear it.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub(crate) fn write(&self, record: &impl Record) -> io::Result<()> {
-        self.file.write_all_at(&record.encode(), 0)
-    }
-
     /// Writes the record, and then renames the file to `path`. So the record appears there complete and
     /// durable.
     ///
     /// # Errors
     /// The file cannot be written or renamed.
     pub(crate) fn publish(self, record: &impl Record, path: &Path) -> io::Result<()> {
-        self.write(record)?;
+        self.file.write_all_at(&record.encode(), 0)?;
         self.file.sync_data()?;
         fs::rename(&self.path, path)?;
         fields::sync_parent(path)

@@ -59,7 +59,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
             ExitCode::FAILURE
         };
     }
-    if be_shim(Path::new(dir)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if be_shim(Path::new(dir), None) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn show_volume(args: &[OsString]) -> ExitCode {

@@ -3,6 +3,9 @@
 //! The list names what programs do not need and attackers do: calls that change the machine, look into other
 //! processes, make new namespaces, or reach much code of the kernel. Everything else is allowed.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use libc::sock_filter;
 
 /// The machine's own way to make system calls. Other ways would have other numbers.
@@ -107,52 +110,94 @@ const AT_LEAST: u32 = libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K;
 const HAS_ANY: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
 const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
 
-/// Makes the filter, in the form that the kernel takes.
-pub(crate) fn program() -> Vec<sock_filter> {
-    let deny = libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs();
-    let absent = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();
+/// What the filter does with a call. The order is that of the last parts of the filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    ByCloneFlags,
+    ByPersonality,
+    BySocketFamily,
+    Allow,
+    Deny,
+    Absent,
+    Kill,
+}
+
+impl Verdict {
+    /// How many steps lie between the end of the search and those of this verdict. A look at an argument takes two.
+    fn place(self) -> usize {
+        self as usize + (self as usize).min(Verdict::Allow as usize)
+    }
+}
+
+/// The filter, in the form that the kernel takes.
+pub(crate) fn program() -> &'static [sock_filter] {
+    static PROGRAM: LazyLock<Vec<sock_filter>> = LazyLock::new(make);
+    &PROGRAM
+}
+
+fn make() -> Vec<sock_filter> {
+    let search = search(&ranges(), 0);
     let mut program = vec![
         step(LOAD, 0, 0, ARCH),
-        step(EQUALS, 1, 0, OWN_ARCH),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS),
+        step(EQUALS, 0, over(1 + search.len() + Verdict::Kill.place()), OWN_ARCH),
         step(LOAD, 0, 0, NUMBER),
     ];
-    #[cfg(target_arch = "x86_64")]
-    program.extend([step(AT_LEAST, 0, 1, X32), step(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS)]);
-    program.extend([
-        // A filter cannot read the flags of `clone3`. Without it, programs use `clone`.
-        step(EQUALS, 0, 1, number(libc::SYS_clone3)),
-        step(RETURN, 0, 0, absent),
-    ]);
-    for (call, test) in [
-        (libc::SYS_clone, step(HAS_ANY, 0, 1, NAMESPACES.unsigned_abs())),
-        (libc::SYS_personality, step(EQUALS, 1, 0, ASK)),
+    program.extend(search);
+    for (verdict, test, value, if_so, if_not) in [
+        (Verdict::ByCloneFlags, HAS_ANY, NAMESPACES.unsigned_abs(), Verdict::Deny, Verdict::Allow),
+        (Verdict::ByPersonality, EQUALS, ASK, Verdict::Allow, Verdict::Deny),
         // Such a socket leads to the host of a virtual machine, past all rules of the network.
-        (libc::SYS_socket, step(EQUALS, 0, 1, libc::AF_VSOCK.unsigned_abs())),
+        (Verdict::BySocketFamily, EQUALS, libc::AF_VSOCK.unsigned_abs(), Verdict::Deny, Verdict::Allow),
     ] {
-        program.extend([step(EQUALS, 0, 4, number(call)), step(LOAD, 0, 0, FIRST_ARGUMENT), test]);
-        program.extend([deny, libc::SECCOMP_RET_ALLOW].map(|answer| step(RETURN, 0, 0, answer)));
+        let to = |other: Verdict| over(other.place() - verdict.place() - 2);
+        program.extend([step(LOAD, 0, 0, FIRST_ARGUMENT), step(test, to(if_so), to(if_not), value)]);
     }
-    let mut denied: Vec<u32> = DENIED.iter().copied().map(number).collect();
-    denied.sort_unstable();
-    program.extend(search(&denied, deny));
+    let error = |number: i32| libc::SECCOMP_RET_ERRNO | number.unsigned_abs();
+    let answers =
+        [libc::SECCOMP_RET_ALLOW, error(libc::EPERM), error(libc::ENOSYS), libc::SECCOMP_RET_KILL_PROCESS];
+    program.extend(answers.map(|answer| step(RETURN, 0, 0, answer)));
     program
 }
 
-/// A binary search that answers `deny` for these sorted numbers and allows all others. At the start of each task the
-/// kernel runs the filter for every call that there is, so a plain list would make the start slower.
-fn search(denied: &[u32], deny: u32) -> Vec<sock_filter> {
-    let over = |steps: usize| u8::try_from(steps).expect("the list is short enough for one jump");
-    if denied.len() <= 4 {
-        let tests =
-            denied.iter().enumerate().map(|(at, call)| step(EQUALS, over(denied.len() - at), 0, *call));
-        return tests
-            .chain([libc::SECCOMP_RET_ALLOW, deny].map(|answer| step(RETURN, 0, 0, answer)))
-            .collect();
+/// Divides all numbers into ranges with one verdict, each named by its first number.
+fn ranges() -> Vec<(u32, Verdict)> {
+    let special = [
+        // A filter cannot read the flags of `clone3`. Without it, programs use `clone`.
+        (libc::SYS_clone3, Verdict::Absent),
+        (libc::SYS_clone, Verdict::ByCloneFlags),
+        (libc::SYS_personality, Verdict::ByPersonality),
+        (libc::SYS_socket, Verdict::BySocketFamily),
+    ];
+    let mut starts = BTreeMap::from([(0, Verdict::Allow)]);
+    for (call, verdict) in DENIED.iter().map(|call| (*call, Verdict::Deny)).chain(special) {
+        starts.insert(number(call), verdict);
+        starts.entry(number(call) + 1).or_insert(Verdict::Allow);
     }
-    let (low, high) = denied.split_at(denied.len() / 2);
-    let low = search(low, deny);
-    [vec![step(AT_LEAST, over(low.len()), 0, high[0])], low, search(high, deny)].concat()
+    #[cfg(target_arch = "x86_64")]
+    starts.insert(X32, Verdict::Kill);
+    let mut ranges = Vec::from_iter(starts);
+    ranges.dedup_by_key(|(_, verdict)| *verdict);
+    ranges
+}
+
+/// A binary search that jumps to the verdict of a range. It has one step less than there are ranges, and `later` more
+/// steps of the search follow it. At the start of each task the kernel runs the filter for every call that there is. So
+/// the search halves the calls, and not the ranges.
+fn search(ranges: &[(u32, Verdict)], later: usize) -> Vec<sock_filter> {
+    let [(first, _), .., (last, _)] = ranges else { return Vec::new() };
+    let middle = first.midpoint(*last.min(&number(OPEN_TREE_ATTR)));
+    let nearest = (1..ranges.len()).min_by_key(|at| ranges[*at].0.abs_diff(middle)).unwrap_or(1);
+    let (low, high) = ranges.split_at(nearest);
+    let to = |ranges: &[(u32, Verdict)], before: usize| match ranges {
+        [(_, verdict)] => over(low.len() - 1 + high.len() - 1 + later + verdict.place()),
+        _ => over(before),
+    };
+    let first = step(AT_LEAST, to(high, low.len() - 1), to(low, 0), high[0].0);
+    [vec![first], search(low, high.len() - 1 + later), search(high, later)].concat()
+}
+
+fn over(steps: usize) -> u8 {
+    u8::try_from(steps).expect("the filter is short enough for one jump")
 }
 
 fn step(code: u32, jt: u8, jf: u8, k: u32) -> sock_filter {
@@ -196,5 +241,15 @@ mod tests {
                 assert_eq!(answer(3, call, argument), libc::SECCOMP_RET_KILL_PROCESS);
             }
         }
+    }
+
+    #[test]
+    fn each_kind_of_call_gets_its_own_answer() {
+        let error = |number: i32| libc::SECCOMP_RET_ERRNO | number.unsigned_abs();
+        assert_eq!(answer(OWN_ARCH, libc::SYS_clone3, 0), error(libc::ENOSYS));
+        assert_eq!(answer(OWN_ARCH, libc::SYS_mount, 0), error(libc::EPERM));
+        assert_eq!(answer(OWN_ARCH, libc::SYS_socket, libc::AF_VSOCK.unsigned_abs()), error(libc::EPERM));
+        #[cfg(target_arch = "x86_64")]
+        assert_eq!(answer(OWN_ARCH, i64::from(X32) + 1, 0), libc::SECCOMP_RET_KILL_PROCESS);
     }
 }

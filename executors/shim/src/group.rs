@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::fields::Fields;
+use crate::process::read_small;
 
 #[cfg(test)]
 mod tests;
@@ -88,7 +89,7 @@ impl Groups {
     /// The group cannot be read. A group that was removed is empty.
     pub fn populated(&self) -> io::Result<bool> {
         let Some(unified) = &self.unified else { return Ok(!self.pids()?.is_empty()) };
-        match fs::read_to_string(unified.join("cgroup.events")) {
+        match read_small(&unified.join("cgroup.events")) {
             Ok(text) => Ok(counter(&text, "populated") != Some(0)),
             Err(error) if gone(&error) => Ok(false),
             Err(error) => Err(error),
@@ -135,23 +136,44 @@ impl Groups {
 
     /// Reads the counters. A counter that cannot be read is zero.
     pub fn usage(&self) -> Usage {
-        let file = |controller, name| self.of(controller).map(|dir| dir.join(name)).unwrap_or_default();
-        let (now, peak, events) = match self.v1.is_empty() {
-            true => ("memory.current", "memory.peak", "memory.events"),
-            false => ("memory.usage_in_bytes", "memory.max_usage_in_bytes", "memory.oom_control"),
-        };
-        let memory = number(&file("memory", now));
+        let memory = self.memory();
         Usage {
             memory,
-            // Before Linux 5.19, v2 has no peak. The present use is then the best value.
-            memory_peak: number(&file("memory", peak)).max(memory),
-            cpu_us: match &self.unified {
-                Some(group) => counter_in(&group.join("cpu.stat"), "usage_usec"),
-                None => number(&file("cpuacct", "cpuacct.usage")) / 1000,
-            },
-            pids: number(&file("pids", "pids.current")),
-            oom_kills: counter_in(&file("memory", events), "oom_kill"),
+            memory_peak: self.memory_peak().max(memory),
+            cpu_us: self.cpu_us(),
+            pids: number(&self.file("pids", "pids.current", "pids.current")),
+            oom_kills: self.oom_kills(),
         }
+    }
+
+    /// The bytes of memory in use.
+    pub fn memory(&self) -> u64 {
+        number(&self.file("memory", "memory.current", "memory.usage_in_bytes"))
+    }
+
+    pub(crate) fn memory_peak(&self) -> u64 {
+        match number(&self.file("memory", "memory.peak", "memory.max_usage_in_bytes")) {
+            // Before Linux 5.19, v2 has no peak. The present use is then the best value.
+            0 => self.memory(),
+            peak => peak,
+        }
+    }
+
+    pub(crate) fn cpu_us(&self) -> u64 {
+        match &self.unified {
+            Some(group) => counter_in(&group.join("cpu.stat"), "usage_usec"),
+            None => number(&self.file("cpuacct", "", "cpuacct.usage")) / 1000,
+        }
+    }
+
+    /// How many processes the kernel has killed at the memory limit.
+    pub fn oom_kills(&self) -> u64 {
+        counter_in(&self.file("memory", "memory.events", "memory.oom_control"), "oom_kill")
+    }
+
+    fn file(&self, controller: &str, of_v2: &str, of_v1: &str) -> PathBuf {
+        let name = if self.v1.is_empty() { of_v2 } else { of_v1 };
+        self.of(controller).map(|dir| dir.join(name)).unwrap_or_default()
     }
 
     /// Reads all counters that say something of a running task.
@@ -217,7 +239,7 @@ fn gone(error: &io::Error) -> bool {
 }
 
 fn number(path: &Path) -> u64 {
-    fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+    read_small(path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Adds up lines such as `8:0 rbytes=4096 wbytes=0 rios=1 wios=0`, one for each disk.
@@ -231,7 +253,7 @@ fn io_bytes(text: &str) -> (u64, u64) {
 }
 
 fn counter_in(path: &Path, key: &str) -> u64 {
-    fs::read_to_string(path).ok().and_then(|text| counter(&text, key)).unwrap_or(0)
+    read_small(path).ok().and_then(|text| counter(&text, key)).unwrap_or(0)
 }
 
 fn counter(text: &str, key: &str) -> Option<u64> {

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -30,45 +31,67 @@ struct Shared {
 }
 
 #[derive(Debug)]
-pub(crate) struct Guard(Arc<Shared>);
+pub(crate) struct Guard {
+    shared: Arc<Shared>,
+    /// The thread ends when the sender is dropped.
+    thread: Option<(SyncSender<()>, JoinHandle<()>)>,
+}
 
 impl Guard {
     /// Guards a child that nothing has waited for. Without a thread or a descriptor only the supervisor acts.
     pub(crate) fn start(leash: Leash, child: i32, groups: Groups) -> Guard {
         let shared = Arc::new(Shared::default());
-        if let Ok(child) = Pidfd::of_child(child) {
-            let shared = Arc::clone(&shared);
-            let watch = move || watch(leash, &child, &groups, &shared);
-            let _ = thread::Builder::new().stack_size(STACK_BYTES).spawn(watch);
-        }
-        Guard(shared)
+        let thread = Pidfd::of_child(child).and_then(|child| {
+            let (shared, (wanted, end)) = (Arc::clone(&shared), sync_channel(0));
+            let watch = move || watch(leash, &child, &groups, &shared, &end).unwrap_or_default();
+            Ok((wanted, thread::Builder::new().stack_size(STACK_BYTES).spawn(watch)?))
+        });
+        Guard { shared, thread: thread.ok() }
     }
 
     /// Notes that the supervisor acts by itself.
     pub(crate) fn supervisor_acts(&self) {
-        self.0.stopped.store(true, Ordering::Relaxed);
+        self.shared.stopped.store(true, Ordering::Relaxed);
     }
 
     /// True if the guard has ended the task.
     pub(crate) fn has_acted(&self) -> bool {
-        self.0.acted.load(Ordering::Relaxed)
+        self.shared.acted.load(Ordering::Relaxed)
     }
 }
 
-fn watch(mut leash: Leash, child: &Pidfd, groups: &Groups, shared: &Shared) {
-    while !leash.is_over() {
-        thread::sleep(leash.next_check().saturating_duration_since(Instant::now()));
+impl Drop for Guard {
+    /// A shim must have only one thread when it starts its next task.
+    fn drop(&mut self) {
+        if let Some((wanted, thread)) = self.thread.take() {
+            drop(wanted);
+            let _ = thread.join();
+        }
     }
-    thread::sleep(SUPERVISOR_FIRST);
+}
+
+/// Returns `None` if the guard is dropped first.
+fn watch(
+    mut leash: Leash,
+    child: &Pidfd,
+    groups: &Groups,
+    shared: &Shared,
+    end: &Receiver<()>,
+) -> Option<()> {
+    let sleep = |span| (end.recv_timeout(span) == Err(RecvTimeoutError::Timeout)).then_some(());
+    while !leash.is_over() {
+        sleep(leash.next_check().saturating_duration_since(Instant::now()))?;
+    }
+    sleep(SUPERVISOR_FIRST)?;
     if !shared.stopped.load(Ordering::Relaxed) {
         shared.acted.store(true, Ordering::Relaxed);
         let _ = child.signal(Signal::SIGTERM as i32);
     }
     // Even a supervisor that has asked the task to end may get stuck before the kill.
-    thread::sleep(leash.grace());
+    sleep(leash.grace())?;
     // If the child is an init, this ends the whole namespace.
     let _ = child.signal(Signal::SIGKILL as i32);
-    let _ = groups.kill(KILL_PATIENCE);
+    groups.kill(KILL_PATIENCE).ok().map(drop)
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@
 
 use std::os::fd::BorrowedFd;
 
+use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
-use nix::unistd::{Pid, dup2_stderr, dup2_stdout, write};
+use nix::unistd::{Pid, dup2_stderr, dup2_stdout, read, write};
 
 use crate::sys::{self, Ended};
 
@@ -54,4 +55,11 @@ pub(crate) fn run(task: Pid, status: BorrowedFd<'_>, null: BorrowedFd<'_>) -> i3
             }
         }
     }
+}
+
+/// Runs as the init of a base, until nobody can write to the pipe `tie` any more.
+pub(crate) fn hold(tie: BorrowedFd<'_>) {
+    sys::close_others(0, Some(tie));
+    sys::reap_at_once();
+    while read(tie, &mut [0]) == Err(Errno::EINTR) {}
 }

@@ -21,6 +21,7 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
 
+use crate::base::Base;
 use crate::control::{Reply, Request, Server};
 use crate::leash::Leash;
 use crate::record::{Fault, FileOrder, ShimOrder};
@@ -45,11 +46,11 @@ const FAILURE_TEXT_MAX: u64 = 4_096;
 /// A running task.
 #[derive(Debug)]
 pub(crate) struct Task {
-    /// The shim's child: the init, or the program itself when there are no namespaces.
+    /// The shim's child: the init, or the program itself when it has no init of its own.
     pub(crate) child: Pid,
     pub(crate) stdout: File,
     pub(crate) stderr: File,
-    /// The pipe on which the init tells how the program ended; `None` without an init.
+    /// The pipe on which the init tells how the program ended; `None` without an init of its own.
     pub(crate) status: Option<File>,
 }
 
@@ -138,7 +139,7 @@ impl Strings {
 }
 
 /// What the child needs. It is made before the clone.
-struct Prepared {
+struct Prepared<'a> {
     strings: Strings,
     null: File,
     stdout: OwnedFd,
@@ -148,16 +149,21 @@ struct Prepared {
     open_files: Option<u64>,
     /// The `tasks` files of the v1 groups that the child joins.
     joins: Vec<File>,
-    sandbox: Option<Sandbox>,
+    sandbox: Option<Sandbox<'a>>,
     /// Those of its files that come from elsewhere.
     downloads: Vec<FileOrder>,
     /// The variables of the task that say how to reach servers.
     proxies: Vec<(String, String)>,
 }
 
-/// Starts the task of an order in the current directory, and waits until its program has begun. Meanwhile it listens to
-/// `control`.
-pub(crate) fn launch(order: &ShimOrder, control: &mut Server) -> Result<Task, Error> {
+/// Starts the task of an order in the attempt's directory `dir`, and waits until its program has begun. Meanwhile it
+/// listens to `control`.
+pub(crate) fn launch(
+    order: &ShimOrder,
+    dir: &Path,
+    base: Option<&Base>,
+    control: &mut Server,
+) -> Result<Task, Error> {
     let prepare = |what: &str| {
         let what = what.to_owned();
         move |source: io::Error| Error::Prepare { what, source }
@@ -165,7 +171,7 @@ pub(crate) fn launch(order: &ShimOrder, control: &mut Server) -> Result<Task, Er
     let (stdout, stdout_end) = pipe().map_err(prepare("make a pipe"))?;
     let (stderr, stderr_end) = pipe().map_err(prepare("make a pipe"))?;
     let (failure, failure_end) = pipe().map_err(prepare("make a pipe"))?;
-    let (status, status_end) = if order.namespaces {
+    let (status, status_end) = if order.namespaces && base.is_none() {
         let (status, end) = pipe().map_err(prepare("make a pipe"))?;
         (Some(File::from(status)), Some(end))
     } else {
@@ -173,9 +179,8 @@ pub(crate) fn launch(order: &ShimOrder, control: &mut Server) -> Result<Task, Er
     };
     let unified = order.groups.unified.as_deref();
     let group = unified.map(open_dir).transpose().map_err(prepare("open the control group"))?;
-    let dir = std::env::current_dir().map_err(prepare("find the attempt's directory"))?;
     let work_dir = dir.join(WORK_DIR);
-    let sandbox = Sandbox::plan(order, &dir).map_err(|error| match error.kind() {
+    let sandbox = Sandbox::plan(order, dir, base).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => Error::Volume(error),
         _ => prepare("plan the task's root directory")(error),
     })?;
@@ -202,9 +207,16 @@ pub(crate) fn launch(order: &ShimOrder, control: &mut Server) -> Result<Task, Er
         (true, None) => Namespaces::Processes,
         (true, Some(sandbox)) => sandbox.namespaces(),
     };
-    let child = sys::clone_process(namespaces, group.as_ref().map(File::as_fd), child)
-        .map_err(prepare(if order.namespaces { "make a pid namespace" } else { "fork" }))?;
-    let child = Pid::from_raw(child);
+    let group = group.as_ref().map(File::as_fd);
+    let child = match base {
+        Some(base) => base.start(group, &child).map_err(io::Error::from),
+        None => sys::clone_process(namespaces, group, child),
+    };
+    let child = Pid::from_raw(child.map_err(prepare(if order.namespaces {
+        "make a pid namespace"
+    } else {
+        "fork"
+    }))?);
     // The child now holds the other ends of the pipes. With the copies here closed, an empty read means that
     // exec has succeeded.
     drop(prepared);
@@ -224,7 +236,7 @@ pub(crate) fn launch(order: &ShimOrder, control: &mut Server) -> Result<Task, Er
     Ok(Task { child, stdout: stdout.into(), stderr: stderr.into(), status })
 }
 
-impl Prepared {
+impl Prepared<'_> {
     /// Takes the child from clone to exec. Returns an exit code only when that failed. `reader` is the shim's
     /// end of the failure pipe. The child has a copy of it, and closes that copy, or it could not notice that
     /// the shim is gone.
@@ -256,24 +268,21 @@ impl Prepared {
         dup2_stdin(&self.null).map_err(fork)?;
         dup2_stdout(&self.stdout).map_err(fork)?;
         dup2_stderr(&self.stderr).map_err(fork)?;
-        let Some(status) = &self.status else {
-            return if self.fetch() { Err(self.exec()) } else { Ok(127) };
-        };
         match &self.sandbox {
             Some(sandbox) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
-            None => sandbox::prepare_mounts(),
+            None if self.status.is_some() => sandbox::prepare_mounts(),
+            None => {}
         }
         if !self.fetch() {
             return Ok(127);
         }
-        let task = sys::start_program(&|| {
+        let Some(status) = &self.status else { return Err(self.exec()) };
+        let task = sys::start_program(Namespaces::None, None, &|| {
             let (step, errno) = self.exec();
             self.report(step, errno);
             127
         })
         .map_err(fork)?;
-        // The child has turned huge pages on while it shared the memory of this process.
-        let _ = set_thp_disable(true);
         Ok(init::run(Pid::from_raw(task), status.as_fd(), self.null.as_fd()))
     }
 

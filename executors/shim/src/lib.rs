@@ -10,9 +10,9 @@
 //! The binary enters [`main`] before anything else when [`is_shim`] returns true. A shim has one thread and
 //! no async runtime. It starts the task, pumps its output, and records how it ended.
 //!
-//! The agent locks `order.rec` before it starts the shim, and the shim keeps that lock until it ends. So any
+//! The agent locks `order.rec` before it starts the shim, and the shim keeps that lock until the task is over. So any
 //! process can ask the kernel whether an attempt still has its supervisor. The shim ends once `exit.rec` is
-//! on disk, because nothing else is needed of it.
+//! on disk. Only the shim of a task of an array may give up the lock instead, and wait for the next one.
 //!
 //! Containers have no shim. One process on each node, [`leashes`], stops the containers whose leash is over,
 //! also while no agent runs.
@@ -24,6 +24,7 @@
 
 #![deny(unsafe_code)]
 
+mod base;
 pub mod clock;
 pub mod control;
 mod draft;

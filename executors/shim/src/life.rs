@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::thread;
@@ -15,6 +15,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
+use crate::base::Base;
 use crate::control::Server;
 use crate::draft::Draft;
 use crate::launch::{self, Task, WORK_DIR};
@@ -24,27 +25,30 @@ use crate::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record, RunRecord, ShimOrde
 use crate::root::{OWN_DIR, TMP_DIR};
 use crate::secrets::names_some;
 use crate::supervise::{self, Seen, Supervisor};
-use crate::{clock, files, run_dir};
+use crate::{clock, fields, files, nursery, run_dir, sys};
 
 /// The file in the attempt's directory in which a shim reports problems.
 const NOTES_FILE: &str = "shim.log";
 /// How long a shim waits before it tries again to write a record that the disk did not take.
 const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A task on a base that ends sooner leaves `run.rec` empty. Only an agent that is restarted meanwhile would read it.
+const RECORD_RUN_AFTER: Duration = Duration::from_millis(100);
 /// An order larger than this is refused.
 const ORDER_MAX: usize = 16 << 20;
 
-/// Runs the shim of the attempt in this directory to its end. Returns false if the shim itself failed.
-pub(crate) fn be_shim(dir: &Path) -> bool {
+/// Runs the shim of the attempt in this directory to its end. With a `line` to the agent it may then take further
+/// attempts. Returns false if the shim itself failed.
+pub(crate) fn be_shim(dir: &Path, line: Option<BorrowedFd<'_>>) -> bool {
     // The agent's own may keep the task's user out of what is made here.
     umask(Mode::from_bits_truncate(0o022));
-    let lived = live(dir);
+    let lived = live(dir, line);
     if let Err(error) = &lived {
         complain(&format!("failed {error}"));
     }
     lived.is_ok()
 }
 
-fn live(dir: &Path) -> io::Result<()> {
+fn live(dir: &Path, line: Option<BorrowedFd<'_>>) -> io::Result<()> {
     std::env::set_current_dir(dir)?;
     std::panic::set_hook(Box::new(|panic| complain(&panic.to_string())));
     let mut order = read_order()?;
@@ -54,24 +58,50 @@ fn live(dir: &Path) -> io::Result<()> {
     // Orphans of the task become children of the shim, so that it can kill and reap them.
     let _ = prctl::set_child_subreaper(true);
     SigSet::all().thread_block()?;
+    sys::reset_signal_handlers();
     leave_agent_group(&order);
-    let user = order.sandbox.as_ref().and_then(|sandbox| sandbox.user);
-    for dir in [OWN_DIR, WORK_DIR, TMP_DIR] {
-        make_dir(dir)?;
-        run_dir::give(Path::new(dir), user)?;
+    let mut shim = Shim { this: Process::this()?, may_stay: line.is_some(), base: None };
+    loop {
+        shim.serve(order)?;
+        let Some(line) = line.filter(|_| shim.may_stay && shim.base.is_some()) else { return Ok(()) };
+        let Some(next) = nursery::next_attempt(line) else { return Ok(()) };
+        std::env::set_current_dir(next)?;
+        order = read_order()?;
     }
-    // This must come before anything that would look like a start.
-    let place = make_place(&order).and_then(|()| fill_in_secrets(&mut order));
-    let mut means = Means::new(&order)?;
-    match place.and_then(|()| launch::launch(&order, &mut means.control)) {
-        Ok(task) => supervise(&order, task, means),
-        Err(error) => {
-            means
-                .exit
-                .publish(&ExitRecord::not_started(error.to_string(), error.fault()), Path::new(EXIT_FILE))?;
-            tell_agent(&format!("failed {error}"));
-            Ok(())
+}
+
+/// What a shim keeps from one attempt to the next.
+struct Shim {
+    this: Process,
+    may_stay: bool,
+    base: Option<Base>,
+}
+
+impl Shim {
+    /// Runs the attempt in the current directory, and records its end.
+    fn serve(&mut self, mut order: ShimOrder) -> io::Result<()> {
+        let (dir, user) = (std::env::current_dir()?, order.sandbox.as_ref().and_then(|sandbox| sandbox.user));
+        for dir in [OWN_DIR, WORK_DIR, TMP_DIR] {
+            make_dir(dir)?;
+            run_dir::give(Path::new(dir), user)?;
         }
+        // This must come before anything that would look like a start.
+        let place = make_place(&order).and_then(|()| fill_in_secrets(&mut order));
+        if self.may_stay {
+            self.base = Base::for_task(self.base.take(), &order, &dir);
+        }
+        let mut means = Means::new(&order, self.this)?;
+        let record_after = if self.base.is_some() { RECORD_RUN_AFTER } else { Duration::ZERO };
+        match place.and_then(|()| launch::launch(&order, &dir, self.base.as_ref(), &mut means.control)) {
+            Ok(task) => self.may_stay &= supervise(&order, task, means, record_after)?,
+            Err(error) => {
+                self.may_stay = false;
+                let record = ExitRecord::not_started(error.to_string(), error.fault());
+                means.exit.publish(&record, Path::new(EXIT_FILE))?;
+                tell_agent(&format!("failed {error}"));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -108,52 +138,53 @@ struct Means {
     news: SignalFd,
     exit: Draft,
     /// Made last: from its file a new agent concludes that the task may have begun.
-    run: Draft,
+    run: fs::File,
 }
 
 impl Means {
-    fn new(order: &ShimOrder) -> io::Result<Means> {
+    fn new(order: &ShimOrder, this: Process) -> io::Result<Means> {
         let secrets = order.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
         Ok(Means {
-            this: Process::this()?,
+            this,
             control: Server::bind()?,
             progress: ProgressSocket::open(Path::new("."), secrets)?,
             news: supervise::news_of_children()?,
             exit: Draft::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
-            run: Draft::new(RUN_FILE)?,
+            run: fields::create(Path::new(RUN_FILE))?,
         })
     }
 }
 
-fn supervise(order: &ShimOrder, task: Task, means: Means) -> io::Result<()> {
-    let Means { this, control, progress, news, run, exit } = means;
+/// Returns true if nothing of the task is left or can come.
+fn supervise(order: &ShimOrder, task: Task, means: Means, record_after: Duration) -> io::Result<bool> {
+    let Means { this, control, progress, news, mut run, exit } = means;
     let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
     // The record need not be durable. While this process lives, its lock proves the start; after a crash of the machine,
     // the boot id in the agent's journal does.
     tell_agent(&format!("started {started_ms}"));
-    // Nothing has waited for the child yet, so its process exists, dead or alive.
-    let noted = Process::of(task.child.as_raw()).and_then(|task| {
-        run.write(&RunRecord {
-            shim: this,
-            task,
-            boot_id: order.boot_id.clone(),
-            groups: order.groups.clone(),
-            started_ms,
-            started_boot_ms,
-        })
-    });
-    if let Err(error) = noted {
-        // A restarted agent sees from the lock that the task runs, and learns of its end.
-        note(&format!("cannot write {RUN_FILE}: {error}"));
-    }
+    let child = task.child.as_raw();
     let mut supervisor = Supervisor::new(order, task, (control, progress), news);
+    if !supervisor.ends_within(record_after) {
+        // Nothing has waited for the child yet, so its process exists, dead or alive.
+        let noted = Process::of(child).and_then(|task| {
+            let (boot_id, groups) = (order.boot_id.clone(), order.groups.clone());
+            run.write_all(
+                &RunRecord { shim: this, task, boot_id, groups, started_ms, started_boot_ms }.encode(),
+            )
+        });
+        if let Err(error) = noted {
+            // A restarted agent sees from the lock that the task runs, and learns of its end.
+            note(&format!("cannot write {RUN_FILE}: {error}"));
+        }
+    }
     let record = exit_record(order, supervisor.run(), started_ms, started_boot_ms);
     record_end(exit, &record)?;
     if record.leftover {
         note("something of the task cannot be killed");
         supervisor.outlast();
+        return Ok(false);
     }
-    Ok(())
+    Ok(!supervisor.was_visited())
 }
 
 /// Records the end, and tries again until the disk has space. While this process holds its lock, no agent
@@ -177,12 +208,12 @@ fn record_end(exit: Draft, record: &ExitRecord) -> io::Result<()> {
 }
 
 fn exit_record(order: &ShimOrder, seen: Seen, started_ms: u64, started_boot_ms: u64) -> ExitRecord {
-    let usage = order.groups.usage();
+    let groups = &order.groups;
     let (memory_peak, cpu_ms) =
-        if order.groups.is_empty() { usage_of_children() } else { (usage.memory_peak, usage.cpu_us / 1000) };
+        if groups.is_empty() { usage_of_children() } else { (groups.memory_peak(), groups.cpu_us() / 1000) };
     ExitRecord {
         outcome: seen.outcome,
-        oom: usage.oom_kills > 0,
+        oom: groups.oom_kills() > 0,
         started_ms: Some(started_ms),
         finished_ms: clock::wall_ms(),
         ran_ms: clock::boot_ms().saturating_sub(started_boot_ms),

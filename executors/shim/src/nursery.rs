@@ -6,20 +6,23 @@
 //!       <--------- pid, pidfd --------
 //! ```
 //! The nursery has one thread and does nothing else. It ends with the agent; its shims go on.
+//!
+//! The shim of a task of an array also gets a [`Line`]. Over that it takes further attempts in the same way, until the agent
+//! closes the line.
 
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, PipeWriter};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
+use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, socketpair};
 use nix::sys::wait::{WaitPidFlag, waitpid};
-use nix::unistd::{dup2_stdin, dup2_stdout};
+use nix::unistd::{chdir, dup2_stdin, dup2_stdout};
 
 use crate::SHIM;
 use crate::process::Pidfd;
@@ -32,8 +35,43 @@ const PATH_MAX: usize = 4096;
 /// What the nursery answers.
 const NOT_BORN: u8 = 0;
 const BORN: u8 = 1;
+/// What a shim says on its line when its attempt is over.
+const FREE: u8 = 2;
 /// How soon a shim that has ended is waited for.
 const REAP_EVERY_MS: u16 = 1000;
+
+/// What a shim does with the directory of its first attempt, and with its line. False if it has failed.
+type Life = fn(&Path, Option<BorrowedFd<'_>>) -> bool;
+
+/// A shim that was started.
+#[derive(Debug)]
+pub struct Born {
+    pub shim: Pidfd,
+    pub line: Option<Line>,
+}
+
+/// The agent's end of the socket to a shim that may take further attempts. It becomes readable when an attempt is over.
+#[derive(Debug)]
+pub struct Line(OwnedFd);
+
+impl Line {
+    /// Reads the readable line. True if the shim has recorded the end and waits for another attempt, false if it ends.
+    pub fn is_free(&self) -> bool {
+        let mut said = [0];
+        recv(self.0.as_raw_fd(), &mut said, MsgFlags::MSG_DONTWAIT).is_ok() && said == [FREE]
+    }
+
+    /// Gives a free shim its next attempt, as [`Nursery::bear`] does. False if the shim has certainly not got it.
+    pub fn give(&self, dir: &Path, order: &File, says: &PipeWriter) -> bool {
+        sys::send(self.0.as_fd(), dir.as_os_str().as_bytes(), &[order.as_fd(), says.as_fd()]).is_ok()
+    }
+}
+
+impl AsFd for Line {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
 
 /// The agent's end of a nursery.
 #[derive(Debug)]
@@ -48,8 +86,7 @@ impl Nursery {
     /// # Errors
     /// The program cannot be started.
     pub fn start(program: &Path) -> io::Result<Nursery> {
-        let (ours, theirs) =
-            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+        let (ours, theirs) = sockets()?;
         let process = Command::new(program)
             .args([SHIM, NURSERY])
             .env_clear()
@@ -61,14 +98,24 @@ impl Nursery {
     }
 
     /// Starts the shim of an attempt, as `berth __shim DIR` does, with the order as its input and this pipe as its output.
+    /// If it `may_stay`, it gets a line.
     ///
     /// `None` if it was certainly not started.
     ///
     /// # Errors
     /// The nursery has ended, perhaps after it had started the shim.
-    pub fn bear(&self, dir: &Path, order: &File, says: &PipeWriter) -> io::Result<Option<Pidfd>> {
+    pub fn bear(
+        &self,
+        dir: &Path,
+        order: &File,
+        says: &PipeWriter,
+        may_stay: bool,
+    ) -> io::Result<Option<Born>> {
+        let (line, theirs) = may_stay.then(sockets).and_then(Result::ok).unzip();
+        let descriptors =
+            Vec::from_iter([order.as_fd(), says.as_fd()].into_iter().chain(theirs.as_ref().map(AsFd::as_fd)));
         let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
-        if sys::send(socket.as_fd(), dir.as_os_str().as_bytes(), &[order.as_fd(), says.as_fd()]).is_err() {
+        if sys::send(socket.as_fd(), dir.as_os_str().as_bytes(), &descriptors).is_err() {
             return Ok(None);
         }
         let mut answer = [0; 1];
@@ -77,7 +124,7 @@ impl Nursery {
             (0, _) => Err(io::Error::other("the process that starts supervisors has ended")),
             (_, [NOT_BORN]) => Ok(None),
             _ => match pidfd.pop() {
-                Some(pidfd) => Ok(Some(Pidfd::from(pidfd))),
+                Some(pidfd) => Ok(Some(Born { shim: Pidfd::from(pidfd), line: line.map(Line) })),
                 None => Err(io::Error::other("the supervisor was started, and there is no handle on it")),
             },
         }
@@ -93,7 +140,7 @@ impl Drop for Nursery {
 }
 
 /// Starts shims until the agent is gone. `be_shim` is what each of them does.
-pub(crate) fn run(be_shim: fn(&Path) -> bool) -> io::Result<()> {
+pub(crate) fn run(be_shim: Life) -> io::Result<()> {
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
     let mut path = [0; PATH_MAX];
     let mut living = 0;
@@ -108,10 +155,16 @@ pub(crate) fn run(be_shim: fn(&Path) -> bool) -> io::Result<()> {
             continue;
         }
         let (length, descriptors) = sys::receive(socket.as_fd(), &mut path)?;
-        let [order, says] = &descriptors[..] else { return Ok(()) };
+        let [order, says, line @ ..] = &descriptors[..] else { return Ok(()) };
         let dir = Path::new(OsStr::from_bytes(&path[..length]));
-        let born =
-            sys::clone_process(Namespaces::None, None, || child(be_shim, dir, order.as_fd(), says.as_fd()));
+        let born = sys::clone_process(Namespaces::None, None, || {
+            if take_streams(order, says).is_err() {
+                return 1;
+            }
+            let line = line.first().map(AsFd::as_fd);
+            sys::close_others(3, line);
+            i32::from(!be_shim(dir, line))
+        });
         let Ok(pid) = born else {
             sys::send(socket.as_fd(), &[NOT_BORN], &[])?;
             continue;
@@ -123,10 +176,23 @@ pub(crate) fn run(be_shim: fn(&Path) -> bool) -> io::Result<()> {
     }
 }
 
-fn child(be_shim: fn(&Path) -> bool, dir: &Path, order: BorrowedFd<'_>, says: BorrowedFd<'_>) -> i32 {
-    if dup2_stdin(order).and_then(|()| dup2_stdout(says)).is_err() {
-        return 1;
-    }
-    sys::close_others(3, None);
-    i32::from(!be_shim(dir))
+/// Lets go of the attempt that is over, tells the agent, and waits for the next one. Returns its directory; `None` if
+/// the agent has no more.
+pub(crate) fn next_attempt(line: BorrowedFd<'_>) -> Option<PathBuf> {
+    // The standard input has the lock on the order.
+    dup2_stdin(File::open("/dev/null").ok()?).ok()?;
+    chdir("/").ok()?;
+    sys::send(line, &[FREE], &[]).ok()?;
+    let mut path = [0; PATH_MAX];
+    let (length, descriptors) = sys::receive(line, &mut path).ok()?;
+    let [order, says] = &descriptors[..] else { return None };
+    take_streams(order, says).ok().map(|()| OsStr::from_bytes(&path[..length]).into())
+}
+
+fn take_streams(order: &OwnedFd, says: &OwnedFd) -> nix::Result<()> {
+    dup2_stdin(order).and_then(|()| dup2_stdout(says))
+}
+
+fn sockets() -> nix::Result<(OwnedFd, OwnedFd)> {
+    socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
 }

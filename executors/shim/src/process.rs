@@ -1,8 +1,12 @@
 //! Names a process in a way that tells it from a later process with the same pid.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::sys;
 
@@ -30,7 +34,7 @@ impl Process {
     /// # Errors
     /// There is no such process, or `/proc` is not mounted.
     pub fn of(pid: i32) -> io::Result<Process> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let stat = read_small(Path::new(&format!("/proc/{pid}/stat")))?;
         // The second field is the program's name in brackets, which may contain anything.
         let after_name = stat.rfind(')').map_or("", |end| &stat[end + 1..]);
         let ticks = after_name.split_ascii_whitespace().nth(19).and_then(|field| field.parse().ok());
@@ -82,6 +86,12 @@ impl Pidfd {
         sys::pidfd_open(pid).map(Pidfd)
     }
 
+    /// Waits for the end of the process. False if it still runs after this time.
+    pub fn ends_within(&self, patience: Duration) -> bool {
+        let patience = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
+        poll(&mut [PollFd::new(self.as_fd(), PollFlags::POLLIN)], patience) == Ok(1)
+    }
+
     /// Sends a signal.
     ///
     /// # Errors
@@ -109,4 +119,11 @@ impl AsFd for Pidfd {
 /// `/proc` is not mounted.
 pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+}
+
+/// Reads a short file of the kernel with one call. `fs::read_to_string` needs up to six, because such a file has no size.
+pub(crate) fn read_small(path: &Path) -> io::Result<String> {
+    let mut bytes = [0; 2048];
+    let length = fs::File::open(path)?.read(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes[..length]).into_owned())
 }

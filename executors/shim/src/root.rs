@@ -3,6 +3,7 @@
 //!
 //! The shim makes a plan, and the task's init carries it out in its new mount namespace.
 
+mod own;
 mod plan;
 mod system;
 
@@ -22,6 +23,7 @@ use crate::secrets::SecretDir;
 use crate::sys::{self, MountAttributes};
 use crate::view::View;
 
+pub(crate) use own::OwnPlaces;
 use plan::{Part, Plan};
 
 /// The directory of the task in the attempt's directory. It belongs to the task's user.
@@ -33,6 +35,16 @@ pub const TMP_DIR: &str = "task/tmp";
 const MACHINE: [&str; 9] = ["/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 /// Where a task sees the folder that came along with its spec.
 const UPLOAD_DIR: &str = "/berth/files";
+/// Where a task sees its control group. Runtimes such as Java's look here for their limits.
+const GROUP_DIR: &str = "/sys/fs/cgroup";
+
+/// For whom a root directory is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RootFor {
+    OneTask,
+    /// It has empty places where each task brings its [`OwnPlaces`].
+    Base,
+}
 
 /// The plan of a root directory.
 #[derive(Debug)]
@@ -92,8 +104,13 @@ impl Root {
     ///
     /// # Errors
     /// A path holds a NUL character, or a volume cannot be used. The latter has the kind `InvalidInput`.
-    pub(crate) fn plan(wanted: &SandboxOrder, dir: &Path, order: &ShimOrder) -> io::Result<Root> {
-        let mut plan = Plan::new(&wanted.root)?;
+    pub(crate) fn plan(
+        wanted: &SandboxOrder,
+        dir: &Path,
+        order: &ShimOrder,
+        whom: RootFor,
+    ) -> io::Result<Root> {
+        let mut plan = Plan::new(&wanted.root, whom)?;
         plan.own_file_systems(&dir.join(TMP_DIR))?;
         match &wanted.image {
             Some(image) => plan.show_image(image)?,
@@ -110,11 +127,10 @@ impl Root {
         }
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;
-        plan.show(&dir.join(PROGRESS_SOCKET), socket, Part::Fixed)?;
-        // Runtimes such as Java's look here for their limits.
-        if let Some(group) = order.groups.unified.as_ref().filter(|_| order.groups.v1.is_empty()) {
-            plan.dir(Path::new("/sys/fs/cgroup"))?;
-            plan.show(group, Path::new("/sys/fs/cgroup"), Part::Fixed)?;
+        plan.show_own(&dir.join(PROGRESS_SOCKET), socket, Part::Fixed)?;
+        if let Some(group) = shown_group(order) {
+            plan.dir(Path::new(GROUP_DIR))?;
+            plan.show_own(group, Path::new(GROUP_DIR), Part::Fixed)?;
         }
         for path in ["/run", "/var"] {
             plan.dir(Path::new(path))?;
@@ -123,14 +139,17 @@ impl Root {
         plan.link("/var/tmp", "../tmp")?;
         plan.link("/var/run", "../run")?;
         plan.share(wanted)?;
-        let own = dir.join(OWN_DIR);
+        let own = match whom {
+            RootFor::OneTask => dir.join(OWN_DIR),
+            RootFor::Base => own::attempts_dir(dir).to_owned(),
+        };
         let secrets = order.secrets.as_ref().map(SecretDir::files);
         if let Some(data) = wanted.root.parent().filter(|data| plan.is_shown(data)) {
             plan.hide(data, [&own].into_iter().chain(&order.run_dir).chain(&secrets))?;
         }
         for path in [&own].into_iter().chain(&order.run_dir).chain(&secrets) {
             plan.dir(path)?;
-            plan.show(path, path, Part::Writable)?;
+            plan.show_own(path, path, Part::Writable)?;
         }
         for volume in &wanted.volumes {
             let shown = plan.volume(volume, wanted.user);
@@ -148,7 +167,7 @@ impl Root {
     /// # Errors
     /// The path holds a NUL character.
     pub(crate) fn empty(at: &Path) -> io::Result<Root> {
-        let mut plan = Plan::new(at)?;
+        let mut plan = Plan::new(at, RootFor::OneTask)?;
         plan.own_file_systems(at)?;
         plan.show_fixed(Path::new("/usr"))?;
         plan.devices(&[])?;
@@ -195,11 +214,22 @@ impl Root {
     }
 }
 
+/// The control group that the task sees. Those of cgroup v1 are not shown.
+fn shown_group(order: &ShimOrder) -> Option<&Path> {
+    order.groups.unified.as_deref().filter(|_| order.groups.v1.is_empty())
+}
+
 fn make_all<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Result<(), Errno> {
     pieces.into_iter().map(Piece::make).filter(|made| *made != Err(Errno::EEXIST)).collect()
 }
 
 impl Piece {
+    /// An empty directory over another. Only places for other pieces are made in it.
+    fn cover(at: CString) -> Piece {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        Piece::Mount { kind: c"tmpfs", at, flags, options: c"mode=755,size=1m" }
+    }
+
     fn make(&self) -> Result<(), Errno> {
         let none: Option<&CStr> = None;
         match self {

@@ -14,8 +14,9 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, chdir, getegid, geteuid, setgroups, setresgid, setresuid, setsid, write};
 
+use crate::base::Base;
 use crate::record::{SandboxOrder, ShimOrder};
-use crate::root::Root;
+use crate::root::{OwnPlaces, Root, RootFor};
 use crate::sys::Namespaces;
 use crate::{filter, sys};
 
@@ -53,13 +54,19 @@ impl Step {
 
 /// What sets a task apart from others and from the machine. It is made before the clone.
 #[derive(Debug)]
-pub(crate) struct Sandbox {
+pub(crate) struct Sandbox<'a> {
     /// `None` if root makes the sandbox.
     identity: Option<Identity>,
-    root: Root,
+    root: RootDir<'a>,
     no_network: bool,
     network: Option<File>,
     rights: Rights,
+}
+
+#[derive(Debug)]
+enum RootDir<'a> {
+    Own(Root),
+    OnBase(&'a Base, OwnPlaces),
 }
 
 /// Who a task is on the machine, and what it may ask of the kernel.
@@ -70,24 +77,33 @@ pub(crate) struct Rights {
     groups: Vec<Gid>,
     /// Their numbers.
     capabilities: Vec<u8>,
+    /// The shim has dropped all capabilities for its children.
+    inherits_none: bool,
     /// `None` if no system call is denied.
-    filter: Option<Vec<libc::sock_filter>>,
+    filter: Option<&'static [libc::sock_filter]>,
 }
 
-impl Sandbox {
+impl<'a> Sandbox<'a> {
     /// Plans the sandbox that an order asks for. `dir` is the attempt's directory.
     ///
     /// # Errors
     /// A path cannot be used.
-    pub(crate) fn plan(order: &ShimOrder, dir: &Path) -> io::Result<Option<Sandbox>> {
+    pub(crate) fn plan(
+        order: &ShimOrder,
+        dir: &Path,
+        base: Option<&'a Base>,
+    ) -> io::Result<Option<Sandbox<'a>>> {
         let Some(wanted) = &order.sandbox else { return Ok(None) };
-        let root = Root::plan(wanted, dir, order)?;
+        let root = match base {
+            Some(base) => RootDir::OnBase(base, OwnPlaces::plan(dir, order)?),
+            None => RootDir::Own(Root::plan(wanted, dir, order, RootFor::OneTask)?),
+        };
         Ok(Some(Sandbox {
             identity: wanted.user.is_none().then(Identity::here),
             root,
             no_network: wanted.no_network,
             network: wanted.network.as_ref().map(File::open).transpose()?,
-            rights: Rights::of(wanted),
+            rights: Rights { inherits_none: base.is_some(), ..Rights::of(wanted) },
         }))
     }
 
@@ -102,7 +118,10 @@ impl Sandbox {
 
     /// True if the task sees what has this path on the machine.
     pub(crate) fn shows(&self, path: &Path) -> bool {
-        self.root.shows(path)
+        match &self.root {
+            RootDir::Own(root) => root.shows(path),
+            RootDir::OnBase(base, own) => base.shows(path) || own.shows(path),
+        }
     }
 
     /// Enters the root directory and the network, for this process and all that it starts.
@@ -119,7 +138,10 @@ impl Sandbox {
             unshare(CloneFlags::CLONE_NEWNET)?;
             sys::start_loopback()?;
         }
-        self.root.enter()
+        match &self.root {
+            RootDir::Own(root) => root.enter(),
+            RootDir::OnBase(base, own) => base.enter().and_then(|()| own.make()),
+        }
     }
 }
 
@@ -160,6 +182,7 @@ impl Rights {
             user: wanted.user,
             groups: wanted.groups.iter().copied().map(Gid::from_raw).collect(),
             capabilities: wanted.capabilities.clone(),
+            inherits_none: false,
             filter: (!wanted.all_system_calls).then(filter::program),
         }
     }
@@ -169,7 +192,9 @@ impl Rights {
         // A memory image could be larger than the disk has room for.
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
         sys::leave_keys();
-        sys::drop_capabilities(&self.capabilities);
+        if !self.inherits_none {
+            sys::drop_capabilities(&self.capabilities);
+        }
         if !self.capabilities.is_empty() {
             // Otherwise they are gone with the user.
             set_keepcaps(true)?;
@@ -195,19 +220,18 @@ pub(crate) fn prepare_mounts() {
     }
 }
 
-/// The last steps of the process that becomes the task: its own session, the default handling of signals, its user,
+/// The last steps of the process that becomes the task: its own session, no blocked signals, its user,
 /// its working directory, and the filter of system calls.
 ///
 /// Runs between clone and exec: allocates nothing.
 pub(crate) fn enter(work_dir: &CStr, rights: Option<&Rights>) -> Result<(), (Step, Errno)> {
     setsid().map_err(|error| (Step::Session, error))?;
-    sys::reset_signal_handlers();
     nix::sys::signal::SigSet::all().thread_unblock().map_err(|error| (Step::Session, error))?;
     if let Some(rights) = rights {
         rights.become_user().map_err(|error| (Step::User, error))?;
     }
     chdir(work_dir).map_err(|error| (Step::WorkDir, error))?;
-    match rights.and_then(|rights| rights.filter.as_ref()) {
+    match rights.and_then(|rights| rights.filter) {
         Some(filter) => sys::set_filter(filter).map_err(|error| (Step::Filter, error)),
         None => Ok(()),
     }

@@ -14,12 +14,14 @@ pub(crate) struct Stopping {
     /// The shim's child: the init, which passes signals on, or the program itself.
     child: Pid,
     stopping: bool,
+    /// Somebody has asked for the pid, as visitors do.
+    visited: bool,
     kill_at: Option<Instant>,
 }
 
 impl Stopping {
     pub(crate) fn new(child: Pid) -> Stopping {
-        Stopping { child, stopping: false, kill_at: None }
+        Stopping { child, stopping: false, visited: false, kill_at: None }
     }
 
     pub(crate) fn child(&self) -> i32 {
@@ -29,6 +31,10 @@ impl Stopping {
     /// True once the task was asked to end.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping
+    }
+
+    pub(crate) fn was_visited(&self) -> bool {
+        self.visited
     }
 
     /// When to kill the task; `None` while no grace is running.
@@ -61,6 +67,7 @@ impl Stopping {
     pub(crate) fn handle(&mut self, request: Request) -> Reply {
         match request {
             Request::Status => {
+                self.visited = true;
                 let state = if self.stopping { "stopping" } else { "running" };
                 Reply::Status(format!("state {state}\npid {}\n", self.child))
             }

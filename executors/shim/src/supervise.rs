@@ -35,7 +35,9 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 const KILL_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// How long to sleep when the kernel cannot report events.
 const WITHOUT_POLL: Duration = Duration::from_millis(50);
-/// How many bytes are read from a pipe at a time; the size of a pipe.
+/// How many bytes are read from a pipe at a time, until a task writes as much at once.
+const FIRST_PUMP_BYTES: usize = 4 << 10;
+/// How many are read from then on; the size of a pipe.
 const PUMP_BYTES: usize = 64 << 10;
 
 /// What the supervisor saw of the task.
@@ -116,7 +118,7 @@ impl<'a> Supervisor<'a> {
             guard: None,
             disconnected: false,
             ended: None,
-            buffer: vec![0; PUMP_BYTES],
+            buffer: vec![0; FIRST_PUMP_BYTES],
         };
         match order.end_with.map(Process::open) {
             Some(Ok(process)) => supervisor.end_with = Some(process),
@@ -126,13 +128,17 @@ impl<'a> Supervisor<'a> {
         supervisor
     }
 
-    /// Runs until the task is over, nothing of it runs, and its output is in the log.
-    pub(crate) fn run(&mut self) -> Seen {
-        self.reap();
-        while self.ended.is_none() {
+    /// Supervises the task for a while. True if it has ended, and this process has waited for it.
+    pub(crate) fn ends_within(&mut self, span: Duration) -> bool {
+        self.watch(Some(Instant::now() + span));
+        self.ended.is_some()
+    }
+
+    fn watch(&mut self, until: Option<Instant>) {
+        while self.ended.is_none() && until.is_none_or(|until| Instant::now() < until) {
             let next_check = self.leash.as_ref().map(Leash::next_check);
             let next_save = self.progress.due_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms));
-            let times = [self.stopping.kill_at(), next_check, next_save];
+            let times = [self.stopping.kill_at(), next_check, next_save, until];
             let owner_gone = self.wait(times.into_iter().flatten().min());
             self.reap();
             self.pump();
@@ -157,6 +163,11 @@ impl<'a> Supervisor<'a> {
                 self.kill_all();
             }
         }
+    }
+
+    /// Runs until the task is over, nothing of it runs, and its output is in the log.
+    pub(crate) fn run(&mut self) -> Seen {
+        self.watch(None);
         // What the task left behind is killed before the rest of its output is read, so that no process can
         // keep the pipes open for long.
         let leftover = !self.kill_rest();
@@ -165,12 +176,18 @@ impl<'a> Supervisor<'a> {
             self.wait(Some(deadline));
             self.pump();
         }
+        self.reap();
         self.progress.listen();
         self.progress.save(true);
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
         let stopped = self.stopping.is_stopping();
         Seen { outcome: self.outcome(), log_lost, leftover, stopped, log_ends: LogEnds { stdout, stderr } }
+    }
+
+    /// True if a visitor may still start a program in the namespaces of the task.
+    pub(crate) fn was_visited(&self) -> bool {
+        self.stopping.was_visited()
     }
 
     /// Stays until nothing of the task is left, where only this process can tell. Without control groups the
@@ -238,6 +255,9 @@ impl<'a> Supervisor<'a> {
                     if output.stream == Stream::Stdout {
                         self.progress.scan_output(&self.buffer[..count]);
                     }
+                    if count == self.buffer.len() {
+                        self.buffer.resize(PUMP_BYTES, 0);
+                    }
                 }
                 Err(error)
                     if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
@@ -252,8 +272,8 @@ impl<'a> Supervisor<'a> {
         self.kill_rest();
     }
 
-    /// Kills what is left of the task. Returns false when something may still be there. In a pid namespace
-    /// nothing is left once the init is dead.
+    /// Kills what is left of the task. Returns false when something may still be there. Without control groups,
+    /// nothing is left in a pid namespace once its init is dead.
     fn kill_rest(&mut self) -> bool {
         if !self.order.groups.is_empty() {
             return self.order.groups.kill(KILL_PATIENCE).unwrap_or(false);

@@ -1,5 +1,6 @@
 //! System calls that have no safe wrapper elsewhere. All unsafe code of the crate is in this file.
 
+use std::arch::asm;
 use std::ffi::{CStr, CString};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -18,7 +19,9 @@ pub(crate) enum Namespaces {
     None,
     /// It sees only the processes that it starts, and makes mounts of its own.
     Processes,
-    /// It also has its own shared memory, message queues and host name.
+    /// It has its own shared memory, message queues and host name.
+    Names,
+    /// Both of these.
     Sandbox,
     /// The same for a parent that is not root. It also has users of its own, and every right among them.
     OwnSandbox,
@@ -26,9 +29,30 @@ pub(crate) enum Namespaces {
     Users,
 }
 
+/// The argument of `clone3`. `cgroup` is the directory of the cgroup v2 group in which the process starts.
+fn clone_order(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::clone_args {
+    // SAFETY: all-zero is a valid value of this plain struct of integers.
+    let mut order: libc::clone_args = unsafe { std::mem::zeroed() };
+    order.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
+    let (processes, names) =
+        (libc::CLONE_NEWPID | libc::CLONE_NEWNS, libc::CLONE_NEWIPC | libc::CLONE_NEWUTS);
+    let flags = match namespaces {
+        Namespaces::None => 0,
+        Namespaces::Processes => processes,
+        Namespaces::Names => names,
+        Namespaces::Sandbox => processes | names,
+        Namespaces::OwnSandbox => processes | names | libc::CLONE_NEWUSER,
+        Namespaces::Users => libc::CLONE_NEWUSER,
+    };
+    order.flags |= u64::from(flags.unsigned_abs());
+    if let Some(group) = cgroup {
+        order.flags |= CLONE_INTO_CGROUP;
+        order.cgroup = u64::from(group.as_raw_fd().unsigned_abs());
+    }
+    order
+}
+
 /// Starts a copy of this process that runs `child` and exits with its result. Returns the pid of the copy.
-///
-/// `cgroup` is the directory of the cgroup v2 group in which the copy starts.
 ///
 /// # Errors
 /// The error of `clone3`: no right to make namespaces (`EPERM`), or a kernel or filter without the call
@@ -38,23 +62,7 @@ pub(crate) fn clone_process(
     cgroup: Option<BorrowedFd<'_>>,
     child: impl FnOnce() -> i32,
 ) -> io::Result<i32> {
-    // SAFETY: all-zero is a valid value of this plain struct of integers.
-    let mut order: libc::clone_args = unsafe { std::mem::zeroed() };
-    order.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
-    let processes = libc::CLONE_NEWPID | libc::CLONE_NEWNS;
-    let sandbox = processes | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
-    let flags = match namespaces {
-        Namespaces::None => 0,
-        Namespaces::Processes => processes,
-        Namespaces::Sandbox => sandbox,
-        Namespaces::OwnSandbox => sandbox | libc::CLONE_NEWUSER,
-        Namespaces::Users => libc::CLONE_NEWUSER,
-    };
-    order.flags |= u64::from(flags.unsigned_abs());
-    if let Some(group) = cgroup {
-        order.flags |= CLONE_INTO_CGROUP;
-        order.cgroup = u64::from(group.as_raw_fd().unsigned_abs());
-    }
+    let order = clone_order(namespaces, cgroup);
     let pid = if order.flags == 0 {
         // SAFETY: the shim has one thread (it starts none, and is entered before any runtime), so the
         // child is a whole copy of the program: no lock in it is held by a thread that is not there.
@@ -78,19 +86,49 @@ pub(crate) fn clone_process(
 
 /// Starts a process that runs `child` in the memory of this one, which saves a copy of that memory. Returns its pid
 /// when it has become another program or has ended. `child` must allocate nothing, and all signals must be blocked.
-pub(crate) fn start_program<F: Fn() -> i32>(child: &F) -> Result<i32, Errno> {
-    extern "C" fn begin<F: Fn() -> i32>(child: *mut libc::c_void) -> i32 {
-        // SAFETY: this is the reference from below, and its owner waits.
-        (unsafe { &*child.cast::<F>() })()
+pub(crate) fn start_program<F: Fn() -> i32>(
+    namespaces: Namespaces,
+    cgroup: Option<BorrowedFd<'_>>,
+    child: &F,
+) -> Result<i32, Errno> {
+    extern "C" fn begin<F: Fn() -> i32>(child: &F) -> ! {
+        let status = child();
+        // SAFETY: ends this process without running anything of the parent's.
+        unsafe { libc::_exit(status) }
     }
     // 256 KiB, aligned as a stack must be. Pages that are not used cost nothing.
     let mut stack = Box::<[u128]>::new_uninit_slice(16 << 10);
-    let (top, flags) = (stack.as_mut_ptr_range().end, libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD);
+    let mut order = clone_order(namespaces, cgroup);
+    order.flags |= u64::from((libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs());
+    (order.stack, order.stack_size) =
+        (stack.as_mut_ptr().expose_provenance() as u64, size_of_val(&*stack) as u64);
+    let begin: extern "C" fn(&F) -> ! = begin::<F>;
+    let result: i64;
+    // The C library has no `clone3`, and no other call starts a process in a control group. The child begins on an empty
+    // stack, so it cannot return from a function such as `syscall`.
     // SAFETY: the only thread of this process stands still until the child has left its memory, so stack and closure
-    // outlive their use, and nothing runs beside the child. A panic cannot unwind out of `begin`.
-    Errno::result(unsafe {
-        libc::clone(begin::<F>, top.cast(), flags, ptr::from_ref(child).cast_mut().cast())
-    })
+    // outlive their use, and nothing runs beside the child. The child never leaves this block, and a panic cannot unwind
+    // out of `begin`. The struct is alive during the call and its true size is given.
+    unsafe {
+        #[cfg(target_arch = "x86_64")]
+        asm!(
+            "syscall", "test rax, rax", "jnz 2f", "mov rdi, rdx", "call r8", "2:",
+            inlateout("rax") libc::SYS_clone3 => result,
+            in("rdi") &raw const order, in("rsi") size_of_val(&order), in("rdx") ptr::from_ref(child), in("r8") begin,
+            out("rcx") _, out("r11") _,
+        );
+        #[cfg(target_arch = "aarch64")]
+        asm!(
+            "svc 0", "cbnz x0, 2f", "mov x0, x2", "blr x3", "2:",
+            in("x8") libc::SYS_clone3,
+            inlateout("x0") &raw const order => result,
+            in("x1") size_of_val(&order), in("x2") ptr::from_ref(child), in("x3") begin,
+        );
+    }
+    // The child has turned huge pages on for its program while it shared the memory of this process.
+    let _ = nix::sys::prctl::set_thp_disable(true);
+    let result = i32::try_from(result).expect("it is a pid or the negative number of an error");
+    if result < 0 { Err(Errno::from_raw(-result)) } else { Ok(result) }
 }
 
 /// What can be said of a mount.
@@ -170,7 +208,8 @@ pub(crate) fn change_detached(
     const MAP_USERS: u64 = 0x10_0000;
     let map = if users.is_some() { MAP_USERS } else { 0 };
     let user_namespace = users.map_or(0, |users| u64::from(users.as_raw_fd().unsigned_abs()));
-    let change = MountChange { set: set.0 | map, clear: 0, propagation: 0, user_namespace };
+    // What is mounted below it later must not appear on the machine.
+    let change = MountChange { set: set.0 | map, clear: 0, propagation: libc::MS_PRIVATE, user_namespace };
     let flags = libc::AT_EMPTY_PATH | if below { libc::AT_RECURSIVE } else { 0 };
     set_mount(mount.as_raw_fd(), c"", flags, &change)
 }
@@ -307,6 +346,12 @@ pub(crate) fn reap() -> Option<(i32, Ended)> {
     (pid > 0).then_some((pid, ended))
 }
 
+/// Lets the kernel reap each child of this process that ends.
+pub(crate) fn reap_at_once() {
+    // SAFETY: SIG_IGN is no function of ours.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
+}
+
 /// Closes every descriptor from `first` on, except `keep`.
 ///
 /// Only for the two moments at which no value owns a descriptor: the start of the shim, and a child that owns
@@ -347,7 +392,7 @@ pub(crate) fn send(socket: BorrowedFd<'_>, bytes: &[u8], descriptors: &[Borrowed
 
 /// Receives bytes and descriptors. There are 0 bytes when the other end is closed.
 pub(crate) fn receive(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd>)> {
-    let mut space = nix::cmsg_space!([RawFd; 2]);
+    let mut space = nix::cmsg_space!([RawFd; 3]);
     let mut parts = [IoSliceMut::new(bytes)];
     let got = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
     let mut descriptors = Vec::new();

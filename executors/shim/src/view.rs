@@ -33,7 +33,7 @@ impl View {
     pub(crate) fn of_volume(order: &VolumeOrder, ids: (u32, u32)) -> io::Result<View> {
         make(&order.from)?;
         let attributes = if order.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
-        View::of(&order.from, attributes, &Users::only(OWNER, ids)?, false)
+        View::of(&order.from, attributes, Some(&Users::only(OWNER, ids)?), false)
     }
 
     /// A directory of the machine, with all that is mounted below it.
@@ -41,17 +41,25 @@ impl View {
     /// # Errors
     /// A file system there cannot show files as those of another user.
     pub(crate) fn of_share(dir: &Path, users: &Users) -> io::Result<View> {
-        View::of(dir, MountAttributes::NONE, users, true)
+        View::of(dir, MountAttributes::NONE, Some(users), true)
     }
 
-    fn of(dir: &Path, attributes: MountAttributes, users: &Users, below: bool) -> io::Result<View> {
+    /// A file or directory as it is, with all that is mounted below it.
+    ///
+    /// # Errors
+    /// It does not exist.
+    pub(crate) fn plain(path: &Path, attributes: MountAttributes) -> io::Result<View> {
+        View::of(path, attributes, None, true)
+    }
+
+    fn of(dir: &Path, attributes: MountAttributes, users: Option<&Users>, below: bool) -> io::Result<View> {
         let mount = sys::detached_mount(&CString::new(dir.as_os_str().as_bytes())?, below)?;
         let attributes = attributes | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
-        sys::change_detached(mount.as_fd(), attributes, Some(users.0.as_fd()), below)?;
+        sys::change_detached(mount.as_fd(), attributes, users.map(|users| users.0.as_fd()), below)?;
         Ok(View(mount))
     }
 
-    /// Shows it at a path, which is a directory.
+    /// Shows it at a path that exists.
     pub(crate) fn attach(&self, at: &CStr) -> Result<(), Errno> {
         sys::attach_mount(self.0.as_fd(), at)
     }

@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -10,19 +11,28 @@ use std::sync::atomic::Ordering;
 
 use berth_core::reason::EndReason;
 use berth_shim::image::Image;
+use berth_shim::nursery::Born;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{Fault, ORDER_FILE, Record};
+use nix::poll::{PollFd, PollFlags, poll};
 
+use super::free_shims::Stay;
 use super::queue::Queue;
 use super::request::{Request, Spawned, WatcherHandle, Work};
 use super::{Machine, images};
 use crate::cgroups::{self, GroupLimits};
 use crate::devices;
 use crate::ending;
-use crate::executor::{self, Kind, Launch};
+use crate::executor::{self, Array, Kind, Launch};
 use crate::secrets::Missing;
 
 mod order;
+
+/// A task with fewer bytes of memory gets everything new. On a base, the kernel does not kill a start that lacks memory: its
+/// calls fail, and that would look like a fault of the node.
+const REUSE_MEMORY_MIN: u64 = 4 << 20;
+/// How long a launcher waits for a task of an array to begin before it launches the next one.
+const START_PATIENCE_MS: u16 = 30;
 
 /// Why a launch failed.
 #[derive(Debug, thiserror::Error)]
@@ -151,24 +161,45 @@ impl Launcher {
             sandbox.groups = devices.groups;
         }
         order.secrets = self.machine.config.secrets.prepare(launch)?;
+        let has_memory = launch.what.limits.memory_max.is_none_or(|bytes| bytes >= REUSE_MEMORY_MIN);
+        let array = launch.array().filter(|_| has_memory);
         if let Some(cgroups) = self.machine.cgroups() {
-            order.groups = cgroups.create(&launch.name, &limits(&launch.what.limits))?;
+            let limits = limits(&launch.what.limits);
+            order.groups = match &array {
+                Some(array) => cgroups.create_for(array.clone(), &launch.name, &limits)?,
+                None => cgroups.create(&launch.name, &limits)?,
+            };
             order.shim_groups = cgroups.shim_groups();
         }
         // A shim that was started and ended again can have begun the task. So after either error, the watcher
         // clears the group before it reports the end.
         file.write_all(&order.encode()).map_err(Error::Write)?;
-        self.spawn(launch, file).map_err(Error::Spawn)
+        // A shim that stays costs more for the first task, and only arrays gain that back.
+        let array = array.filter(|_| order.may_have_base());
+        let spawned = self.spawn(launch, file, array).map_err(Error::Spawn)?;
+        if spawned.stay.is_some() {
+            // If all tasks of a burst began at once, each would need a shim, and all would end at once.
+            let _ = poll(&mut [PollFd::new(spawned.said.as_fd(), PollFlags::POLLIN)], START_PATIENCE_MS);
+        }
+        Ok(spawned)
     }
 
     /// Starts the shim. No code of this process runs between fork and exec, so a large agent does not make it
-    /// slow. The shim's environment is empty; that of the task is in the order.
-    fn spawn(&self, launch: &Launch, order: File) -> io::Result<Spawned> {
+    /// slow. The shim's environment is empty; that of the task is in the order. It may stay for further tasks of the `array`.
+    fn spawn(&self, launch: &Launch, order: File, array: Option<Array>) -> io::Result<Spawned> {
         let (said, says) = io::pipe()?;
         if let Some(nursery) = &self.machine.nursery {
             let dir = std::path::absolute(&launch.dir)?;
-            if let Some(shim) = nursery.bear(&dir, &order, &says)? {
-                return Ok(Spawned { pid: None, shim, said });
+            while let Some((shim, stay)) =
+                array.as_ref().and_then(|array| self.machine.free_shims.take(array))
+            {
+                if stay.line.give(&dir, &order, &says) {
+                    return Ok(Spawned { pid: None, shim, said, stay: Some(stay) });
+                }
+            }
+            if let Some(Born { shim, line }) = nursery.bear(&dir, &order, &says, array.is_some())? {
+                let stay = array.zip(line).map(|(array, line)| Stay { array, line });
+                return Ok(Spawned { pid: None, shim, said, stay });
             }
         }
         let child = Command::new(&self.machine.config.shim_program)
@@ -180,7 +211,7 @@ impl Launcher {
             .stderr(Stdio::null())
             .spawn()?;
         let (pid, shim) = handle_on(child, Pidfd::of_child)?;
-        Ok(Spawned { pid: Some(pid), shim, said })
+        Ok(Spawned { pid: Some(pid), shim, said, stay: None })
     }
 }
 

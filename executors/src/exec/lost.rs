@@ -49,7 +49,7 @@ pub(super) fn lost(
     // Pids of another boot belong to unrelated processes now.
     let leftover = !end_rest(&groups, run.as_ref().filter(|run| run.boot_id == boot_id));
     let usage = groups.usage();
-    // The shim reports the start before the record of it is durable, so only one of the two may exist.
+    // The shim reports the start before it writes the record, so only one of the two may exist.
     let started_ms = run.as_ref().map(|run| run.started_ms).or(started.map(|started| started.0));
     let outcome = match started_ms {
         Some(_) => Outcome::Signalled(9),

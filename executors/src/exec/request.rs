@@ -13,6 +13,7 @@ use berth_shim::process::Pidfd;
 use berth_shim::record::Fault;
 use nix::sys::eventfd::EventFd;
 
+use super::free_shims::Stay;
 use super::straggler::Straggler;
 use crate::executor::Launch;
 
@@ -31,6 +32,7 @@ pub(super) struct Spawned {
     pub(super) shim: Pidfd,
     /// The pipe on which the shim says `started` or `failed`.
     pub(super) said: PipeReader,
+    pub(super) stay: Option<Stay>,
 }
 
 /// What the executor and the launchers tell the watcher.

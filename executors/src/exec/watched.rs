@@ -11,6 +11,7 @@ use berth_shim::control::{Client, Request};
 use berth_shim::group::Groups;
 use berth_shim::process::Pidfd;
 
+use super::free_shims::Stay;
 use super::recovery;
 
 /// How long after its grace a task is left to its shim. Then the agent kills the task itself.
@@ -30,6 +31,8 @@ pub(super) struct Watched {
     pub(super) failed: Option<String>,
     /// The pid of a shim that this process started and must reap.
     pub(super) child: Option<i32>,
+    /// The line to a shim that may stay after this attempt.
+    pub(super) stay: Option<Stay>,
     /// A stop that the shim has not received yet.
     stop: Option<Millis>,
     /// When to kill the task without the shim's help, and by which means.
@@ -67,7 +70,17 @@ pub(super) enum Said {
 
 impl Watched {
     pub(super) fn new(name: String, dir: PathBuf, stage: Stage) -> Watched {
-        Watched { name, dir, started: None, stage, failed: None, child: None, stop: None, force: None }
+        Watched {
+            name,
+            dir,
+            started: None,
+            stage,
+            failed: None,
+            child: None,
+            stay: None,
+            stop: None,
+            force: None,
+        }
     }
 
     /// Returns true when the watcher must check this attempt at intervals.

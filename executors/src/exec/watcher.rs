@@ -18,6 +18,7 @@ use super::request::{Request, Spawned, WatcherHandle};
 use super::straggler::{Straggler, Stragglers};
 use super::watched::{Said, Stage, Watched};
 use super::{Machine, lost, recovery};
+use crate::cgroups::Cgroups;
 use crate::ending;
 use crate::executor::{Event, EventSink, Kind};
 
@@ -35,6 +36,7 @@ const WAKE: u64 = 0;
 enum Source {
     Said(AttemptHandle),
     Shim(AttemptHandle),
+    Line(AttemptHandle),
 }
 
 #[derive(Debug)]
@@ -98,6 +100,7 @@ impl Watcher {
                 let result = match source {
                     Some(Source::Said(attempt)) => self.hear(event.data(), attempt),
                     Some(Source::Shim(attempt)) => self.reap(event.data(), attempt),
+                    Some(Source::Line(attempt)) => self.hear_line(event.data(), attempt),
                     None => Ok(()),
                 };
                 if result.is_err() {
@@ -129,12 +132,15 @@ impl Watcher {
             Request::Expect { attempt, name, dir, stopped } => {
                 self.attempts.insert(attempt, Watched::new(name, dir, Stage::Queued { stopped }));
             }
-            Request::Spawned { attempt, spawned: Spawned { pid, shim, said } } => {
-                let heard =
-                    self.watch(&said, Source::Said(attempt)) && self.watch(&shim, Source::Shim(attempt));
+            Request::Spawned { attempt, spawned: Spawned { pid, shim, said, stay } } => {
+                let heard = self.watch(&said, Source::Said(attempt))
+                    && match &stay {
+                        Some(stay) => self.watch(&stay.line, Source::Line(attempt)),
+                        None => self.watch(&shim, Source::Shim(attempt)),
+                    };
                 self.looking |= !heard;
                 if let Some(watched) = self.attempts.get_mut(&attempt) {
-                    watched.child = pid;
+                    (watched.child, watched.stay) = (pid, stay.filter(|_| heard));
                     let supervised = Stage::Supervised { shim, said: Some(said) };
                     watched.stage = if heard { supervised } else { Stage::Unheard };
                 }
@@ -189,13 +195,31 @@ impl Watcher {
         }
     }
 
+    /// Handles the word of a shim that it is free, or the closing of its line.
+    fn hear_line(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), Unheard> {
+        self.sources.remove(&token);
+        let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
+        let Some(stay) = watched.stay.take() else { return Ok(()) };
+        let _ = self.epoll.delete(&stay.line);
+        let is_free = stay.line.is_free();
+        match std::mem::replace(&mut watched.stage, Stage::Unheard) {
+            Stage::Supervised { shim, .. } if is_free => self.machine.free_shims.add(shim, stay),
+            Stage::Supervised { shim, said } if self.watch(&shim, Source::Shim(attempt)) => {
+                watched.stage = Stage::Supervised { shim, said };
+            }
+            Stage::Supervised { .. } | Stage::Queued { .. } | Stage::Unheard => self.looking = true,
+        }
+        self.attempts.insert(attempt, watched);
+        if is_free { self.end(attempt) } else { Ok(()) }
+    }
+
     /// Handles the end of a shim.
     fn reap(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), Unheard> {
         self.sources.remove(&token);
         self.end(attempt)
     }
 
-    /// Reads the end of an attempt whose shim is gone, and reports it when nothing of the attempt is left.
+    /// Reads the end of an attempt whose shim is gone or free, and reports it when nothing of the attempt is left.
     fn end(&mut self, attempt: AttemptHandle) -> Result<(), Unheard> {
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
         // The child has ended or is about to. Shims that an earlier agent process started are not children of
@@ -274,7 +298,8 @@ impl Watcher {
     /// Returns true when something needs checks at intervals.
     fn must_look(&self) -> bool {
         let idle = self.lingering.is_empty() && self.stragglers.is_empty() && self.unburied.is_empty();
-        self.looking || !idle
+        let has_spares = self.machine.cgroups().is_some_and(Cgroups::has_spares);
+        self.looking || !idle || has_spares || !self.machine.free_shims.is_empty()
     }
 
     /// Checks what has no descriptor to wait for.
@@ -284,6 +309,8 @@ impl Watcher {
         }
         self.reap_children();
         let now = Instant::now();
+        self.machine.free_shims.end_old(now);
+        self.machine.cgroups().inspect(|cgroups| cgroups.remove_old_spares(now));
         for over in self.stragglers.gone(&self.machine, now) {
             self.tell_end(over)?;
         }

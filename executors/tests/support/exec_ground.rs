@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -26,6 +27,11 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Counts the grounds of one test process, so that each has its own control groups.
 static GROUNDS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// The launches of this test are tasks of an array.
+    pub(crate) static IN_ARRAY: Cell<bool> = const { Cell::new(false) };
+}
 
 #[derive(Debug)]
 pub(crate) struct ExecGround {
@@ -56,6 +62,14 @@ impl ExecGround {
             open_files: None,
             log: LogSizes::default(),
         }
+    }
+
+    /// A ground in this directory, with the attempts in a directory of their own, as an agent has them.
+    pub(crate) fn below(parent: &str, isolation: IsolationChoice) -> ExecGround {
+        let mut made = ExecGround::new(isolation);
+        made.dir = tempfile::tempdir_in(parent).unwrap();
+        made.ground = Ground::new(made.dir.path().join("attempts"));
+        made
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -98,16 +112,15 @@ impl ExecGround {
         let (attempt, dir) = self.ground.new_attempt();
         let program =
             Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None };
+        let mut env = vec![("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into())];
+        env.extend(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())));
         Launch {
             attempt,
             name: format!("run.step.0.{attempt}"),
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
-            what: orders::Launch {
-                env: vec![("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into())],
-                ..a_launch(program)
-            },
+            what: orders::Launch { env, ..a_launch(program) },
         }
     }
 

@@ -6,13 +6,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use berth_shim::process::Process;
-use berth_shim::record::{EXIT_FILE, RUN_FILE, Record as _, RunRecord};
+use berth_shim::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record as _, RunRecord};
 use nix::sys::signal::Signal;
 
 use crate::daemon::signal;
 
-/// The attempts that have begun, by name, as the agent's data directory shows.
-pub(crate) fn begun(data_dir: &Path) -> Result<BTreeMap<String, RunRecord>> {
+/// The names of the attempts that have begun and ended, as the agent's data directory shows.
+pub(crate) fn ran(data_dir: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for dir in directories(data_dir) {
+        if ExitRecord::read(&dir.join(EXIT_FILE))?.is_some_and(|record| record.started_ms.is_some()) {
+            names.push(dir.file_name().expect("it was listed").to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
+/// The attempts whose shims have recorded that they run, by name. A very short task of an array is not among them.
+fn begun(data_dir: &Path) -> Result<BTreeMap<String, RunRecord>> {
     let mut begun = BTreeMap::new();
     for dir in directories(data_dir) {
         if let Some(record) = RunRecord::read(&dir.join(RUN_FILE))? {

@@ -71,12 +71,7 @@ fn the_word_count_survives_the_kill_of_the_leader_and_of_an_agent() {
             ensure!(begun == 1, "{}[{}] was begun {begun} times: {:?}", task.name, task.index, task.attempts);
         }
         let mut began = BTreeSet::new();
-        for name in data
-            .iter()
-            .map(|data| attempts::begun(data))
-            .collect::<Result<Vec<_>>>()?
-            .iter()
-            .flat_map(|all| all.keys())
+        for name in data.iter().map(|data| attempts::ran(data)).collect::<Result<Vec<_>>>()?.iter().flatten()
         {
             let (task, _number) = name.rsplit_once('.').context("attempts are named TASK.NUMBER")?;
             ensure!(began.insert(task.to_owned()), "{task} was begun twice");

@@ -10,7 +10,11 @@ use crate::record::ShimOrder;
 use crate::sandbox::Sandbox;
 
 /// Returns the program's path: the given one when it has a slash, else the first match in the task's `PATH`.
-pub(crate) fn find(order: &ShimOrder, work_dir: &Path, sandbox: Option<&Sandbox>) -> Result<PathBuf, Error> {
+pub(crate) fn find(
+    order: &ShimOrder,
+    work_dir: &Path,
+    sandbox: Option<&Sandbox<'_>>,
+) -> Result<PathBuf, Error> {
     let program = &order.command[0];
     let hidden = |path: &Path| sandbox.is_some_and(|sandbox| !sandbox.shows(path));
     let image = order.sandbox.as_ref().and_then(|sandbox| sandbox.image.as_deref());

@@ -8,9 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use nix::mount::MsFlags;
-
-use super::{Piece, Root};
+use super::{Piece, Root, RootFor};
 use crate::image;
 use crate::record::{SandboxOrder, VolumeOrder};
 use crate::view::{Users, View};
@@ -31,13 +29,14 @@ pub(super) enum Part {
 
 pub(super) struct Plan {
     at: PathBuf,
+    pub(super) whom: RootFor,
     /// The directories that the plan makes itself.
     made: BTreeSet<PathBuf>,
     pub(super) root: Root,
 }
 
 impl Plan {
-    pub(super) fn new(at: &Path) -> io::Result<Plan> {
+    pub(super) fn new(at: &Path, whom: RootFor) -> io::Result<Plan> {
         let root = Root {
             at: c_string(at)?,
             image: None,
@@ -47,7 +46,7 @@ impl Plan {
             devices: Vec::new(),
             shown: Vec::new(),
         };
-        Ok(Plan { at: at.to_owned(), made: BTreeSet::from(["/".into()]), root })
+        Ok(Plan { at: at.to_owned(), whom, made: BTreeSet::from(["/".into()]), root })
     }
 
     /// Where a path of the new root directory is while it is built.
@@ -88,9 +87,8 @@ impl Plan {
         hidden: &Path,
         places: impl Iterator<Item = &'a PathBuf>,
     ) -> io::Result<()> {
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let at = self.inside(hidden)?;
-        self.root.writable.push(Piece::Mount { kind: c"tmpfs", at, flags, options: c"mode=755,size=1m" });
+        self.root.writable.push(Piece::cover(at));
         for place in places.filter(|place| place.starts_with(hidden)) {
             let mut dirs: Vec<&Path> = place.ancestors().take_while(|dir| *dir != hidden).collect();
             while let Some(dir) = dirs.pop() {
@@ -214,6 +212,14 @@ impl Plan {
         self.part(part).push(piece);
         self.root.shown.push(at.to_owned());
         Ok(())
+    }
+
+    /// Shows something that belongs to one attempt. In a base its place stays empty.
+    pub(super) fn show_own(&mut self, from: &Path, at: &Path, part: Part) -> io::Result<()> {
+        match self.whom {
+            RootFor::OneTask => self.show(from, at, part),
+            RootFor::Base => Ok(()),
+        }
     }
 
     /// Shows a file or directory of the machine at its own path. A link stays a link.

@@ -1,12 +1,13 @@
 //! What each task has for itself: `/tmp`, `/proc` and `/dev`.
 
+use std::ffi::CString;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
 
-use super::Piece;
 use super::plan::{Part, Plan, c_string};
+use super::{Piece, RootFor};
 
 /// Files of `/proc` that tell about the whole machine or change it. The task finds them empty.
 const MASKED: [&str; 7] =
@@ -24,24 +25,42 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("/dev/stdout", "/proc/self/fd/1"),
 ];
 
+const ONLY_DATA: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+pub(super) const TMP: &str = "/tmp";
+pub(super) const SHARED_MEMORY: &str = "/dev/shm";
+
+pub(super) fn shared_memory(at: CString) -> Piece {
+    Piece::Mount { kind: c"tmpfs", at, flags: ONLY_DATA, options: c"mode=1777" }
+}
+
 impl Plan {
     /// Makes `/tmp`, which is the directory `tmp` of the attempt, `/dev/shm`, and `/proc` without what belongs to
     /// the whole machine.
     pub(super) fn own_file_systems(&mut self, tmp: &Path) -> io::Result<()> {
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         let inside = |plan: &mut Plan, path: &Path| {
             plan.dir(path)?;
             let at = plan.inside(path)?;
             plan.root.changeable.push(at.clone());
             Ok::<_, io::Error>(at)
         };
-        let at = inside(self, Path::new("/tmp"))?;
-        self.root.fixed.push(Piece::Show { from: c_string(tmp)?, at });
-        let at = inside(self, Path::new("/dev/shm"))?;
-        self.root.fixed.push(Piece::Mount { kind: c"tmpfs", at, flags, options: c"mode=1777" });
+        let options = match self.whom {
+            RootFor::OneTask => {
+                let at = inside(self, Path::new(TMP))?;
+                self.root.fixed.push(Piece::Show { from: c_string(tmp)?, at });
+                let at = inside(self, Path::new(SHARED_MEMORY))?;
+                self.root.fixed.push(shared_memory(at));
+                c""
+            }
+            RootFor::Base => {
+                self.dir(Path::new(TMP))?;
+                self.dir(Path::new(SHARED_MEMORY))?;
+                // The init of a base is in the network of the machine, and `/proc/1/net` would tell of that.
+                c"hidepid=ptraceable"
+            }
+        };
         let proc = Path::new("/proc");
         let at = inside(self, proc)?;
-        self.root.fixed.push(Piece::Mount { kind: c"proc", at, flags, options: c"" });
+        self.root.fixed.push(Piece::Mount { kind: c"proc", at, flags: ONLY_DATA, options });
         for name in MASKED {
             let path = proc.join(name);
             if path.exists() {

@@ -130,6 +130,7 @@ impl Being<'_> {
         for join in &self.joins {
             nix::unistd::write(join, b"0")?;
         }
+        sys::reset_signal_handlers();
         launch::yield_to_others(self.order.open_files);
         sandbox::enter(&strings.work_dir, self.rights.as_ref()).map_err(|(_, error)| error)?;
         if self.terminal {

@@ -33,7 +33,14 @@ fn a_machine() -> Machine {
         launchers: 1,
     };
     let isolation = Isolation::probe(&config);
-    Machine { config, isolation, boot_id: boot_id().unwrap(), stuck: Default::default(), nursery: None }
+    Machine {
+        config,
+        isolation,
+        boot_id: boot_id().unwrap(),
+        stuck: Default::default(),
+        nursery: None,
+        free_shims: Default::default(),
+    }
 }
 
 #[test]
@@ -51,7 +58,7 @@ fn a_program_that_was_told_to_run_has_run_even_if_its_shim_could_not_record_it()
     let pid = i32::try_from(shim.id()).unwrap();
     let attempt = AttemptHandle(1);
     handle.send(Request::Expect { attempt, name: "a".into(), dir, stopped: Arc::default() });
-    let spawned = Spawned { pid: Some(pid), shim: Pidfd::of_child(pid).unwrap(), said };
+    let spawned = Spawned { pid: Some(pid), shim: Pidfd::of_child(pid).unwrap(), said, stay: None };
     handle.send(Request::Spawned { attempt, spawned });
     let patience = Duration::from_secs(20);
     let at = Timestamp(5);
@@ -101,7 +108,8 @@ fn a_supervisor_that_cannot_be_waited_on_is_looked_at() {
     let attempt = AttemptHandle(1);
     let stopped = Arc::default();
     handle.send(Request::Expect { attempt, name: "a".into(), dir, stopped });
-    let spawned = Spawned { pid: Some(pid), shim: Pidfd::of_child(pid).unwrap(), said: deaf.into() };
+    let spawned =
+        Spawned { pid: Some(pid), shim: Pidfd::of_child(pid).unwrap(), said: deaf.into(), stay: None };
     handle.send(Request::Spawned { attempt, spawned });
     let patience = Duration::from_secs(20);
     let at = Timestamp(5);

@@ -1,0 +1,153 @@
+//! The base of sandboxes: what is the same for all tasks of an array and what none of them can change. A shim makes it once,
+//! and runs one task after the other on it (`docs/adr/0050`).
+//!
+//! ```text
+//! shim ──> init: holds the pid namespace and the read-only root directory, and reaps orphans
+//!   └────> task: in that pid namespace, in a copy of those mounts with its own places added
+//! ```
+//! The init is in no control group of a task, so the shim can kill all that a task has left.
+
+use std::fs::{self, File};
+use std::io::{self, PipeWriter, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::Signal;
+use nix::sys::wait::wait;
+
+use crate::init;
+use crate::process::Pidfd;
+use crate::record::{FileOrder, SandboxOrder, ShimOrder};
+use crate::root::{OwnPlaces, Root, RootFor};
+use crate::sys::{self, Namespaces};
+
+/// An older base gets no further task, so that tasks soon see new mounts, users and name servers of the machine.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(crate) struct Base {
+    init: Pidfd,
+    /// The init ends when this is closed, and the kernel then kills the task.
+    _tie: PipeWriter,
+    /// The pid namespace of the shim.
+    outside: File,
+    root: Root,
+    design: Design,
+    made: Instant,
+}
+
+/// What a base is made from.
+#[derive(Debug, PartialEq, Eq)]
+struct Design {
+    sandbox: SandboxOrder,
+    run_dir: Option<PathBuf>,
+    /// Device and inode of what it shows. A mount goes on showing a directory that was replaced.
+    shown: Vec<Option<(u64, u64)>>,
+}
+
+impl ShimOrder {
+    /// False if the task needs a sandbox that is wholly its own.
+    pub fn may_have_base(&self) -> bool {
+        let Some(wanted) = &self.sandbox else { return false };
+        // Other tasks might change the base, or reach its init.
+        let is_ordinary = wanted.user.is_some_and(|user| user != 0)
+            && wanted.capabilities.is_empty()
+            && wanted.devices.is_empty()
+            && !wanted.all_system_calls;
+        // Neither the shim nor the base may keep these after the task.
+        let holds_more = self.secrets.is_some() || !wanted.volumes.is_empty();
+        // The shim hears nothing until the program has begun.
+        let begins_late = self.files.iter().any(FileOrder::is_download);
+        // Only a group of the v2 tree says for certain that nothing of a task is left.
+        is_ordinary && !holds_more && !begins_late && self.groups.unified.is_some()
+    }
+}
+
+impl Design {
+    fn of(order: &ShimOrder) -> Option<Design> {
+        let wanted = order.sandbox.as_ref().filter(|_| order.may_have_base())?;
+        let shown = wanted.shows.iter().chain(&wanted.shares).chain(&wanted.upload).chain(&wanted.image);
+        Some(Design {
+            sandbox: SandboxOrder { network: None, ..wanted.clone() },
+            run_dir: order.run_dir.clone(),
+            shown: shown
+                .map(|path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino())))
+                .collect(),
+        })
+    }
+}
+
+impl Base {
+    /// The base for the task in the attempt's directory `dir`: the `last` one if that fits, or a new one. `None` if the
+    /// task can have none. If something is wrong with its sandbox, the start without a base says what.
+    pub(crate) fn for_task(last: Option<Base>, order: &ShimOrder, dir: &Path) -> Option<Base> {
+        let design = Design::of(order)?;
+        let fits = |last: &Base| {
+            last.design == design && last.made.elapsed() < AGE_MAX && !last.init.ends_within(Duration::ZERO)
+        };
+        last.filter(fits).or_else(|| Base::make(design, order, dir))
+    }
+
+    fn make(design: Design, order: &ShimOrder, dir: &Path) -> Option<Base> {
+        let root = Root::plan(&design.sandbox, dir, order, RootFor::Base).ok()?;
+        if OwnPlaces::would_hide(&root, dir, order) {
+            return None;
+        }
+        let outside = File::open("/proc/self/ns/pid").ok()?;
+        let ((tied, tie), (mut hears, says)) = (io::pipe().ok()?, io::pipe().ok()?);
+        let init = sys::clone_process(Namespaces::Processes, None, || {
+            let _ = set_pdeathsig(Signal::SIGKILL);
+            if root.enter().is_ok() && (&says).write(b"r").is_ok() {
+                init::hold(tied.as_fd());
+            }
+            0
+        });
+        drop(says);
+        let init = Pidfd::of_child(init.ok()?).ok()?;
+        let base = Base { init, _tie: tie, outside, root, design, made: Instant::now() };
+        hears.read_exact(&mut [0]).ok()?;
+        // All further tasks of this shim are of the same array, so none of them may have any.
+        sys::drop_capabilities(&[]);
+        Some(base)
+    }
+
+    /// True if tasks see the path that has this name on the machine.
+    pub(crate) fn shows(&self, path: &Path) -> bool {
+        self.root.shows(path)
+    }
+
+    /// Starts a child among the processes of the base, as [`sys::start_program`] does.
+    pub(crate) fn start(
+        &self,
+        group: Option<BorrowedFd<'_>>,
+        child: &impl Fn() -> i32,
+    ) -> Result<i32, Errno> {
+        setns(&self.init, CloneFlags::CLONE_NEWPID)?;
+        let child = sys::start_program(Namespaces::Names, group, child);
+        // If this fails, the task runs all the same, and the shim can start no thread and no other base.
+        let _ = setns(&self.outside, CloneFlags::CLONE_NEWPID);
+        child
+    }
+
+    /// Enters a copy of the root directory.
+    ///
+    /// Runs between clone and exec: allocates nothing.
+    pub(crate) fn enter(&self) -> Result<(), Errno> {
+        setns(&self.init, CloneFlags::CLONE_NEWNS)?;
+        unshare(CloneFlags::CLONE_NEWNS)
+    }
+}
+
+impl Drop for Base {
+    fn drop(&mut self) {
+        // The init may have ended, and the shim may have waited for it.
+        let _ = self.init.signal(Signal::SIGKILL as i32);
+        // A task can make processes that are children of the shim, and the init ends only when those are reaped.
+        while wait() != Err(Errno::ECHILD) {}
+    }
+}

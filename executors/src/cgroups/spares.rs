@@ -1,0 +1,122 @@
+//! Groups of cgroup v1 that go from one task of an array to the next. To make and remove three of them takes a tenth of
+//! what a short task costs, and v1 can rename them. The group in the v2 tree, which says what runs, is always new.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use berth_shim::group::Groups;
+
+use super::{Cgroups, Error, GroupLimits, Mode, make};
+use crate::executor::Array;
+
+/// Begins the names of groups that wait for a task. No attempt has such a name.
+pub(super) const SPARE: &str = "spare-";
+/// How long they wait.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A group with more bytes of memory, such as cached files, is removed. They would count for the peak of the next task.
+const LEFT_MAX: u64 = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    /// The attempts whose groups may be used again, by name.
+    in_use: HashMap<String, (Array, GroupLimits)>,
+    /// With their names. The one that has waited longest comes first.
+    waiting: Vec<(Instant, (Array, GroupLimits), String)>,
+    count: u64,
+}
+
+impl Cgroups {
+    /// As [`Cgroups::create`], for a task of an array.
+    pub(crate) fn create_for(&self, array: Array, name: &str, limits: &GroupLimits) -> Result<Groups, Error> {
+        // The time at a hard limit of the processor cannot be counted anew.
+        if self.mode != Mode::Hybrid || limits.cpu_max.is_some() {
+            return self.create(name, limits);
+        }
+        let (kind, groups) = ((array, *limits), self.groups(name));
+        let spare = {
+            let waiting = &mut self.spares().waiting;
+            waiting.iter().rposition(|(_, other, _)| *other == kind).map(|at| waiting.remove(at).2)
+        };
+        match spare {
+            Some(spare) if self.take_over(&spare, &groups)? => {}
+            _ => drop(self.create(name, limits)?),
+        }
+        self.spares().in_use.insert(name.to_owned(), kind);
+        Ok(groups)
+    }
+
+    /// Gives the groups of a spare to an attempt. If that fails, nothing is left of either.
+    fn take_over(&self, spare: &str, groups: &Groups) -> Result<bool, Error> {
+        let made = groups.unified.iter().try_for_each(|group| make(group));
+        let has_new_peak = || {
+            groups
+                .of("memory")
+                .is_some_and(|group| fs::write(group.join("memory.max_usage_in_bytes"), "0").is_ok())
+        };
+        if made.is_ok() && rename(&self.groups(spare), groups) && has_new_peak() {
+            return Ok(true);
+        }
+        let _ = self.remove(spare);
+        made.and_then(|()| super::remove(groups)).map(|_| false)
+    }
+
+    /// Keeps the v1 groups of an attempt for the next task of its array, if they are as good as new. Returns true when
+    /// the attempt has no group any more.
+    pub(super) fn keep(&self, name: &str) -> bool {
+        let Some(kind) = self.spares().in_use.remove(name) else { return false };
+        let groups = self.groups(name);
+        let (memory, oom_kills) = (groups.memory(), groups.oom_kills());
+        // No process can come into the others when this one is gone.
+        if memory > LEFT_MAX
+            || oom_kills > 0
+            || groups.unified.iter().any(|group| fs::remove_dir(group).is_err())
+        {
+            return false;
+        }
+        let spare = {
+            let mut spares = self.spares();
+            spares.count += 1;
+            format!("{SPARE}{}-{}", std::process::id(), spares.count)
+        };
+        let is_kept = rename(&groups, &self.groups(&spare));
+        match is_kept {
+            true => self.spares().waiting.push((Instant::now(), kind, spare)),
+            false => drop(self.remove(&spare)),
+        }
+        is_kept
+    }
+
+    pub(crate) fn has_spares(&self) -> bool {
+        !self.spares().waiting.is_empty()
+    }
+
+    /// Removes the groups that have waited long enough.
+    pub(crate) fn remove_old_spares(&self, now: Instant) {
+        let old: Vec<_> =
+            self.spares().waiting.extract_if(.., |(since, ..)| *since + WAIT_MAX <= now).collect();
+        for (.., spare) in old {
+            let _ = self.remove(&spare);
+        }
+    }
+
+    /// Removes all spare groups, also those that an earlier process of the agent has left.
+    pub(crate) fn remove_spares(&self) {
+        for spare in self.all_names().unwrap_or_default().iter().filter(|name| name.starts_with(SPARE)) {
+            let _ = self.remove(spare);
+        }
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Spares> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Renames the v1 groups. If it returns false, some may have the new name.
+fn rename(from: &Groups, to: &Groups) -> bool {
+    // Controllers that are mounted together have one directory.
+    let pairs: BTreeSet<(&PathBuf, &PathBuf)> = from.v1.values().zip(to.v1.values()).collect();
+    pairs.into_iter().all(|(from, to)| fs::rename(from, to).is_ok())
+}
