@@ -38,6 +38,22 @@ impl Drop for Rest {
 }
 
 #[test]
+fn the_tasks_of_an_array_run_on_a_base_and_may_use_huge_pages() -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    // Tasks that see a directory below /tmp get no base.
+    let dir = tempfile::tempdir_in("/run")?;
+    // Only a task on a base has a parent that it does not see.
+    let spec = "{ apiVersion: berth/v1, kind: Job, name: a, tasks: [{ name: each, count: 20, resources: { cpu: 1, memory: 16Mi }, \
+                exec: { command: [sh, -c, 'test $PPID = 0 && ! grep THP_enabled:.0 /proc/self/status'] } }] }";
+    fs::write(dir.path().join("a.yaml"), spec)?;
+    let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
+#[test]
 fn the_tasks_of_dev_end_with_it_however_it_ends() {
     with_cluster(0, async |cluster| {
         for kill in [true, false] {
