@@ -266,6 +266,7 @@ impl Change<'_> {
         if !failed
             || self.state.run(step.run).state != RunState::Active
             || self.is_over_time(step)
+            || self.state.has_lost_its_files(step)
             || matches!(reason, EndReason::Cancelled(_))
         {
             return TaskState::Ended(reason);

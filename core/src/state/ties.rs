@@ -50,6 +50,13 @@ impl State {
         files.into_iter().chain(volumes).collect()
     }
 
+    /// True if the tasks of a step need the run's directory, and the one node that had it is forgotten. Such a task can
+    /// still be live if a restored cluster has adopted it on another node.
+    pub(crate) fn has_lost_its_files(&self, step: &Step) -> bool {
+        let Some(Files::Node(home)) = self.run(step.run).files else { return false };
+        self.tables.nodes.get(home).is_none() && self.class(self.step_class(step)).uses_run_dir
+    }
+
     /// The volumes that decide where the tasks of a step can go, and whether they use them themselves. The first task that
     /// uses the run's directory takes all others that use it to its node, so their volumes count as well.
     pub(crate) fn volumes_for(&self, step: &Step) -> impl Iterator<Item = (&str, bool)> {
