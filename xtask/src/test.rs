@@ -56,15 +56,13 @@ pub(crate) fn run(steps: &[String]) -> Result<()> {
     let suite = (wanted("tests") || long).then(|| Suite::prepare(machine, long, &mut summary));
     let began = Instant::now();
     let mut computing = Vec::new();
-    if let Some(suite) = &suite {
-        summary.step("tests of the crates", || suite.test_crates());
-        computing.push((SIMULATION, suite.command(&["--test", SIMULATION])));
-    }
+    computing.extend(suite.as_ref().map(|suite| (SIMULATION, suite.command(&["--test", SIMULATION]))));
     computing.extend(wanted("clippy").then(|| ("clippy", clippy())));
     beside(computing, &mut summary, |summary| {
         // The suite is dropped here, so a private engine is stopped before the next step.
         if let Some(suite) = suite {
-            summary.step("cluster tests", || run_command(&mut suite.command(&["--test", CLUSTER])));
+            summary.step("tests of the crates", || suite.test_crates());
+            summary.step("cluster tests", || suite.test_cluster());
             if !long {
                 summary.step("length of the tests", || durations::note("tests", began.elapsed()));
             }
@@ -161,6 +159,12 @@ impl Suite {
         }
         let tests = run_command(&mut self.command(&selection));
         tests.and(run_command(&mut self.command(&["--doc"])))
+    }
+
+    /// These tests wait most of the time, so one more runs at once than there are cores.
+    fn test_cluster(&self) -> Result<()> {
+        let at_once = thread::available_parallelism().map_or(1, usize::from) + 1;
+        run_command(self.command(&["--test", CLUSTER]).env("RUST_TEST_THREADS", at_once.to_string()))
     }
 
     fn command(&self, selection: &[&str]) -> Command {
