@@ -3,15 +3,13 @@
 //! ```text
 //! roots: number / 65,536 -> branch of 256 -> node of 16 -> chunk of 16 records
 //! ```
-//! A clone shares everything. The first change after a clone copies one chunk, one node, one branch and a
-//! path in the map of roots. Chunks and nodes are small, because changes come from all over a table. If a
+//! A clone shares everything. The first change after a clone copies one chunk, one node, one branch and the
+//! list of roots. Chunks and nodes are small, because changes come from all over a table. If a
 //! view is published after every thousand changes, nearly each change copies its chunk, and counts one more
 //! reference to each chunk of its node. The few branches are copied once for each view. Numbers are never
 //! used again, so a removed record leaves a hole, and empty blocks are freed.
 
 use std::sync::Arc;
-
-use imbl::OrdMap;
 
 const CHUNK: usize = 16;
 const NODE: usize = 16;
@@ -23,7 +21,8 @@ type Branch<V> = Block<Arc<Node<V>>, BRANCH>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Slab<V> {
-    roots: OrdMap<u64, Arc<Branch<V>>>,
+    /// In ascending order. A million numbers in use need 16 of them, so a list is faster than a tree.
+    roots: Arc<Vec<(u64, Arc<Branch<V>>)>>,
     len: usize,
 }
 
@@ -36,7 +35,7 @@ struct Block<T, const N: usize> {
 
 impl<V> Default for Slab<V> {
     fn default() -> Self {
-        Slab { roots: OrdMap::new(), len: 0 }
+        Slab { roots: Arc::default(), len: 0 }
     }
 }
 
@@ -108,22 +107,38 @@ fn place(number: u64) -> (u64, usize, usize, usize) {
 }
 
 impl<V: Clone> Slab<V> {
+    /// The position of a root in the list, or where it would be.
+    fn find(&self, root: u64) -> Result<usize, usize> {
+        self.roots.binary_search_by_key(&root, |(root, _)| *root)
+    }
+
+    fn branch(&self, root: u64) -> Option<&Arc<Branch<V>>> {
+        Some(&self.roots[self.find(root).ok()?].1)
+    }
+
+    fn branch_mut(&mut self, at: usize) -> &mut Branch<V> {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.roots)[at].1)
+    }
+
     pub(crate) fn get(&self, number: u64) -> Option<&V> {
         let (root, node, chunk, record) = place(number);
-        let node = self.roots.get(&root)?.slots[node].as_ref()?;
+        let node = self.branch(root)?.slots[node].as_ref()?;
         node.slots[chunk].as_ref()?.slots[record].as_ref()
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut V> {
         let (root, node, chunk, record) = place(number);
-        let branch = Arc::make_mut(self.roots.get_mut(&root)?);
+        let branch = self.branch_mut(self.find(root).ok()?);
         branch.changed(node)?.changed(chunk)?.slots[record].as_mut()
     }
 
     pub(crate) fn insert(&mut self, number: u64, value: V) -> Option<V> {
         let (root, node, chunk, record) = place(number);
-        let branch = Arc::make_mut(self.roots.entry(root).or_default());
-        let before = branch.made(node).made(chunk).put(record, value);
+        let at = self.find(root).unwrap_or_else(|at| {
+            Arc::make_mut(&mut self.roots).insert(at, (root, Arc::default()));
+            at
+        });
+        let before = self.branch_mut(at).made(node).made(chunk).put(record, value);
         self.len += usize::from(before.is_none());
         before
     }
@@ -131,11 +146,11 @@ impl<V: Clone> Slab<V> {
     pub(super) fn remove(&mut self, number: u64) -> Option<V> {
         self.get(number)?;
         let (root, node_at, chunk_at, record) = place(number);
-        let branch = Arc::make_mut(self.roots.get_mut(&root)?);
+        let root_at = self.find(root).ok()?;
+        let branch = self.branch_mut(root_at);
         let node = branch.changed(node_at)?;
         let chunk = node.changed(chunk_at)?;
         let value = chunk.take(record);
-        self.len -= 1;
         if chunk.used == 0 {
             node.take(chunk_at);
         }
@@ -143,8 +158,9 @@ impl<V: Clone> Slab<V> {
             branch.take(node_at);
         }
         if branch.used == 0 {
-            self.roots.remove(&root);
+            Arc::make_mut(&mut self.roots).remove(root_at);
         }
+        self.len -= 1;
         value
     }
 
@@ -164,7 +180,8 @@ impl<V: Clone> Slab<V> {
     pub(super) fn below(&self, end: u64) -> impl Iterator<Item = (u64, &V)> {
         const IN_NODE: u64 = (CHUNK * NODE) as u64;
         const IN_ROOT: u64 = IN_NODE * BRANCH as u64;
-        let branches = self.roots.range(..=end / IN_ROOT).rev();
+        let branches =
+            self.roots[..self.roots.partition_point(|(root, _)| *root <= end / IN_ROOT)].iter().rev();
         let nodes = branches.flat_map(|(root, branch)| {
             branch.iter().rev().map(move |(at, node)| (root * BRANCH as u64 + at, node))
         });
@@ -182,7 +199,7 @@ impl<V: Clone> Slab<V> {
     /// If both are clones of one slab, these are only the records near changes, however many there are in
     /// all.
     pub(super) fn unshared<'a>(&'a self, other: &'a Slab<V>) -> impl Iterator<Item = (u64, &'a V)> {
-        let roots = self.roots.iter().map(|(root, branch)| (*root, branch, other.roots.get(root)));
+        let roots = self.roots.iter().map(|(root, branch)| (*root, branch, other.branch(*root)));
         let branches = roots.filter(|(_, own, theirs)| !is_shared(own, *theirs));
         let nodes = branches.flat_map(|(root, own, theirs)| {
             own.unshared(theirs).map(move |(at, own, theirs)| (root * BRANCH as u64 + at, own, theirs))
@@ -215,7 +232,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_slab_behaves_like_an_ordered_map_and_a_clone_never_changes(
-            steps in prop::collection::vec((0u64..40_000, prop::bool::ANY), 1..300)
+            steps in prop::collection::vec(((0u64..4, 0u64..40_000).prop_map(|(root, within)| root * 65_536 + within), prop::bool::ANY), 1..300)
         ) {
             let mut slab = Slab::default();
             let mut model = BTreeMap::new();
