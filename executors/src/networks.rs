@@ -17,6 +17,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 
@@ -50,6 +51,8 @@ pub(crate) struct Networks {
     /// Held by the launcher that makes networks for all. Only launchers wait for it.
     making: Mutex<()>,
     state: Mutex<State>,
+    /// The last answer of [`name_servers`], and when it was given.
+    name_servers: Mutex<(Instant, Option<PathBuf>)>,
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +107,17 @@ impl Networks {
         thread::spawn(move || guard_all(guarded, &comment));
         let left = names().filter(|name| name.starts_with(&prefix)).collect();
         let state = State { left, ..State::default() };
-        Ok(Networks { prefix, making: Mutex::default(), state: Mutex::new(state) })
+        let name_servers = Mutex::new((Instant::now(), name_servers()));
+        Ok(Networks { prefix, making: Mutex::default(), state: Mutex::new(state), name_servers })
+    }
+
+    /// As [`name_servers`], but up to a second old.
+    pub(crate) fn name_servers(&self) -> Option<PathBuf> {
+        let mut last = self.name_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.0.elapsed() >= Duration::from_secs(1) {
+            *last = (Instant::now(), name_servers());
+        }
+        last.1.clone()
     }
 
     /// Takes a network for an attempt of a run with this user. Returns its file.
@@ -185,7 +198,7 @@ pub fn remove(owner: &str) {
 
 /// The file with the name servers that tasks reach, if it is not the machine's own. That one may name a server on the
 /// loopback of the machine.
-pub(crate) fn name_servers() -> Option<PathBuf> {
+fn name_servers() -> Option<PathBuf> {
     const OF_MACHINE: &str = "/etc/resolv.conf";
     const BEHIND_IT: &str = "/run/systemd/resolve/resolv.conf";
     let text = fs::read_to_string(OF_MACHINE).ok()?;

@@ -62,7 +62,8 @@ fn sync_all(files: &[(File, PathBuf)]) -> io::Result<()> {
     if let [_] | [] = files {
         return sync_some(files);
     }
-    let share = files.len().div_ceil(SYNC_THREADS);
+    // A thread costs as much processor time as a sync, so a small batch gets few.
+    let share = files.len().div_ceil((files.len() / 4).clamp(4, SYNC_THREADS));
     thread::scope(|threads| {
         let started: Vec<_> = files
             .chunks(share)
@@ -127,7 +128,7 @@ impl Disk for Files {
             let mut files = Vec::with_capacity(some.len());
             for new in some {
                 let dir = self.root.join(&new.dir);
-                if let Some(parent) = dir.parent() {
+                if let Some(parent) = dir.parent().filter(|parent| !parents.contains(*parent)) {
                     fs::create_dir_all(parent)?;
                     parents.insert(parent.to_owned());
                 }

@@ -9,6 +9,7 @@ use berth_core::time::Millis;
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
 use berth_shim::log::{Chunk, LOG_DIR, Reader, Stream};
+use berth_shim::record::{EXIT_FILE, ExitRecord, Record};
 
 use crate::clock::Boot;
 use crate::supervisor::Located;
@@ -54,6 +55,10 @@ impl Track {
 
     /// The next part of each stream that has one.
     pub(super) fn read(&mut self, now: Boot) -> Vec<LogPart> {
+        // An attempt without output costs the servers nothing. Its record says so sooner than its logs.
+        if self.located.over && self.ends() == Some([Some(0); 2]) {
+            self.offsets = Some([DONE; 2]);
+        }
         let offsets = self.offsets.or_else(|| self.noted()).unwrap_or_default();
         self.offsets = Some(offsets);
         let mut parts = Vec::new();
@@ -65,7 +70,7 @@ impl Track {
                 }
             }
         }
-        // An attempt without output costs the servers nothing. One whose logs were deleted must not look complete there.
+        // An attempt whose logs were deleted must not look complete at the servers.
         let is_silent =
             parts.len() == STREAMS.len() && parts.iter().all(|part| part.data.is_empty() && part.offset == 0);
         if is_silent || (self.located.over && !self.located.dir.exists()) {
@@ -126,6 +131,12 @@ impl Track {
             None if now >= *self.unfinished[place].get_or_insert(now) + LINE_WAIT => data.len(),
             None => 0,
         }
+    }
+
+    /// How long both streams are by the record of the attempt's end.
+    fn ends(&self) -> Option<[Option<u64>; 2]> {
+        let ends = ExitRecord::read(&self.located.dir.join(EXIT_FILE)).ok()??.log_ends;
+        Some([ends.stdout, ends.stderr])
     }
 
     fn noted(&self) -> Option<[u64; 2]> {

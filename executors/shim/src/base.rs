@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -20,11 +21,11 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::sys::wait::wait;
 
-use crate::init;
 use crate::process::Pidfd;
 use crate::record::{FileOrder, SandboxOrder, ShimOrder};
 use crate::root::{OwnPlaces, Root, RootFor};
 use crate::sys::{self, Namespaces};
+use crate::{init, progress_socket};
 
 /// An older base gets no further task, so that tasks soon see new mounts, users and name servers of the machine.
 const AGE_MAX: Duration = Duration::from_secs(30);
@@ -37,6 +38,8 @@ pub(crate) struct Base {
     /// The pid namespace of the shim.
     outside: File,
     root: Root,
+    /// Where the tasks say how far they are.
+    progress: UnixDatagram,
     design: Design,
     made: Instant,
 }
@@ -83,7 +86,7 @@ impl Design {
 }
 
 impl Base {
-    /// The base for the task in the attempt's directory `dir`: the `last` one if that fits, or a new one. `None` if the
+    /// The base for the task in the current directory `dir`: the `last` one if that fits, or a new one. `None` if the
     /// task can have none. If something is wrong with its sandbox, the start without a base says what.
     pub(crate) fn for_task(last: Option<Base>, order: &ShimOrder, dir: &Path) -> Option<Base> {
         let design = Design::of(order)?;
@@ -98,6 +101,7 @@ impl Base {
         if OwnPlaces::would_hide(&root, dir, order) {
             return None;
         }
+        let progress = progress_socket::bind(Path::new(".")).ok()?;
         let outside = File::open("/proc/self/ns/pid").ok()?;
         let ((tied, tie), (mut hears, says)) = (io::pipe().ok()?, io::pipe().ok()?);
         let init = sys::clone_process(Namespaces::Processes, None, || {
@@ -109,11 +113,17 @@ impl Base {
         });
         drop(says);
         let init = Pidfd::of_child(init.ok()?).ok()?;
-        let base = Base { init, _tie: tie, outside, root, design, made: Instant::now() };
+        let base = Base { init, _tie: tie, outside, root, progress, design, made: Instant::now() };
         hears.read_exact(&mut [0]).ok()?;
         // All further tasks of this shim are of the same array, so none of them may have any.
         sys::drop_capabilities(&[]);
         Some(base)
+    }
+
+    /// The socket at which the next task says how far it is. What the last one has said is gone.
+    pub(crate) fn progress_socket(&self) -> io::Result<UnixDatagram> {
+        while self.progress.recv(&mut []).is_ok() {}
+        self.progress.try_clone()
     }
 
     /// True if tasks see the path that has this name on the machine.

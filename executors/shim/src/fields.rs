@@ -9,8 +9,10 @@
 //! that a crash has torn fails the check and counts as absent. Unknown keys are ignored, so that an older
 //! agent can read the records of a newer shim.
 
+use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -127,12 +129,19 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 
 /// The `key value` lines of a record. A key may come more than once.
 #[derive(Debug, Default)]
-pub struct Fields(Vec<(String, String)>);
+pub struct Fields {
+    /// All keys and values, one after the other. A string for each would cost a hundredth of the start of a task.
+    words: String,
+    /// Where the key and the value of each line are in `words`.
+    lines: Vec<[Range<usize>; 2]>,
+}
 
 impl Fields {
     /// Adds a line.
     pub fn put(&mut self, key: &str, value: impl std::fmt::Display) {
-        self.0.push((key.to_owned(), value.to_string()));
+        let start = self.words.len();
+        write!(self.words, "{key}{value}").expect("a string takes all text");
+        self.lines.push([start..start + key.len(), start + key.len()..self.words.len()]);
     }
 
     /// Adds a line if there is a value.
@@ -144,23 +153,23 @@ impl Fields {
 
     /// All values of a key.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
+        self.lines().filter(move |[other, _]| *other == key).map(|[_, value]| value)
+    }
+
+    fn lines(&self) -> impl Iterator<Item = [&str; 2]> {
+        self.lines.iter().map(|line| line.clone().map(|word| &self.words[word]))
     }
 
     /// The lines as they are in the file.
     fn text(&self) -> String {
-        let mut text = String::new();
-        for (key, value) in &self.0 {
+        let mut text = String::with_capacity(self.words.len() + 2 * self.lines.len());
+        for [key, value] in self.lines() {
             text.push_str(key);
             text.push(' ');
-            for character in value.chars() {
-                match character {
-                    '\\' => text.push_str("\\\\"),
-                    '\n' => text.push_str("\\n"),
-                    // `lines` would take a carriage return before the end of a line for a part of that end.
-                    '\r' => text.push_str("\\r"),
-                    other => text.push(other),
-                }
+            // `str::lines` would take a carriage return before the end of a line for a part of that end.
+            match value.bytes().any(|byte| matches!(byte, b'\\' | b'\n' | b'\r')) {
+                true => text.push_str(&value.replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r")),
+                false => text.push_str(value),
             }
             text.push('\n');
         }
@@ -184,8 +193,14 @@ impl Fields {
     }
 
     fn parse(body: &str) -> Fields {
-        let lines = body.lines().filter_map(|line| line.split_once(' '));
-        Fields(lines.map(|(key, value)| (key.to_owned(), unescape(value))).collect())
+        let mut fields = Fields { words: String::with_capacity(body.len()), lines: Vec::new() };
+        for (key, value) in body.lines().filter_map(|line| line.split_once(' ')) {
+            match value.contains('\\') {
+                true => fields.put(key, unescape(value)),
+                false => fields.put(key, value),
+            }
+        }
+        fields
     }
 }
 

@@ -20,7 +20,7 @@ use crate::control::Server;
 use crate::draft::Draft;
 use crate::launch::{self, Task, WORK_DIR};
 use crate::process::Process;
-use crate::progress_socket::ProgressSocket;
+use crate::progress_socket::{self, ProgressSocket};
 use crate::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record, RunRecord, ShimOrder};
 use crate::root::{OWN_DIR, TMP_DIR};
 use crate::secrets::names_some;
@@ -90,7 +90,7 @@ impl Shim {
         if self.may_stay {
             self.base = Base::for_task(self.base.take(), &order, &dir);
         }
-        let mut means = Means::new(&order, self.this)?;
+        let mut means = Means::new(&order, self.this, self.base.as_ref())?;
         let record_after = if self.base.is_some() { RECORD_RUN_AFTER } else { Duration::ZERO };
         match place.and_then(|()| launch::launch(&order, &dir, self.base.as_ref(), &mut means.control)) {
             Ok(task) => self.may_stay &= supervise(&order, task, means, record_after)?,
@@ -142,12 +142,14 @@ struct Means {
 }
 
 impl Means {
-    fn new(order: &ShimOrder, this: Process) -> io::Result<Means> {
+    fn new(order: &ShimOrder, this: Process, base: Option<&Base>) -> io::Result<Means> {
         let secrets = order.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
+        let here = Path::new(".");
+        let socket = base.map_or_else(|| progress_socket::bind(here), Base::progress_socket)?;
         Ok(Means {
             this,
             control: Server::bind()?,
-            progress: ProgressSocket::open(Path::new("."), secrets)?,
+            progress: ProgressSocket::new(socket, here, secrets),
             news: supervise::news_of_children()?,
             exit: Draft::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: fields::create(Path::new(RUN_FILE))?,

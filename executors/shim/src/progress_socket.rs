@@ -62,11 +62,11 @@ pub(crate) struct ProgressSocket {
 }
 
 impl ProgressSocket {
-    /// Listens in the attempt's directory. Nobody will be shown the `secrets`.
-    pub(crate) fn open(dir: &Path, secrets: Values) -> io::Result<ProgressSocket> {
+    /// Notes in the attempt's directory what is said at a socket from [`bind`]. Nobody will be shown the `secrets`.
+    pub(crate) fn new(socket: UnixDatagram, dir: &Path, secrets: Values) -> ProgressSocket {
         let mut tracker = Tracker::default();
         tracker.hide(secrets);
-        Ok(ProgressSocket { dir: dir.to_owned(), socket: bind(dir)?, marks: Marks::default(), tracker })
+        ProgressSocket { dir: dir.to_owned(), socket, marks: Marks::default(), tracker }
     }
 
     pub(crate) fn descriptor(&self) -> BorrowedFd<'_> {
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn what_makes_sense_is_kept_and_the_rest_does_no_harm() {
         let dir = tempfile::tempdir().unwrap();
-        let mut socket = ProgressSocket::open(dir.path(), Values::default()).unwrap();
+        let mut socket = ProgressSocket::new(bind(dir.path()).unwrap(), dir.path(), Values::default());
         let task = UnixDatagram::unbound().unwrap();
         task.connect(dir.path().join(PROGRESS_SOCKET)).unwrap();
         let long = [b'x'; DATAGRAM_MAX + 1];

@@ -127,7 +127,7 @@ impl Root {
         }
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;
-        plan.show_own(&dir.join(PROGRESS_SOCKET), socket, Part::Fixed)?;
+        plan.show(&dir.join(PROGRESS_SOCKET), socket, Part::Fixed)?;
         if let Some(group) = shown_group(order) {
             plan.dir(Path::new(GROUP_DIR))?;
             plan.show_own(group, Path::new(GROUP_DIR), Part::Fixed)?;

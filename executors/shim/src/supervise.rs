@@ -114,7 +114,7 @@ impl<'a> Supervisor<'a> {
             progress,
             signals,
             end_with: None,
-            leash: leash_of(order),
+            leash: None,
             guard: None,
             disconnected: false,
             ended: None,
@@ -128,7 +128,7 @@ impl<'a> Supervisor<'a> {
         supervisor
     }
 
-    /// Supervises the task for a while. True if it has ended, and this process has waited for it.
+    /// Supervises the task for a moment, in which its leash is not looked at. True if it has ended, and this process has waited for it.
     pub(crate) fn ends_within(&mut self, span: Duration) -> bool {
         self.watch(Some(Instant::now() + span));
         self.ended.is_some()
@@ -167,6 +167,7 @@ impl<'a> Supervisor<'a> {
 
     /// Runs until the task is over, nothing of it runs, and its output is in the log.
     pub(crate) fn run(&mut self) -> Seen {
+        self.leash = self.ended.is_none().then(|| leash_of(self.order)).flatten();
         self.watch(None);
         // What the task left behind is killed before the rest of its output is read, so that no process can
         // keep the pipes open for long.

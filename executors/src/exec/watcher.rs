@@ -1,6 +1,6 @@
 //! The thread that watches all shims, holds what is known of their attempts, and sends every event.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -53,6 +53,8 @@ pub(super) struct Watcher {
     stragglers: Stragglers,
     /// Groups that were still in use when they were to be removed.
     lingering: Vec<String>,
+    /// Attempts whose groups have gone with their ends, until they are removed themselves.
+    cleared: HashSet<String>,
     /// Shims of attempts that are over, not yet waited for.
     unburied: Vec<i32>,
     /// True when some attempts may need checks at intervals.
@@ -81,6 +83,7 @@ impl Watcher {
             attempts: HashMap::new(),
             stragglers: Stragglers::default(),
             lingering: Vec::new(),
+            cleared: HashSet::new(),
             unburied: Vec::new(),
             looking: false,
         };
@@ -175,7 +178,8 @@ impl Watcher {
                     self.looking = true;
                 }
             }
-            Request::Remove { name } => self.remove_group(name),
+            Request::Remove { name } if self.cleared.remove(&name) => {}
+            Request::Remove { name } => _ = self.remove_group(&name),
         }
         Ok(())
     }
@@ -257,7 +261,9 @@ impl Watcher {
         let Straggler { attempt, name, told, end, .. } = over;
         self.machine.config.devices.give_back(attempt);
         self.machine.config.secrets.remove(Kind::Exec, &name);
-        self.remove_group(name);
+        if self.remove_group(&name) {
+            self.cleared.insert(name);
+        }
         // A short task can end before its start was reported.
         if let (None, Some(at)) = (told, end.started) {
             self.emit(Event::Started { attempt, at, ports: Vec::new() })?;
@@ -286,13 +292,15 @@ impl Watcher {
         }
     }
 
-    fn remove_group(&mut self, name: String) {
-        let Some(cgroups) = self.machine.cgroups() else { return self.machine.give_network_back(&name) };
-        match cgroups.remove(&name) {
-            Ok(true) => self.machine.give_network_back(&name),
-            Ok(false) => self.lingering.push(name),
+    /// Returns true when the group is gone.
+    fn remove_group(&mut self, name: &str) -> bool {
+        let removed = self.machine.cgroups().map_or(Ok(true), |cgroups| cgroups.remove(name));
+        match &removed {
+            Ok(true) => self.machine.give_network_back(name),
+            Ok(false) => self.lingering.push(name.to_owned()),
             Err(error) => tracing::error!(name, %error, "a control group cannot be removed"),
         }
+        matches!(removed, Ok(true))
     }
 
     /// Returns true when something needs checks at intervals.
@@ -305,7 +313,7 @@ impl Watcher {
     /// Checks what has no descriptor to wait for.
     fn look(&mut self) -> Result<(), Unheard> {
         for name in std::mem::take(&mut self.lingering) {
-            self.remove_group(name);
+            self.remove_group(&name);
         }
         self.reap_children();
         let now = Instant::now();

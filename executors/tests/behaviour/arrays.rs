@@ -2,6 +2,7 @@
 //! so that they run in the guest with cgroup v2 too.
 
 use std::fs;
+use std::path::Path;
 
 use berth_core::reason::EndReason;
 use berth_core::time::Millis;
@@ -89,6 +90,22 @@ fn a_task_finds_nothing_of_the_one_before() {
     let end = array.agent.wait_ended(&second);
     assert_eq!((end.reason, end.output), (EndReason::Succeeded, Vec::new()));
     assert_eq!(array.output(&second), "0\ngo\n1\nend\n");
+}
+
+#[test]
+fn each_task_has_its_own_progress() {
+    let Some(mut array) = Array::new().filter(|_| Path::new("/usr/bin/perl").exists()) else { return };
+    let say = |done: u32| {
+        format!(
+            r#"perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0); send(S, q({{"done": {done}}}), 0, sockaddr_un($ENV{{BERTH_SOCK}}))'"#
+        )
+    };
+    let done = |end: End| end.progress.map(|progress| progress.done);
+    let (end, second, _) = array.start_after(&say(3), &say(7));
+    assert_eq!([end, array.agent.wait_ended(&second)].map(done), [Some(3), Some(7)]);
+    // This one still speaks when its task has ended.
+    let (_, second, _) = array.start_after(&format!("while {}; do :; done & {}", say(4), say(5)), "true");
+    assert_eq!(done(array.agent.wait_ended(&second)), None);
 }
 
 #[test]

@@ -8,12 +8,11 @@ use nix::errno::Errno;
 use super::plan::c_string;
 use super::system::{SHARED_MEMORY, TMP, shared_memory};
 use super::{GROUP_DIR, OWN_DIR, Piece, Root, TMP_DIR, make_all, shown_group};
-use crate::progress_socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::record::ShimOrder;
 use crate::sys::MountAttributes;
 use crate::view::View;
 
-/// The directories, the socket and the control group of one task.
+/// The directories and the control group of one task.
 #[derive(Debug, Default)]
 pub(crate) struct OwnPlaces {
     pieces: Vec<Piece>,
@@ -29,7 +28,6 @@ impl OwnPlaces {
         let mut own = OwnPlaces::default();
         own.attach(&dir.join(TMP_DIR), Path::new(TMP), MountAttributes::NONE)?;
         own.pieces.push(shared_memory(c_string(Path::new(SHARED_MEMORY))?));
-        own.attach(&dir.join(PROGRESS_SOCKET), Path::new(SOCKET_IN_SANDBOX), MountAttributes::READ_ONLY)?;
         if let Some(group) = shown_group(order) {
             own.attach(group, Path::new(GROUP_DIR), MountAttributes::READ_ONLY)?;
         }

@@ -11,7 +11,8 @@ use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, 
 
 use super::{Error, Launcher};
 use crate::executor::{self, Launch};
-use crate::{files, networks, uploads};
+use crate::networks::Networks;
+use crate::{files, uploads};
 
 impl Launcher {
     pub(super) fn order(&self, launch: &Launch, image: Option<Image>) -> Result<ShimOrder, Error> {
@@ -63,7 +64,10 @@ impl Launcher {
         let sandbox = self.machine.isolation.sandbox.then(|| SandboxOrder {
             no_network,
             upload,
-            name_servers: network.as_ref().and_then(|_| networks::name_servers()),
+            name_servers: network
+                .as_ref()
+                .and(self.machine.isolation.networks.as_ref())
+                .and_then(Networks::name_servers),
             network,
             volumes: volumes.collect(),
             root: config.root_dir.clone(),
