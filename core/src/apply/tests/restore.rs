@@ -51,6 +51,28 @@ fn nothing_is_placed_before_the_resume_and_that_waits_for_all_nodes() {
 }
 
 #[test]
+fn a_run_ends_if_its_files_are_gone_and_then_the_node_of_a_task_that_was_adopted_late() {
+    let mut former = Former::new();
+    let env = vec![("DIR".into(), Template::parse("${run.dir}").unwrap())];
+    let run =
+        former.cluster.run(a_job("j", vec![TaskSpec { count: Count::Fixed(2), env, ..a_task("a", &[]) }]));
+    former.save();
+    former.start(run, (0, 0), 1);
+    let adopted = former.start(run, (0, 1), 1);
+    let mut restored = former.restore(&[0]).resumed();
+    restored.place(restored.task(run, 0, 0), NodeHandle(0)).unwrap();
+    former.send_traces(&mut restored, 1);
+    let mut restored = restored.resumed();
+    for node in [0, 1] {
+        assert!(restored.state.attempt(adopted).is_live());
+        restored.lose(NodeHandle(node));
+        restored.ask(Command::RemoveNode { node: format!("n{node}"), dead: true });
+    }
+    restored.advance_all();
+    assert!(restored.end_of(run).is_some());
+}
+
+#[test]
 fn a_run_from_after_the_backup_goes_on_with_its_id_its_user_and_its_attempts() {
     let mut former = Former::new();
     former.cluster.ask(submit(fan_out(), None));
