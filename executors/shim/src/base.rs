@@ -13,13 +13,14 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use nix::sys::wait::wait;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
 use crate::process::Pidfd;
 use crate::record::{FileOrder, SandboxOrder, ShimOrder};
@@ -29,6 +30,10 @@ use crate::{init, progress_socket};
 
 /// An older base gets no further task, so that tasks soon see new mounts, users and name servers of the machine.
 const AGE_MAX: Duration = Duration::from_secs(30);
+/// More datagrams than wait at a socket on a usual machine.
+const DATAGRAMS_MAX: usize = 1_024;
+/// How long the shim waits for the end of a base. A process that is stuck in the kernel must not keep it.
+const END_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Base {
@@ -93,7 +98,7 @@ impl Base {
         let fits = |last: &Base| {
             last.design == design && last.made.elapsed() < AGE_MAX && !last.init.ends_within(Duration::ZERO)
         };
-        last.filter(fits).or_else(|| Base::make(design, order, dir))
+        last.filter(fits).filter(Base::falls_silent).or_else(|| Base::make(design, order, dir))
     }
 
     fn make(design: Design, order: &ShimOrder, dir: &Path) -> Option<Base> {
@@ -120,9 +125,13 @@ impl Base {
         Some(base)
     }
 
-    /// The socket at which the next task says how far it is. What the last one has said is gone.
+    /// Drops what the last task has said. False if somebody goes on speaking.
+    fn falls_silent(&self) -> bool {
+        (0..DATAGRAMS_MAX).any(|_| self.progress.recv(&mut []).is_err())
+    }
+
+    /// The socket at which the next task says how far it is.
     pub(crate) fn progress_socket(&self) -> io::Result<UnixDatagram> {
-        while self.progress.recv(&mut []).is_ok() {}
         self.progress.try_clone()
     }
 
@@ -158,6 +167,15 @@ impl Drop for Base {
         // The init may have ended, and the shim may have waited for it.
         let _ = self.init.signal(Signal::SIGKILL as i32);
         // A task can make processes that are children of the shim, and the init ends only when those are reaped.
-        while wait() != Err(Errno::ECHILD) {}
+        let deadline = Instant::now() + END_WITHIN;
+        loop {
+            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::StillAlive) if Instant::now() < deadline => {
+                    thread::sleep(Duration::from_millis(2))
+                }
+                Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return,
+                Ok(_) | Err(_) => {}
+            }
+        }
     }
 }

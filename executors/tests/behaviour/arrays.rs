@@ -95,16 +95,16 @@ fn a_task_finds_nothing_of_the_one_before() {
 #[test]
 fn each_task_has_its_own_progress() {
     let Some(mut array) = Array::new().filter(|_| Path::new("/usr/bin/perl").exists()) else { return };
-    let say = |done: u32| {
+    let say = |done: u32, times: u32| {
         format!(
-            r#"perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0); send(S, q({{"done": {done}}}), 0, sockaddr_un($ENV{{BERTH_SOCK}}))'"#
+            r#"perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0); send(S, q({{"done": {done}}}), 0, sockaddr_un($ENV{{BERTH_SOCK}})) for 1..{times}'"#
         )
     };
     let done = |end: End| end.progress.map(|progress| progress.done);
-    let (end, second, _) = array.start_after(&say(3), &say(7));
+    let (end, second, _) = array.start_after(&say(3, 1), &say(7, 1));
     assert_eq!([end, array.agent.wait_ended(&second)].map(done), [Some(3), Some(7)]);
     // This one still speaks when its task has ended.
-    let (_, second, _) = array.start_after(&format!("while {}; do :; done & {}", say(4), say(5)), "true");
+    let (_, second, _) = array.start_after(&format!("{} & {}", say(4, 1_000_000_000), say(5, 100)), "true");
     assert_eq!(done(array.agent.wait_ended(&second)), None);
 }
 
