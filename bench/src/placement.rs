@@ -80,7 +80,7 @@ impl Leader {
         for _ in 0..passes {
             let began = Instant::now();
             self.planner.observe(&self.state, &std::mem::take(&mut self.events));
-            let placements = self.planner.pass(&self.state, self.planner.pass_size());
+            let placements = self.planner.pass(&self.state, self.planner.least_pass());
             seconds += began.elapsed().as_secs_f64();
             if placements.is_empty() {
                 break;

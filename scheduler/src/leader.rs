@@ -18,6 +18,7 @@ mod lease;
 mod order;
 mod outcomes;
 mod parts;
+mod pass_size;
 mod session;
 mod silence;
 #[cfg(test)]

@@ -252,6 +252,7 @@ impl Log {
         let class = match (request.origin, &request.command) {
             (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => Class::Submission,
             (Origin::Client, _) => Class::Control,
+            (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Class::Opener,
             (Origin::Agent | Origin::Leader, _) => Class::Urgent,
         };
         let envelope = request.into_envelope(&self.latest().state, term, time);

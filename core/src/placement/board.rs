@@ -5,7 +5,6 @@ use super::hosts::{Hosts, Need};
 use super::node_set::{NodeSet, Slot};
 use super::spread::Spreading;
 use crate::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
-use crate::job_spec::TaskSpec;
 use crate::model::Step;
 use crate::quota::{Excess, Quota};
 use crate::resources::Resources;
@@ -30,7 +29,6 @@ pub(super) struct Board<'a> {
 pub(super) struct Ask<'a> {
     pub(super) handle: StepHandle,
     pub(super) step: &'a Step,
-    pub(super) spec: &'a TaskSpec,
     pub(super) group: &'a Group,
     /// What each task asks for.
     pub(super) request: &'a Resources,
@@ -43,9 +41,8 @@ pub(super) struct Ask<'a> {
 
 impl<'a> Ask<'a> {
     pub(super) fn new(state: &'a State, handle: StepHandle, group: &'a Group) -> Ask<'a> {
-        let step = state.step(handle);
-        let (spec, request) = (state.task_spec(step), &state.class(group.class).resources);
-        Ask { handle, step, spec, group, request, seats: Vec::new(), left: step.ready(), spreading: None }
+        let (step, request) = (state.step(handle), &group.request);
+        Ask { handle, step, group, request, seats: Vec::new(), left: step.ready(), spreading: None }
     }
 
     /// True if the others of a gang have to follow the next task to its files.
@@ -55,7 +52,7 @@ impl<'a> Ask<'a> {
 
     /// True if the first such task of a run decides where the others go.
     fn binds(&self) -> bool {
-        self.group.bound == Bound::Free && (self.group.writes.run_dir || !self.spec.volumes.is_empty())
+        self.group.bound == Bound::Free && (self.group.writes.run_dir || self.group.has_volumes)
     }
 }
 
@@ -137,7 +134,7 @@ impl<'a> Board<'a> {
             .hosts
             .over_budget()
             .filter(|slot| self.state.budget_refusal(ask.step, self.hosts.node(*slot)).is_some());
-        let taken = ask.seats.iter().copied().take_while(|_| ask.spec.one_per_node);
+        let taken = ask.seats.iter().copied().take_while(|_| ask.group.one_per_node);
         lacking.chain(barred).chain(taken).for_each(|slot| nodes.set(slot, false));
         nodes
     }
@@ -145,12 +142,12 @@ impl<'a> Board<'a> {
     /// True if fewer nodes suit the step than suit the others of its group.
     pub(super) fn is_narrowed(&self, ask: &Ask<'_>) -> bool {
         self.pin(ask).is_some()
-            || (ask.spec.one_per_node && (!ask.seats.is_empty() || ask.group.together > 1))
+            || (ask.group.one_per_node && (!ask.seats.is_empty() || ask.group.together > 1))
     }
 
     /// The shared directory in which a task on this node would leave all its files.
     fn shared_dir(&self, ask: &Ask<'_>, node: Slot) -> Option<&String> {
-        self.hosts.node(node).facts.shared.as_ref().filter(|_| ask.spec.volumes.is_empty())
+        self.hosts.node(node).facts.shared.as_ref().filter(|_| !ask.group.has_volumes)
     }
 
     fn pin(&self, ask: &Ask<'_>) -> Option<&Bound> {
@@ -173,7 +170,8 @@ impl<'a> Board<'a> {
         if nodes.is_empty() {
             return None;
         }
-        let Some(spread) = &ask.spec.placing.spread else { return self.hosts.best(nodes, ask.request) };
+        let spread = ask.group.spreads.then(|| self.state.task_spec(ask.step).placing.spread.as_ref());
+        let Some(spread) = spread.flatten() else { return self.hosts.best(nodes, ask.request) };
         let spreading = ask.spreading.get_or_insert_with(|| {
             let seated: Vec<_> = ask.seats.iter().map(|slot| self.hosts.handle(*slot)).collect();
             let running = self.state.nodes_of(ask.step).chain(seated).map(|node| self.state.node(node));

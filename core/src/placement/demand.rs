@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use crate::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
 use crate::model::{Files, Step, Writes};
+use crate::resources::Resources;
 use crate::state::{QueueKey, State};
 use crate::time::Millis;
 
@@ -22,6 +23,8 @@ pub(super) struct Demand {
     with_volumes: BTreeSet<StepHandle>,
     /// Steps to look at again.
     dirty: BTreeSet<StepHandle>,
+    /// Steps of which tasks were placed. That changes nothing for most of them, as long as other tasks wait.
+    served: Vec<StepHandle>,
 }
 
 /// The waiting steps of one tenant.
@@ -38,7 +41,8 @@ struct Queued {
     behind: u8,
     /// The run whose first placement binds the step to a node.
     unbound: Option<RunHandle>,
-    has_volumes: bool,
+    /// Its own volumes decide where it goes, or those of the steps that have to follow it.
+    follows_volumes: bool,
 }
 
 /// What the tasks of a group have in common.
@@ -53,6 +57,11 @@ pub(super) struct Group {
     pub(super) timeout: Option<Millis>,
     /// How many tasks are placed at once.
     pub(super) together: u32,
+    /// A pass finds the rest here, so that it need not read classes and specs.
+    pub(super) request: Resources,
+    pub(super) has_volumes: bool,
+    pub(super) one_per_node: bool,
+    pub(super) spreads: bool,
 }
 
 /// The nodes that a task is bound to, because they have the files of its run.
@@ -83,6 +92,15 @@ impl Demand {
         self.dirty.insert(step);
     }
 
+    /// Notes that a task of a step was placed.
+    pub(super) fn serve(&mut self, step: StepHandle) {
+        self.served.push(step);
+    }
+
+    pub(super) fn has_unbound(&self) -> bool {
+        !self.unbound.is_empty()
+    }
+
     /// Marks the steps that wait for the first placement of a run.
     pub(super) fn touch_unbound(&mut self, run: RunHandle) {
         self.dirty.extend(self.unbound.get(&run).into_iter().flatten());
@@ -91,6 +109,13 @@ impl Demand {
     /// Looks at all marked steps again.
     pub(super) fn refresh(&mut self, state: &State) {
         self.dirty.extend(&self.with_volumes);
+        self.served.sort_unstable();
+        self.served.dedup();
+        let stays = |step: &StepHandle| {
+            self.queued.get(step).is_some_and(Queued::ignores_placements)
+                && state.tables().steps.get(*step).is_some_and(|step| step.ready() > 0)
+        };
+        self.dirty.extend(self.served.drain(..).filter(|step| !stays(step)));
         for step in std::mem::take(&mut self.dirty) {
             self.update(state, step);
         }
@@ -117,7 +142,7 @@ impl Demand {
         if let Some(run) = queued.unbound {
             self.unbound.entry(run).or_default().insert(handle);
         }
-        self.with_volumes.extend(queued.has_volumes.then_some(handle));
+        self.with_volumes.extend(queued.follows_volumes.then_some(handle));
         let queue = self.queues.entry(queued.group.tenant).or_default();
         if let Some((shared, _)) = queue.groups.get_key_value(&queued.group) {
             queued.group = Arc::clone(shared);
@@ -165,20 +190,30 @@ impl Queue {
 }
 
 impl Queued {
+    /// True if it does not matter for the other tasks of the step where some have gone.
+    fn ignores_placements(&self) -> bool {
+        self.unbound.is_none() && self.group.together == 1 && !self.group.one_per_node
+    }
+
     fn of(state: &State, key: QueueKey) -> Queued {
         let step = state.step(key.step);
+        let spec = state.task_spec(step);
         let group = Group {
             tenant: key.tenant,
             class: state.step_class(step),
             bound: bound_of(state, step),
             lacking: state.avoided_by(step),
             writes: state.writes(step),
-            timeout: state.task_spec(step).handling.timeout,
+            timeout: spec.handling.timeout,
             together: state.placed_together(step),
+            request: state.request_of(step).clone(),
+            has_volumes: !spec.volumes.is_empty(),
+            one_per_node: spec.one_per_node,
+            spreads: spec.placing.spread.is_some(),
         };
         let unbound = (group.bound == Bound::Free && group.writes.run_dir).then_some(step.run);
-        let has_volumes = state.volumes_for(step).next().is_some();
-        Queued { group: Arc::new(group), behind: key.behind, unbound, has_volumes }
+        let follows_volumes = state.volumes_for(step).next().is_some();
+        Queued { group: Arc::new(group), behind: key.behind, unbound, follows_volumes }
     }
 }
 

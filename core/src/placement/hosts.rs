@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::node_set::{NodeSet, Slot};
+use super::node_set::{Choice, NodeSet, Slot};
 use super::room::Room;
 use crate::id::{ClassHandle, NodeHandle, ResourceHandle};
 use crate::job_spec::{Constraint, ExecutorKind};
@@ -254,6 +254,10 @@ impl Hosts {
         }
     }
 
+    pub(super) fn fits(&self, node: Slot, request: &Resources) -> bool {
+        request.iter().all(|(resource, amount)| self.free(node, resource) >= amount.into())
+    }
+
     /// Keeps the nodes that have room for a request.
     pub(super) fn keep_fitting(&self, nodes: &mut NodeSet, request: &Resources) {
         for (resource, amount) in request.iter() {
@@ -284,10 +288,11 @@ impl Hosts {
             return usual_rooms.next().map_or(&Room::default(), |(_, room)| room).emptiest(nodes);
         }
         nodes.remove(&self.spreading);
+        let mut choice = Choice::among(&nodes);
         for (resource, room) in devices.chain(usual_rooms) {
-            room.keep_fullest(&mut nodes, request.get(*resource));
+            room.keep_fullest(&mut choice, request.get(*resource));
         }
-        nodes.iter().next()
+        choice.iter().next()
     }
 }
 

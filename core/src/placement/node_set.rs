@@ -1,4 +1,5 @@
-use smallvec::SmallVec;
+/// Within a block of so many words there is no branch, so the processor compares several words at once.
+const BLOCK: usize = 16;
 
 /// The position of a node in all sets and lists of placement.
 pub(super) type Slot = usize;
@@ -44,11 +45,19 @@ impl NodeSet {
         self.trim();
     }
 
-    /// Keeps the nodes that are in `certain`, and of the others those that pass the test.
-    pub(super) fn retain_outside(&mut self, certain: &NodeSet, passes: impl Fn(Slot) -> bool) {
-        for (at, word) in self.0.iter_mut().enumerate() {
-            for bit in bits(*word & !certain.word(at)) {
-                *word ^= u64::from(!passes(at * 64 + bit)) << bit;
+    /// Keeps the nodes that are in `certain`, and of those in `possible` the ones that pass the test. `certain` is a
+    /// subset of `possible`.
+    pub(super) fn keep(&mut self, certain: &NodeSet, possible: &NodeSet, passes: impl Fn(Slot) -> bool) {
+        self.intersect(possible);
+        for (block, words) in self.0.chunks_mut(BLOCK).enumerate() {
+            let first = block * BLOCK;
+            if covers(certain.0.get(first..).unwrap_or_default(), words) {
+                continue;
+            }
+            for (at, word) in (first..).zip(words) {
+                for bit in bits(*word & !certain.word(at)) {
+                    *word ^= u64::from(!passes(at * 64 + bit)) << bit;
+                }
             }
         }
     }
@@ -61,19 +70,6 @@ impl NodeSet {
     pub(super) fn outside(&self, other: &NodeSet) -> impl Iterator<Item = Slot> {
         let words = self.0.iter().enumerate().map(|(at, word)| (at, word & !other.word(at)));
         words.filter(|(_, word)| *word != 0).flat_map(|(at, word)| bits(word).map(move |bit| at * 64 + bit))
-    }
-
-    /// Counts the sets that have all these nodes. Each set must be a subset of the one before.
-    pub(super) fn count_supersets(&self, nested: &[NodeSet]) -> usize {
-        const FEW: usize = 16;
-        let words = self.0.iter().copied().enumerate().filter(|(_, word)| *word != 0);
-        let words: SmallVec<[_; FEW]> = words.take(FEW).collect();
-        // The first words with a node rule out most sets, and often there are no others.
-        let later = words.get(FEW - 1).map_or(self.0.len(), |(at, _)| at + 1);
-        nested.partition_point(|set| {
-            words.iter().all(|(at, word)| word & !set.word(*at) == 0)
-                && covers(set.0.get(later..).unwrap_or_default(), &self.0[later..])
-        })
     }
 
     pub(super) fn intersects(&self, other: &NodeSet) -> bool {
@@ -90,10 +86,52 @@ impl NodeSet {
     }
 }
 
+/// The nodes among which one is chosen. Each step of the choice leaves fewer, so only the words with a node are kept,
+/// each with its position.
+pub(super) struct Choice(Vec<(usize, u64)>);
+
+impl Choice {
+    pub(super) fn among(nodes: &NodeSet) -> Choice {
+        let (mut words, mut kept) = (vec![(0, 0); nodes.0.len()], 0);
+        for (at, word) in nodes.0.iter().copied().enumerate() {
+            // A branch here could not be predicted.
+            words[kept] = (at, word);
+            kept += usize::from(word != 0);
+        }
+        words.truncate(kept);
+        Choice(words)
+    }
+
+    /// Keeps the nodes that are in the fewest of these sets. Each set must be a subset of the one before.
+    pub(super) fn keep_least_nested(&mut self, mut sets: &[NodeSet]) {
+        while !sets.is_empty() && !matches!(self.0[..], [(_, word)] if word.is_power_of_two()) {
+            let middle = sets.len() / 2;
+            sets = if self.prefer_outside(&sets[middle]) { &sets[..middle] } else { &sets[middle + 1..] };
+        }
+    }
+
+    /// Keeps the nodes that are not in a set, if there are any. Returns true then.
+    fn prefer_outside(&mut self, set: &NodeSet) -> bool {
+        let Some(first) = self.0.iter().position(|(at, word)| word & !set.word(*at) != 0) else {
+            return false;
+        };
+        let mut kept = 0;
+        for from in first..self.0.len() {
+            let (at, word) = self.0[from];
+            self.0[kept] = (at, word & !set.word(at));
+            kept += usize::from(self.0[kept].1 != 0);
+        }
+        self.0.truncate(kept);
+        true
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Slot> {
+        self.0.iter().flat_map(|&(at, word)| bits(word).map(move |bit| at * 64 + bit))
+    }
+}
+
 /// True if `all` has every bit of `some`.
 fn covers(all: &[u64], some: &[u64]) -> bool {
-    // Within a block there is no branch, so the processor compares several words at once.
-    const BLOCK: usize = 32;
     let (beside, beyond) = some.split_at(some.len().min(all.len()));
     let lacks = |(some, all): (&[u64], &[u64])| {
         some.iter().zip(all).fold(0, |lacking, (some, all)| lacking | some & !all)

@@ -2,8 +2,9 @@ use std::collections::BTreeMap;
 
 use super::board::{Ask, Board};
 use super::demand::Group;
-use super::node_set::{NodeSet, Slot};
+use super::node_set::Slot;
 use super::turns::{self, Served};
+use crate::command::TRANSITIONS_MAX;
 use crate::id::{StepHandle, TenantHandle};
 use crate::model::{Reservation, ReservationKind};
 use crate::resources::Resources;
@@ -35,7 +36,7 @@ pub(super) struct Grant<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// Places at most `max` tasks, or one gang.
+    /// Places tasks until there are `max`. A gang is not divided.
     pub(super) fn run(board: &mut Board<'a>, max: usize) -> Pass<'a> {
         let mut pass = Pass { grants: Vec::new(), max, gaps: BTreeMap::new(), stuck: Vec::new() };
         pass.serve_reservations(board);
@@ -96,7 +97,9 @@ impl<'a> Pass<'a> {
     /// Places the next task of a step, or its whole gang. The `reserved` nodes are tried first.
     fn serve(&mut self, board: &mut Board<'a>, ask: &mut Ask<'a>, reserved: &[Slot]) -> Served {
         let (together, before) = (ask.group.together, ask.seats.len());
-        if !self.grants.is_empty() && self.grants.len() + together as usize > self.max {
+        // A gang may make the pass larger. Otherwise it would wait for ever behind a stream of small tasks.
+        let granted = self.grants.len();
+        if granted > 0 && (granted >= self.max || granted + together as usize > TRANSITIONS_MAX) {
             return Served::Enough;
         }
         if board.excess(ask).is_some() {
@@ -123,9 +126,8 @@ impl<'a> Pass<'a> {
             return self.gap_for(board, ask);
         }
         let suitable = board.suitable(ask);
-        let mut own: NodeSet = reserved.iter().copied().filter(|node| suitable.contains(*node)).collect();
-        board.hosts.keep_fitting(&mut own, ask.request);
-        let own = own.iter().next();
+        let has_room = |node: &Slot| suitable.contains(*node) && board.hosts.fits(*node, ask.request);
+        let own = reserved.iter().copied().filter(has_room).min();
         own.or_else(|| board.choose(ask, suitable)).or_else(|| {
             board.hosts.note_lack(board.state, ask.group.class);
             self.gap_for(board, ask)
@@ -171,7 +173,7 @@ fn was_overtaken<'a>(board: &mut Board<'a>, step: StepHandle, group: &'a Group, 
     };
     let resource = board.state.index().resources.get(excess.resource);
     later.any(|grant| {
-        let request = &board.state.class(grant.group.class).resources;
+        let request = &grant.group.request;
         board.ledger.is_within(grant.group.tenant, excess.owner)
             && resource.is_none_or(|resource| request.get(*resource) > 0)
     })

@@ -44,9 +44,13 @@ impl Planner {
                 Event::TaskReady(task) | Event::TaskBackoff { task, .. } | Event::TaskEnded(task) => {
                     self.touch_task(state, task);
                 }
-                Event::AttemptPlaced { attempt, node } | Event::AttemptEnded { attempt, node } => {
+                Event::AttemptPlaced { attempt, node } => {
                     self.hosts.touch(node);
-                    self.touch_attempt(state, attempt);
+                    self.touch_attempt(state, attempt, Demand::serve);
+                }
+                Event::AttemptEnded { attempt, node } => {
+                    self.hosts.touch(node);
+                    self.touch_attempt(state, attempt, Demand::touch);
                 }
                 Event::NodeRegistered { node, .. }
                 | Event::NodeLost(node)
@@ -76,14 +80,14 @@ impl Planner {
         }
     }
 
-    /// How many tasks a pass should place. Nobody else gets a place while its entry is under way, so it is small. It grows
-    /// with the number of tenants that wait, because each pass has to order them.
-    pub fn pass_size(&self) -> usize {
-        (4 * self.demand.queues().len()).clamp(128, TRANSITIONS_MAX)
+    /// How many tasks a pass should place at least. That grows with the number of tenants that wait, because each pass
+    /// has to order them.
+    pub fn least_pass(&self) -> usize {
+        (4 * self.demand.queues().len()).clamp(32, TRANSITIONS_MAX)
     }
 
-    /// Makes one placement pass, with at most `max` placements or one gang, and never more than one command carries. The
-    /// result is empty if no waiting task can be placed now. The caller proposes the placements unchanged.
+    /// Makes one placement pass, with at most `max` placements and the rest of a gang, and never more than one command
+    /// carries. The result is empty if no waiting task can be placed now. The caller proposes the placements unchanged.
     /// The next pass needs a state in which they are applied.
     pub fn pass(&mut self, state: &State, max: usize) -> Vec<Placement> {
         self.refresh(state);
@@ -119,13 +123,13 @@ impl Planner {
         }
     }
 
-    fn touch_attempt(&mut self, state: &State, attempt: AttemptHandle) {
+    fn touch_attempt(&mut self, state: &State, attempt: AttemptHandle, touch: fn(&mut Demand, StepHandle)) {
         // If an attempt has no record, its run was removed, and the event for the end of the run marks the
         // steps.
         let Some(attempt) = state.tables().attempts.get(attempt) else { return };
         let Some(step) = state.step_of(attempt.task) else { return };
-        self.demand.touch(step);
-        if state.class(attempt.class).uses_run_dir {
+        touch(&mut self.demand, step);
+        if self.demand.has_unbound() && state.class(attempt.class).uses_run_dir {
             self.demand.touch_unbound(state.step(step).run);
         }
     }

@@ -1,6 +1,6 @@
 use std::cmp::Reverse;
 
-use super::node_set::{NO_NODES, NodeSet, Slot};
+use super::node_set::{Choice, NO_NODES, NodeSet, Slot};
 
 /// Amounts are sorted into bands. Each doubling has 2 to the power of this number.
 const BAND_BITS: u32 = 3;
@@ -35,16 +35,13 @@ impl Room {
     /// Keeps the nodes that have at least this amount free. The amount is above 0.
     pub(super) fn keep_fitting(&self, nodes: &mut NodeSet, amount: u64) {
         let amount = i128::from(amount);
-        nodes.intersect(self.above(band(amount) - 1));
-        if band(amount - 1) == band(amount) {
-            nodes.retain_outside(self.above(band(amount)), |node| self.free(node) >= amount);
-        }
+        let (certain, possible) = (self.above(band(amount - 1)), self.above(band(amount) - 1));
+        nodes.keep(certain, possible, |node| self.free(node) >= amount);
     }
 
     /// Keeps the nodes of the lowest band that has any. Each node has at least this amount free.
-    pub(super) fn keep_fullest(&self, nodes: &mut NodeSet, amount: u64) {
-        let lowest = band(amount.into()).min(self.above.len());
-        nodes.remove(self.above(lowest + nodes.count_supersets(&self.above[lowest..])));
+    pub(super) fn keep_fullest(&self, nodes: &mut Choice, amount: u64) {
+        nodes.keep_least_nested(self.above.get(band(amount.into())..).unwrap_or_default());
     }
 
     pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
@@ -89,9 +86,11 @@ mod tests {
             prop_assert_eq!(&nodes.iter().collect::<Vec<_>>(), &fitting);
             let amounts = || fitting.iter().map(|node| free[*node]);
             prop_assert_eq!(room.emptiest(nodes.clone()).map(|node| free[node]), amounts().max());
-            room.keep_fullest(&mut nodes, asked);
-            prop_assert_eq!(nodes.is_empty(), fitting.is_empty());
-            prop_assert!(nodes.iter().all(|node| amounts().all(|other| free[node] * 8 <= other * 9)));
+            let mut choice = Choice::among(&nodes);
+            room.keep_fullest(&mut choice, asked);
+            let lowest = fitting.iter().copied().filter(|node| Some(band(free[*node])) == amounts().map(band).min());
+            prop_assert_eq!(choice.iter().collect::<Vec<_>>(), lowest.collect::<Vec<_>>());
+            prop_assert!(choice.iter().all(|node| amounts().all(|other| free[node] * 8 <= other * 9)));
         }
     }
 }

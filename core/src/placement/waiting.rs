@@ -140,7 +140,7 @@ impl Waiting {
 
 /// True if these nodes would have room for the next task, or the whole gang, if they were empty.
 fn ever_fits(board: &Board<'_>, ask: &Ask<'_>, nodes: &NodeSet) -> bool {
-    let most = if ask.spec.one_per_node { 1 } else { ask.group.together };
+    let most = if ask.group.one_per_node { 1 } else { ask.group.together };
     let seats_on = |node| {
         (1..=most)
             .take_while(move |tasks| ask.request.times(*tasks).fits_into(&board.hosts.node(node).capacity))

@@ -24,6 +24,8 @@ pub struct Applier<M> {
     /// Entries and bytes that were applied since the last snapshot.
     entries: u64,
     bytes: u64,
+    /// After a large snapshot, so many bytes are applied before the next one.
+    bytes_min: u64,
     building: bool,
     asked: bool,
 }
@@ -53,6 +55,7 @@ impl<M: StateMachine> Applier<M> {
             policy,
             entries: 0,
             bytes: 0,
+            bytes_min: 0,
             building: false,
             asked: false,
         }
@@ -138,7 +141,10 @@ impl<M: StateMachine> Applier<M> {
     pub fn snapshot_due(&mut self, hold: bool) -> Option<SnapshotJob<M::View>> {
         let grown = self.entries >= self.policy.every_entries || self.bytes >= self.policy.every_bytes;
         let holding = hold && self.bytes < self.policy.hold_bytes_max;
-        if self.building || self.entries == 0 || !(self.asked || (grown && !holding)) {
+        if self.building
+            || self.entries == 0
+            || !(self.asked || (grown && self.bytes >= self.bytes_min && !holding))
+        {
             return None;
         }
         self.building = true;
@@ -148,8 +154,12 @@ impl<M: StateMachine> Applier<M> {
         Some(SnapshotJob { header: self.header(), view: self.machine.view() })
     }
 
-    /// Reports that the snapshot is written, or that writing it failed.
-    pub fn snapshot_ended(&mut self) {
+    /// Reports that the snapshot is written and has this number of bytes, or 0 if writing it failed.
+    pub fn snapshot_ended(&mut self, bytes: u64) {
+        // Otherwise a busy member with a large state would write one snapshot after the other.
+        const LOG_TO_SNAPSHOT: u64 = 4;
+        const SMALL: u64 = 1 << 20;
+        self.bytes_min = (bytes.saturating_sub(SMALL) * LOG_TO_SNAPSHOT).min(self.policy.hold_bytes_max);
         self.building = false;
     }
 
@@ -208,5 +218,19 @@ mod tests {
         assert!(applier.snapshot_due(true).is_none(), "4,000 bytes may wait");
         applier.apply(&(42..=52).map(entry).collect::<Vec<_>>()).unwrap();
         assert!(applier.snapshot_due(true).is_some(), "5,100 bytes may not");
+    }
+
+    #[test]
+    fn the_larger_a_snapshot_is_the_later_comes_the_next_one() {
+        let policy = SnapshotPolicy { every_entries: 10, ..SnapshotPolicy::default() };
+        let start = EntryId { term: 1, index: 1 };
+        let mut applier =
+            Applier::new(Notebook::default(), ClusterId(1), start, Membership::default(), policy);
+        let entry = |index| Entry { term: 1, index, data: vec![0; 68].into(), ..Entry::default() };
+        applier.snapshot_ended((1 << 20) + 1_000);
+        applier.apply(&(2..=40).map(entry).collect::<Vec<_>>()).unwrap();
+        assert!(applier.snapshot_due(false).is_none());
+        applier.apply(&[entry(41)]).unwrap();
+        assert!(applier.snapshot_due(false).is_some());
     }
 }

@@ -150,7 +150,7 @@ impl<M: StateMachine> Member<M> {
     pub fn build(&mut self) -> Result<(), Error> {
         let Some(job) = self.job.take() else { return Ok(()) };
         let built = job.write(&self.snapshots);
-        self.applier.snapshot_ended();
+        self.applier.snapshot_ended(built.as_ref().map_or(0, |manifest| manifest.bytes));
         match built {
             Ok(manifest) => self.driver.step(Input::SnapshotBuilt(manifest)),
             // A newer snapshot was fetched meanwhile.

@@ -19,6 +19,7 @@ mod inbox;
 mod log_file;
 pub mod offline;
 mod peers;
+mod rounds;
 mod threads;
 mod turns;
 mod writer;
@@ -176,6 +177,7 @@ impl Node {
             end: end.clone(),
             tick: std::time::Duration::from_millis(config.settings.tick_ms),
             waiting: turns::Waiting::default(),
+            rounds: rounds::Rounds::new(),
         };
         let writer = writer::Writer {
             log,

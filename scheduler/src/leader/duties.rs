@@ -11,6 +11,7 @@ use berth_core::time::Millis;
 use berth_replica::entry::EntryId;
 
 use super::lease::Leases;
+use super::pass_size::PassSize;
 use super::silence::Silences;
 use super::{Config, NotApplied, Now};
 use crate::machine::HASH_EVERY;
@@ -22,10 +23,6 @@ const PAUSE: Millis = Millis(50);
 const LONG_PAUSE: Millis = Millis::from_secs(10);
 /// The time between two reviews of reservations and preemptions.
 const REVIEW_EVERY: Millis = Millis(500);
-/// When no step has opened for this time, a pass may have [`LARGE_PASS`] placements. A large pass costs less for each
-/// task, but a new task waits longer behind it.
-const CALM_AFTER: Millis = Millis(1_000);
-const LARGE_PASS: usize = 2_048;
 
 macro_rules! duties {
     ($($duty:ident),+ $(,)?) => {
@@ -63,11 +60,8 @@ pub(super) struct Duties {
     turns: [Turn; DUTIES.len()],
     /// Whether nothing has changed since a pass that found no place for any task.
     nothing_fits: bool,
-    /// The most placements in one pass. Halved after a pass that did not fit into an entry.
-    placements_max: usize,
+    pass_size: PassSize,
     next_review: Millis,
-    /// When the last step has opened.
-    last_opened: Millis,
     /// The index of the last hash that was proposed.
     hash_checked: u64,
     /// The node that is being declared lost.
@@ -88,9 +82,8 @@ impl Duties {
             plans: Plans::default(),
             turns: [Turn::Free; DUTIES.len()],
             nothing_fits: false,
-            placements_max: TRANSITIONS_MAX,
+            pass_size: PassSize::new(now.steady),
             next_review: Millis(now.steady.0 + REVIEW_EVERY.0),
-            last_opened: now.steady,
             hash_checked: view.applied.index,
             losing: None,
             giving_up: None,
@@ -103,7 +96,8 @@ impl Duties {
         self.leases.reconcile(&view.state, now.steady);
         self.silences.reconcile(&view.state, now.steady);
         self.planner = Planner::new(&view.state);
-        self.last_opened = now.steady;
+        // A step may have opened.
+        self.pass_size.opened(0, now.steady);
         self.nothing_fits = false;
     }
 
@@ -133,7 +127,10 @@ impl Duties {
                     self.silences.refresh(&view.state, node, now.steady);
                 }
                 Event::NodeTrouble(node) => tell_of_trouble(&view.state, node),
-                Event::StepOpened(_) => self.last_opened = now.steady,
+                Event::StepOpened(step) => {
+                    let tasks = view.state.tables().steps.get(step).map_or(0, |step| step.size);
+                    self.pass_size.opened(tasks, now.steady);
+                }
                 _ => {}
             }
         }
@@ -165,7 +162,7 @@ impl Duties {
         if duty == Duty::Place {
             self.nothing_fits = false;
             if error == NotApplied::TooLarge {
-                self.placements_max = (self.placements_max / 2).max(1);
+                self.pass_size.was_too_large();
             }
         }
         if duty == Duty::LoseNode {
@@ -257,9 +254,8 @@ impl Duties {
         if self.nothing_fits {
             return None;
         }
-        let is_calm = now.steady.0 >= self.last_opened.0 + CALM_AFTER.0;
-        let size = self.planner.pass_size().max(if is_calm { LARGE_PASS } else { 0 });
-        let placements = self.planner.pass(&view.state, size.min(self.placements_max));
+        let size = self.pass_size.next(self.planner.least_pass(), now.steady);
+        let placements = self.planner.pass(&view.state, size);
         self.nothing_fits = placements.is_empty();
         (!placements.is_empty()).then_some(Command::Place(placements))
     }

@@ -173,6 +173,15 @@ fn a_gang_is_placed_whole_or_not_at_all_and_fails_after_its_timeout() {
     assert!(led.state().index().stopping.is_empty());
 }
 
+#[test]
+fn a_gang_does_not_wait_for_a_pass_in_which_it_comes_first() {
+    let mut led = Led::with(&["16"], &["a", "b"]);
+    led.submit("a", tasks(9, "1"));
+    led.submit("b", gang(tasks(5, "1")));
+    assert_eq!(led.pass(2).len(), 6);
+    assert_eq!(led.running(["a", "b"]), [1, 5]);
+}
+
 /// A node of 4 cpu, on which a task of b has passed this one of a.
 fn passed(tenant: &str, large: TaskSpec) -> Led {
     let mut led = Led::with(&["4"], &[tenant, "b"]);

@@ -25,8 +25,8 @@ const SNAPSHOT_NICENESS: i32 = 10;
 /// A message to the apply thread.
 pub(super) enum ApplyInput {
     Work(Work),
-    /// The builder thread has ended.
-    SnapshotEnded,
+    /// The builder thread has ended, and has written this number of bytes.
+    SnapshotEnded(u64),
 }
 
 pub(super) struct Apply<M: StateMachine, W> {
@@ -53,8 +53,8 @@ impl<M: StateMachine, W: Observer<M>> Apply<M, W> {
         while !self.end.has_come() {
             let going_on = match self.work.recv_timeout(LOOK_AROUND) {
                 Ok(ApplyInput::Work(work)) => self.apply(work),
-                Ok(ApplyInput::SnapshotEnded) => {
-                    self.applier.snapshot_ended();
+                Ok(ApplyInput::SnapshotEnded(bytes)) => {
+                    self.applier.snapshot_ended(bytes);
                     true
                 }
                 Err(_) => true,
@@ -105,7 +105,9 @@ impl<M: StateMachine, W: Observer<M>> Apply<M, W> {
         let started = threads::start("raft-snapshot", move || {
             // On Linux this concerns only the calling thread. If it fails, the snapshot is written all the same.
             let _ = rustix::process::nice(SNAPSHOT_NICENESS);
-            match job.write(&snapshots) {
+            let written = job.write(&snapshots);
+            let bytes = written.as_ref().map_or(0, |manifest| manifest.bytes);
+            match written {
                 Ok(manifest) => {
                     Metrics::add(&metrics.snapshots, 1);
                     inbox.report(Input::SnapshotBuilt(manifest));
@@ -120,11 +122,11 @@ impl<M: StateMachine, W: Observer<M>> Apply<M, W> {
                 Err(error) => inbox.fail(Fatal::Snapshots(error)),
             }
             // If the apply thread has ended, nobody needs this message.
-            let _ = queue.send(ApplyInput::SnapshotEnded);
+            let _ = queue.send(ApplyInput::SnapshotEnded(bytes));
         });
         if let Err(error) = started {
             tracing::error!(error = &error as &dyn std::error::Error, "no thread for a snapshot");
-            let _ = self.queue.try_send(ApplyInput::SnapshotEnded);
+            let _ = self.queue.try_send(ApplyInput::SnapshotEnded(0));
         }
     }
 }

@@ -15,6 +15,8 @@ pub enum Class {
     /// Reports of agents, and what the leader proposes by itself. These end work, so they may use the whole
     /// budget.
     Urgent,
+    /// Like `Urgent`, and the next one follows from the answer to this one. On a busy leader other proposals wait for it.
+    Opener,
 }
 
 /// Counts proposals from before they are queued until they are answered.
@@ -48,7 +50,7 @@ impl Budget {
         let share = |all: usize| match class {
             Class::Submission => all - all / 4,
             Class::Control => all - all / 8,
-            Class::Urgent => all,
+            Class::Urgent | Class::Opener => all,
         };
         if !self.count.add(1, share(self.count_max)) {
             return None;

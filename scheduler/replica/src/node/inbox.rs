@@ -36,7 +36,7 @@ pub(super) enum NodeInput<O> {
     /// From another thread of this member.
     Driver(Input<O>),
     /// A proposal, with its share of the budget.
-    Propose { term: u64, data: Bytes, room: Taken, reply: oneshot::Sender<ProposeResult<O>> },
+    Propose { class: Class, term: u64, data: Bytes, room: Taken, reply: oneshot::Sender<ProposeResult<O>> },
     /// A request for a linearizable read.
     Read { reply: oneshot::Sender<Result<u64, ReadError>> },
     /// A request to change the membership.
@@ -139,7 +139,7 @@ impl<O: Send + 'static> Inbox<O> {
         };
         let Some(room) = self.budget.take(class, data.len()) else { return busy() };
         let (reply, answer) = oneshot::channel();
-        match self.offer(NodeInput::Propose { term, data, room, reply }) {
+        match self.offer(NodeInput::Propose { class, term, data, room, reply }) {
             Ok(()) => answer.await.unwrap_or(Err(ProposeError::Stopped)),
             Err(NotSent::Full) => busy(),
             Err(NotSent::Ended) => Err(ProposeError::Stopped),

@@ -17,8 +17,9 @@ use crate::driver::{
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
 use crate::node::apply::ApplyInput;
-use crate::node::budget::Taken;
+use crate::node::budget::{Class, Taken};
 use crate::node::inbox::{Inbox, NodeInput, ProposeResult};
+use crate::node::rounds::Rounds;
 use crate::node::{Fatal, threads};
 use crate::store::WriteBatch;
 use crate::transport::{Fetched, Fetcher, Transport};
@@ -44,6 +45,7 @@ pub(super) struct Turns<O> {
     pub(super) end: threads::End,
     pub(super) tick: Duration,
     pub(super) waiting: Waiting<O>,
+    pub(super) rounds: Rounds<Input<O>>,
 }
 
 /// The requests that wait for an answer of the driver.
@@ -79,8 +81,8 @@ impl<O: Send + 'static> Turns<O> {
     pub(super) fn run(mut self) {
         let mut next_tick = Instant::now() + self.tick;
         loop {
-            let wait = next_tick.saturating_duration_since(Instant::now());
-            match self.inputs.recv_timeout(wait) {
+            let wake = self.rounds.opens().map_or(next_tick, |opens| opens.min(next_tick));
+            match self.inputs.recv_timeout(wake.saturating_duration_since(Instant::now())) {
                 Ok(input) => {
                     self.take(input);
                     for _ in 1..TURN_INPUTS_MAX {
@@ -101,6 +103,9 @@ impl<O: Send + 'static> Turns<O> {
                 // it would call an election before it has read what its peers sent meanwhile.
                 next_tick = (next_tick + self.tick).max(now);
             }
+            for proposal in self.rounds.release(self.driver.proposals_in_flight(), now) {
+                self.driver.step(proposal);
+            }
             let output = self.driver.turn();
             self.carry_out(output);
             self.measure();
@@ -120,10 +125,10 @@ impl<O: Send + 'static> Turns<O> {
                     }
                 }
             }
-            NodeInput::Propose { term, data, room, reply } => {
+            NodeInput::Propose { class, term, data, room, reply } => {
                 let request = self.waiting.next();
                 self.waiting.proposals.insert(request, (reply, room));
-                Input::Propose { request, term, data }
+                return self.rounds.push(Input::Propose { request, term, data }, class == Class::Opener);
             }
             NodeInput::Read { reply } => {
                 let request = self.waiting.next();
@@ -138,6 +143,8 @@ impl<O: Send + 'static> Turns<O> {
             NodeInput::Transfer { to, reply } => {
                 let request = self.waiting.next();
                 self.waiting.transfers.insert(request, reply);
+                // From now on the driver refuses proposals.
+                self.rounds.release_all().into_iter().for_each(|proposal| self.driver.step(proposal));
                 Input::Transfer { request, to }
             }
             NodeInput::Fatal(fatal) => {
@@ -254,7 +261,10 @@ impl<O: Send + 'static> Turns<O> {
         Metrics::set(&self.metrics.apply_lag_bytes, lag_bytes);
         Metrics::set(&self.metrics.apply_lag_entries, lag_entries);
         Metrics::set(&self.metrics.persist_lag_writes, count(self.driver.writes_in_flight()));
-        Metrics::set(&self.metrics.proposals_in_flight, count(self.driver.proposals_in_flight()));
+        Metrics::set(
+            &self.metrics.proposals_in_flight,
+            count(self.driver.proposals_in_flight() + self.rounds.held()),
+        );
         Metrics::set(&self.metrics.term, status.term);
         Metrics::set(&self.metrics.commit, status.commit);
     }
