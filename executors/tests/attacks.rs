@@ -65,6 +65,7 @@ fn tasks_of_an_array_are_kept_as_well_as_others() {
     a_task_reaches_nothing_of_another_run();
     tasks_of_a_run_share_its_directory_and_other_users_of_the_machine_do_not();
     programs_find_what_they_need();
+    a_task_opens_its_own_streams_by_name();
     a_task_sees_its_image_in_place_of_the_machine_and_no_image_reaches_out();
 }
 
@@ -95,6 +96,13 @@ fn a_sibling_that_a_task_has_made_does_not_keep_its_shim() {
     );
     run(&ground, &mut agent, A, &format!("exec python3 -c '{program}'"));
     assert_eq!(run(&ground, &mut agent, A, "cat /proc/[0-9]*/comm | grep -c python; true"), "0\n");
+}
+
+#[test]
+fn a_task_opens_its_own_streams_by_name() {
+    let Some((ground, mut agent)) = ground() else { return };
+    let text = "set -e; cat /dev/stdin; echo a > /dev/stdout; echo b | tee /dev/stderr";
+    assert_eq!(run(&ground, &mut agent, A, text), "a\nb\n");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -170,6 +170,11 @@ pub(crate) fn launch(
     };
     let (stdout, stdout_end) = pipe().map_err(prepare("make a pipe"))?;
     let (stderr, stderr_end) = pipe().map_err(prepare("make a pipe"))?;
+    // Otherwise the task could not open `/dev/stdout` and `/dev/stderr`.
+    let user = order.sandbox.as_ref().and_then(|sandbox| sandbox.user);
+    for end in [&stdout_end, &stderr_end].into_iter().filter(|_| user.is_some()) {
+        fchown(end, user, user).map_err(prepare("give a pipe to the task's user"))?;
+    }
     let (failure, failure_end) = pipe().map_err(prepare("make a pipe"))?;
     let (status, status_end) = if order.namespaces && base.is_none() {
         let (status, end) = pipe().map_err(prepare("make a pipe"))?;
