@@ -29,14 +29,14 @@ const TASKS_MAX: usize = 100;
 pub(crate) struct Logs {
     #[command(flatten)]
     run: NamedRun,
-    /// The task; without it all of the run
+    /// The task; without it all of the run, up to 100 unless with --follow
     #[arg(long)]
     task: Option<String>,
     /// The index in an array; without it all of the array
-    #[arg(long, requires = "task")]
+    #[arg(long)]
     index: Option<u32>,
     /// The attempt, counted from 1 [default: the latest; with --follow each one from there on]
-    #[arg(long, requires = "task")]
+    #[arg(long)]
     attempt: Option<u32>,
     /// Which stream
     #[arg(long, value_enum, default_value_t)]
@@ -94,20 +94,29 @@ impl Logs {
                 Code::LogsUnavailable,
                 "only a summary of this run is left, and no logs",
             )),
-            (None, [only]) => Ok(Some(only)),
-            (None, _) => Ok(None),
+            (None, [only]) => self.with_index(only),
+            (None, _) if self.index.is_none() && self.attempt.is_none() => Ok(None),
+            (None, _) => {
+                Err(Failure::usage("the run has several tasks, so --index and --attempt need --task")
+                    .help(format!("it has: {}", names())))
+            }
             (Some(name), steps) => {
-                let step = steps.iter().find(|step| step.name == *name).ok_or_else(|| {
+                self.with_index(steps.iter().find(|step| step.name == *name).ok_or_else(|| {
                     Failure::new(Exit::NotFound, Code::NotVisible, format!("the run has no task `{name}`"))
                         .help(format!("it has: {}", names()))
-                })?;
-                if self.index.is_some_and(|index| step.size.is_some_and(|size| index >= size)) {
-                    let size = step.size.unwrap_or(0);
-                    let message = format!("task `{name}` has {size} indexes, counted from 0");
-                    return Err(Failure::new(Exit::NotFound, Code::NotVisible, message));
-                }
-                Ok(Some(step))
+                })?)
             }
+        }
+    }
+
+    /// Returns the step if it can have the requested index.
+    fn with_index<'a>(&self, step: &'a StepView) -> Result<Option<&'a StepView>, Failure> {
+        match self.index.zip(step.size) {
+            Some((index, size)) if index >= size => {
+                let message = format!("task `{}` has {size} indexes, counted from 0", step.name);
+                Err(Failure::new(Exit::NotFound, Code::NotVisible, message))
+            }
+            _ => Ok(Some(step)),
         }
     }
 
