@@ -17,7 +17,7 @@ use berth_shim::group::Groups;
 
 pub use mounts::Mounts;
 use mounts::NEEDED;
-use spares::{SPARE, Spares};
+use spares::Spares;
 
 mod controllers;
 mod mounts;
@@ -143,8 +143,12 @@ impl Cgroups {
     /// nothing is left behind.
     pub fn create(&self, name: &str, limits: &GroupLimits) -> Result<Groups, Error> {
         let groups = self.groups(name);
-        // Controllers that are mounted together have one directory.
-        let made = BTreeSet::from_iter(groups.paths()).into_iter().try_for_each(make);
+        // Controllers that are mounted together have one directory. The v2 group comes first, or the others would count as spares.
+        let made = groups
+            .unified
+            .iter()
+            .chain(BTreeSet::from_iter(groups.v1.values()))
+            .try_for_each(|path| make(path));
         match made.and_then(|()| controllers::limit(&groups, limits)) {
             Ok(()) => Ok(groups),
             // The group belongs to something else and must not be touched.
@@ -168,7 +172,8 @@ impl Cgroups {
     /// # Errors
     /// The kernel refuses for another reason.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
-        if self.keep(name) { Ok(true) } else { remove(&self.groups(name)) }
+        self.give_up(name);
+        remove(&self.groups(name))
     }
 
     /// The attempts that have a group.
@@ -176,21 +181,9 @@ impl Cgroups {
     /// # Errors
     /// The groups cannot be read.
     pub fn names(&self) -> Result<Vec<String>, Error> {
-        Ok(self.all_names()?.into_iter().filter(|name| !name.starts_with(SPARE)).collect())
-    }
-
-    fn all_names(&self) -> Result<BTreeSet<String>, Error> {
-        let mut names = BTreeSet::new();
-        for path in self.roots.paths().map(|root| root.join(TASKS)) {
-            let error = |source| Error::List { path: path.clone(), source };
-            for entry in fs::read_dir(&path).map_err(error)? {
-                let entry = entry.map_err(error)?;
-                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    names.extend(entry.file_name().into_string());
-                }
-            }
-        }
-        Ok(names)
+        // Each process of a task is in the v2 tree, if there is one. The other trees also have spares.
+        let trees = self.roots.paths().take(if self.roots.unified.is_some() { 1 } else { usize::MAX });
+        Ok(Vec::from_iter(names_in(trees)?))
     }
 
     /// The groups to which shims move to leave the agent's accounts of memory and processor time. With v1, service managers track processes
@@ -221,6 +214,21 @@ impl Cgroups {
             let _ = fs::remove_dir(group);
         }
     }
+}
+
+/// The names of the tasks' groups below these groups of an agent.
+fn names_in<'a>(roots: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String>, Error> {
+    let mut names = BTreeSet::new();
+    for path in roots.map(|root| root.join(TASKS)) {
+        let error = |source| Error::List { path: path.clone(), source };
+        for entry in fs::read_dir(&path).map_err(error)? {
+            let entry = entry.map_err(error)?;
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+    }
+    Ok(names)
 }
 
 fn below(groups: &Groups, path: &Path) -> Groups {

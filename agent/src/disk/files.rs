@@ -7,6 +7,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use berth_shim::durable;
+
 use super::trash;
 use super::{Disk, Durability, NewDir};
 
@@ -52,13 +54,12 @@ fn written_in_place(path: &Path, bytes: &[u8]) -> io::Result<bool> {
     Ok(fits)
 }
 
-/// Syncs new files and their directories with several threads. A file gets its blocks only when it is synced,
+/// Syncs new files and their names with several threads. A file gets its blocks only when it is synced,
 /// so each sync in turn would wait for its own commit of the file system's journal; parallel syncs share
 /// commits. Measured on ext4 under other load, for each of 64 files: 4.3 ms in turn, 0.54 ms with 16 threads.
 fn sync_all(files: &[(File, PathBuf)]) -> io::Result<()> {
-    let sync_some = |some: &[(File, PathBuf)]| {
-        some.iter().try_for_each(|(file, dir)| file.sync_data().and_then(|()| sync_dir(dir)))
-    };
+    let sync_some =
+        |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| durable::sync_new(file, path));
     if let [_] | [] = files {
         return sync_some(files);
     }
@@ -133,7 +134,8 @@ impl Disk for Files {
                     parents.insert(parent.to_owned());
                 }
                 DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-                files.push((write_file(&dir.join(new.file), &new.bytes)?, dir));
+                let path = dir.join(new.file);
+                files.push((write_file(&path, &new.bytes)?, path));
             }
             sync_all(&files)?;
         }

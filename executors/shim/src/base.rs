@@ -22,6 +22,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
+use crate::ipc::Ipc;
 use crate::process::Pidfd;
 use crate::record::{FileOrder, SandboxOrder, ShimOrder};
 use crate::root::{OwnPlaces, Root, RootFor};
@@ -43,6 +44,8 @@ pub(crate) struct Base {
     /// The pid namespace of the shim.
     outside: File,
     root: Root,
+    /// `None` if each task gets a new one.
+    ipc: Option<Ipc>,
     /// Where the tasks say how far they are.
     progress: UnixDatagram,
     design: Design,
@@ -118,11 +121,20 @@ impl Base {
         });
         drop(says);
         let init = Pidfd::of_child(init.ok()?).ok()?;
-        let base = Base { init, _tie: tie, outside, root, progress, design, made: Instant::now() };
+        // Tasks cannot change the name of the host, so they need not each have their own.
+        let ipc = unshare(CloneFlags::CLONE_NEWUTS).ok().and_then(|()| Ipc::enter_new());
+        let base = Base { init, _tie: tie, outside, root, ipc, progress, design, made: Instant::now() };
         hears.read_exact(&mut [0]).ok()?;
         // All further tasks of this shim are of the same array, so none of them may have any.
         sys::drop_capabilities(&[]);
         Some(base)
+    }
+
+    /// Frees the shared memory, semaphores and message queues that a task has left.
+    pub(crate) fn tidy(&mut self) {
+        if self.ipc.take_if(|ipc| !ipc.is_empty()).is_some() {
+            self.ipc = Ipc::enter_new();
+        }
     }
 
     /// Drops what the last task has said. False if somebody goes on speaking.
@@ -147,7 +159,8 @@ impl Base {
         child: &impl Fn() -> i32,
     ) -> Result<i32, Errno> {
         setns(&self.init, CloneFlags::CLONE_NEWPID)?;
-        let child = sys::start_program(Namespaces::Names, group, child);
+        let names = if self.ipc.is_some() { Namespaces::None } else { Namespaces::Names };
+        let child = sys::start_program(names, group, child);
         // If this fails, the task runs all the same, and the shim can start no thread and no other base.
         let _ = setns(&self.outside, CloneFlags::CLONE_NEWPID);
         child

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use crate::durable;
 use crate::fields::{self, Record};
 
 /// The bytes that are reserved for a record; more than any record has.
@@ -40,15 +41,14 @@ impl Draft {
         Ok(Draft { file, path })
     }
 
-    /// Writes the record, and then renames the file to `path`. So the record appears there complete and
-    /// durable.
+    /// Writes the record, and then renames the file to `path`. So the record appears there complete. It is
+    /// durable when the call returns; a loss of power before that can leave it torn, which counts as absent.
     ///
     /// # Errors
     /// The file cannot be written or renamed.
     pub(crate) fn publish(self, record: &impl Record, path: &Path) -> io::Result<()> {
         self.file.write_all_at(&record.encode(), 0)?;
-        self.file.sync_data()?;
         fs::rename(&self.path, path)?;
-        fields::sync_parent(path)
+        durable::sync_new(&self.file, path)
     }
 }

@@ -16,6 +16,8 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use crate::durable::sync_parent;
+
 const MAGIC: &str = "berth-record";
 const VERSION: &str = "1";
 
@@ -116,12 +118,6 @@ pub trait Record: Sized {
     }
 }
 
-/// Makes the names in a file's directory durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-}
-
 /// Makes an empty file, and replaces any file of that name.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
@@ -140,7 +136,8 @@ impl Fields {
     /// Adds a line.
     pub fn put(&mut self, key: &str, value: impl std::fmt::Display) {
         let start = self.words.len();
-        write!(self.words, "{key}{value}").expect("a string takes all text");
+        self.words.push_str(key);
+        write!(self.words, "{value}").expect("a string takes all text");
         self.lines.push([start..start + key.len(), start + key.len()..self.words.len()]);
     }
 
@@ -153,21 +150,23 @@ impl Fields {
 
     /// All values of a key.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.lines().filter(move |[other, _]| *other == key).map(|[_, value]| value)
+        let is_key = move |at: &Range<usize>| at.len() == key.len() && self.word(at) == key;
+        self.lines.iter().filter(move |[at, _]| is_key(at)).map(|[_, value]| self.word(value))
     }
 
-    fn lines(&self) -> impl Iterator<Item = [&str; 2]> {
-        self.lines.iter().map(|line| line.clone().map(|word| &self.words[word]))
+    fn word(&self, at: &Range<usize>) -> &str {
+        &self.words[at.clone()]
     }
 
     /// The lines as they are in the file.
     fn text(&self) -> String {
         let mut text = String::with_capacity(self.words.len() + 2 * self.lines.len());
-        for [key, value] in self.lines() {
-            text.push_str(key);
+        for [key, value] in &self.lines {
+            let value = self.word(value);
+            text.push_str(self.word(key));
             text.push(' ');
             // `str::lines` would take a carriage return before the end of a line for a part of that end.
-            match value.bytes().any(|byte| matches!(byte, b'\\' | b'\n' | b'\r')) {
+            match memchr::memchr3(b'\\', b'\n', b'\r', value.as_bytes()).is_some() {
                 true => text.push_str(&value.replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r")),
                 false => text.push_str(value),
             }

@@ -31,8 +31,9 @@ use crate::{clock, fields, files, nursery, run_dir, sys};
 const NOTES_FILE: &str = "shim.log";
 /// How long a shim waits before it tries again to write a record that the disk did not take.
 const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A task on a base that ends sooner leaves `run.rec` empty. Only an agent that is restarted meanwhile would read it.
-const RECORD_RUN_AFTER: Duration = Duration::from_millis(100);
+/// For so long a task on a base is young. It gets no control socket and leaves `run.rec` empty, and the agent is not told
+/// that it runs. A task that ends in this time needs none of that.
+const YOUNG_FOR: Duration = Duration::from_millis(50);
 /// An order larger than this is refused.
 const ORDER_MAX: usize = 16 << 20;
 
@@ -60,7 +61,13 @@ fn live(dir: &Path, line: Option<BorrowedFd<'_>>) -> io::Result<()> {
     SigSet::all().thread_block()?;
     sys::reset_signal_handlers();
     leave_agent_group(&order);
-    let mut shim = Shim { this: Process::this()?, may_stay: line.is_some(), base: None };
+    let mut shim = Shim {
+        this: Process::this()?,
+        news: supervise::news_of_children()?,
+        line,
+        may_stay: line.is_some(),
+        base: None,
+    };
     loop {
         shim.serve(order)?;
         let Some(line) = line.filter(|_| shim.may_stay && shim.base.is_some()) else { return Ok(()) };
@@ -71,13 +78,15 @@ fn live(dir: &Path, line: Option<BorrowedFd<'_>>) -> io::Result<()> {
 }
 
 /// What a shim keeps from one attempt to the next.
-struct Shim {
+struct Shim<'a> {
     this: Process,
+    news: SignalFd,
+    line: Option<BorrowedFd<'a>>,
     may_stay: bool,
     base: Option<Base>,
 }
 
-impl Shim {
+impl Shim<'_> {
     /// Runs the attempt in the current directory, and records its end.
     fn serve(&mut self, mut order: ShimOrder) -> io::Result<()> {
         let (dir, user) = (std::env::current_dir()?, order.sandbox.as_ref().and_then(|sandbox| sandbox.user));
@@ -90,10 +99,9 @@ impl Shim {
         if self.may_stay {
             self.base = Base::for_task(self.base.take(), &order, &dir);
         }
-        let mut means = Means::new(&order, self.this, self.base.as_ref())?;
-        let record_after = if self.base.is_some() { RECORD_RUN_AFTER } else { Duration::ZERO };
+        let mut means = Means::new(&order, self.base.as_ref())?;
         match place.and_then(|()| launch::launch(&order, &dir, self.base.as_ref(), &mut means.control)) {
-            Ok(task) => self.may_stay &= supervise(&order, task, means, record_after)?,
+            Ok(task) => self.may_stay &= self.supervise(&order, task, means)?,
             Err(error) => {
                 self.may_stay = false;
                 let record = ExitRecord::not_started(error.to_string(), error.fault());
@@ -101,7 +109,45 @@ impl Shim {
                 tell_agent(&format!("failed {error}"));
             }
         }
+        self.base.iter_mut().for_each(Base::tidy);
         Ok(())
+    }
+
+    /// Returns true if nothing of the task is left or can come.
+    fn supervise(&self, order: &ShimOrder, task: Task, means: Means) -> io::Result<bool> {
+        let Means { control, progress, mut run, exit } = means;
+        let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
+        tell_agent(&format!("started {started_ms}"));
+        let child = task.child.as_raw();
+        let mut supervisor = Supervisor::new(order, task, (control, progress), &self.news);
+        if self.base.is_none() || !supervisor.ends_within(YOUNG_FOR) {
+            if let Err(error) = supervisor.listen() {
+                // To stop the task, the agent kills its group.
+                note(&format!("cannot listen for requests: {error}"));
+            }
+            // Nothing has waited for the child yet, so its process exists, dead or alive.
+            let noted = Process::of(child).and_then(|task| {
+                let (shim, boot_id, groups) = (self.this, order.boot_id.clone(), order.groups.clone());
+                // The record need not be durable. While this process lives, its lock proves the start; after a crash of the
+                // machine, the boot id in the agent's journal does.
+                run.write_all(
+                    &RunRecord { shim, task, boot_id, groups, started_ms, started_boot_ms }.encode(),
+                )
+            });
+            if let Err(error) = noted {
+                // A restarted agent sees from the lock that the task runs, and learns of its end.
+                note(&format!("cannot write {RUN_FILE}: {error}"));
+            }
+            self.line.into_iter().for_each(nursery::say_running);
+        }
+        let record = exit_record(order, supervisor.run(), started_ms, started_boot_ms);
+        record_end(exit, &record)?;
+        if record.leftover {
+            note("something of the task cannot be killed");
+            supervisor.outlast();
+            return Ok(false);
+        }
+        Ok(!supervisor.was_visited())
     }
 }
 
@@ -132,61 +178,29 @@ pub(crate) fn fill_in_secrets(order: &mut ShimOrder) -> Result<(), launch::Error
 /// Everything that a supervisor needs besides its task. It is made before the task starts: from then on no
 /// failure may end this process, because the task would end with it.
 struct Means {
-    this: Process,
     control: Server,
     progress: ProgressSocket,
-    news: SignalFd,
     exit: Draft,
     /// Made last: from its file a new agent concludes that the task may have begun.
     run: fs::File,
 }
 
 impl Means {
-    fn new(order: &ShimOrder, this: Process, base: Option<&Base>) -> io::Result<Means> {
+    fn new(order: &ShimOrder, base: Option<&Base>) -> io::Result<Means> {
         let secrets = order.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
         let here = Path::new(".");
         let socket = base.map_or_else(|| progress_socket::bind(here), Base::progress_socket)?;
+        let mut control = Server::default();
+        if base.is_none() {
+            control.listen()?;
+        }
         Ok(Means {
-            this,
-            control: Server::bind()?,
+            control,
             progress: ProgressSocket::new(socket, here, secrets),
-            news: supervise::news_of_children()?,
             exit: Draft::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: fields::create(Path::new(RUN_FILE))?,
         })
     }
-}
-
-/// Returns true if nothing of the task is left or can come.
-fn supervise(order: &ShimOrder, task: Task, means: Means, record_after: Duration) -> io::Result<bool> {
-    let Means { this, control, progress, news, mut run, exit } = means;
-    let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
-    // The record need not be durable. While this process lives, its lock proves the start; after a crash of the machine,
-    // the boot id in the agent's journal does.
-    tell_agent(&format!("started {started_ms}"));
-    let child = task.child.as_raw();
-    let mut supervisor = Supervisor::new(order, task, (control, progress), news);
-    if !supervisor.ends_within(record_after) {
-        // Nothing has waited for the child yet, so its process exists, dead or alive.
-        let noted = Process::of(child).and_then(|task| {
-            let (boot_id, groups) = (order.boot_id.clone(), order.groups.clone());
-            run.write_all(
-                &RunRecord { shim: this, task, boot_id, groups, started_ms, started_boot_ms }.encode(),
-            )
-        });
-        if let Err(error) = noted {
-            // A restarted agent sees from the lock that the task runs, and learns of its end.
-            note(&format!("cannot write {RUN_FILE}: {error}"));
-        }
-    }
-    let record = exit_record(order, supervisor.run(), started_ms, started_boot_ms);
-    record_end(exit, &record)?;
-    if record.leftover {
-        note("something of the task cannot be killed");
-        supervisor.outlast();
-        return Ok(false);
-    }
-    Ok(!supervisor.was_visited())
 }
 
 /// Records the end, and tries again until the disk has space. While this process holds its lock, no agent
@@ -273,9 +287,8 @@ fn make_dir(name: &str) -> io::Result<()> {
 fn tell_agent(line: &str) {
     let line = format!("{}\n", line.replace('\n', " "));
     let _ = nix::unistd::write(io::stdout().as_fd(), line.as_bytes());
-    if let Ok(null) = OpenOptions::new().write(true).open("/dev/null") {
-        let _ = dup2_stdout(null.as_fd());
-    }
+    // The standard error leads nowhere.
+    let _ = dup2_stdout(io::stderr());
 }
 
 /// Reports why this shim ends without a record, to the agent and in the attempt's directory.

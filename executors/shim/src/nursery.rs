@@ -35,8 +35,9 @@ const PATH_MAX: usize = 4096;
 /// What the nursery answers.
 const NOT_BORN: u8 = 0;
 const BORN: u8 = 1;
-/// What a shim says on its line when its attempt is over.
+/// What a shim says on its line.
 const FREE: u8 = 2;
+const RUNNING: u8 = 3;
 /// How soon a shim that has ended is waited for.
 const REAP_EVERY_MS: u16 = 1000;
 
@@ -50,15 +51,30 @@ pub struct Born {
     pub line: Option<Line>,
 }
 
-/// The agent's end of the socket to a shim that may take further attempts. It becomes readable when an attempt is over.
+/// What the agent hears on a [`Line`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Heard {
+    /// The task runs, and its shim takes requests. Of a task that ends at once, a shim does not say that.
+    Running,
+    /// The end is recorded, nothing of the task is left, and the shim waits for another attempt.
+    Free,
+    /// The shim ends.
+    Closed,
+}
+
+/// The agent's end of the socket to a shim that may take further attempts.
 #[derive(Debug)]
 pub struct Line(OwnedFd);
 
 impl Line {
-    /// Reads the readable line. True if the shim has recorded the end and waits for another attempt, false if it ends.
-    pub fn is_free(&self) -> bool {
+    /// Reads the line, which must be readable.
+    pub fn hear(&self) -> Heard {
         let mut said = [0];
-        recv(self.0.as_raw_fd(), &mut said, MsgFlags::MSG_DONTWAIT).is_ok() && said == [FREE]
+        match (recv(self.0.as_raw_fd(), &mut said, MsgFlags::MSG_DONTWAIT), said) {
+            (Ok(1), [RUNNING]) => Heard::Running,
+            (Ok(1), [FREE]) => Heard::Free,
+            _ => Heard::Closed,
+        }
     }
 
     /// Gives a free shim its next attempt, as [`Nursery::bear`] does. False if the shim has certainly not got it.
@@ -176,11 +192,16 @@ pub(crate) fn run(be_shim: Life) -> io::Result<()> {
     }
 }
 
+/// Tells the agent that the task runs. If the agent is gone, the next one reads the records.
+pub(crate) fn say_running(line: BorrowedFd<'_>) {
+    let _ = sys::send(line, &[RUNNING], &[]);
+}
+
 /// Lets go of the attempt that is over, tells the agent, and waits for the next one. Returns its directory; `None` if
 /// the agent has no more.
 pub(crate) fn next_attempt(line: BorrowedFd<'_>) -> Option<PathBuf> {
-    // The standard input has the lock on the order.
-    dup2_stdin(File::open("/dev/null").ok()?).ok()?;
+    // The standard input has the lock on the order. The standard error leads nowhere.
+    dup2_stdin(io::stderr()).ok()?;
     chdir("/").ok()?;
     sys::send(line, &[FREE], &[]).ok()?;
     let mut path = [0; PATH_MAX];

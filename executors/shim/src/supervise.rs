@@ -68,7 +68,7 @@ pub(crate) struct Supervisor<'a> {
     outputs: [Output; 2],
     control: Server,
     progress: ProgressSocket,
-    signals: SignalFd,
+    signals: &'a SignalFd,
     end_with: Option<Pidfd>,
     leash: Option<Leash>,
     /// Ends a task on a leash if this process waits for a disk. It is there from the first output on.
@@ -98,7 +98,7 @@ impl<'a> Supervisor<'a> {
         order: &'a ShimOrder,
         task: Task,
         (control, progress): (Server, ProgressSocket),
-        signals: SignalFd,
+        signals: &'a SignalFd,
     ) -> Supervisor<'a> {
         let output = |pipe, stream| Output {
             stream,
@@ -132,6 +132,11 @@ impl<'a> Supervisor<'a> {
     pub(crate) fn ends_within(&mut self, span: Duration) -> bool {
         self.watch(Some(Instant::now() + span));
         self.ended.is_some()
+    }
+
+    /// Takes requests from now on.
+    pub(crate) fn listen(&mut self) -> io::Result<()> {
+        self.control.listen()
     }
 
     fn watch(&mut self, until: Option<Instant>) {

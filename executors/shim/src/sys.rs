@@ -190,11 +190,53 @@ fn set_mount(dir: RawFd, at: &CStr, flags: i32, change: &MountChange) -> Result<
 pub(crate) fn detached_mount(of: &CStr, below: bool) -> Result<OwnedFd, Errno> {
     const CLONE: i32 = 1;
     let flags = CLONE | libc::O_CLOEXEC | if below { libc::AT_RECURSIVE } else { 0 };
-    // SAFETY: the path is alive during the call.
-    let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, of.as_ptr(), flags) };
-    let fd = RawFd::try_from(Errno::result(fd)?).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the kernel just gave us this descriptor, nobody else owns it.
+    // SAFETY: the path is alive during the call, and the kernel has just given us the descriptor.
+    unsafe { own(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, of.as_ptr(), flags)) }
+}
+
+/// Mounts a file system of this kind nowhere, and opens its first directory.
+pub(crate) fn new_detached_mount(kind: &CStr) -> Result<OwnedFd, Errno> {
+    const CLOSE_ON_EXEC: libc::c_long = 1;
+    const CREATE: libc::c_long = 6;
+    let none = ptr::null::<libc::c_char>();
+    // SAFETY: the name is alive during the call, and this command takes neither key nor value. The kernel has just given us
+    // each of the two descriptors.
+    unsafe {
+        let context = own(libc::syscall(libc::SYS_fsopen, kind.as_ptr(), CLOSE_ON_EXEC))?;
+        Errno::result(libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), CREATE, none, none, 0))?;
+        own(libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), CLOSE_ON_EXEC, 0))
+    }
+}
+
+/// Takes the result of a system call that opens a descriptor.
+///
+/// # Safety
+/// Nobody else may own that descriptor.
+unsafe fn own(result: libc::c_long) -> Result<OwnedFd, Errno> {
+    let fd = RawFd::try_from(Errno::result(result)?).map_err(|_| Errno::EBADF)?;
+    // SAFETY: the caller has promised it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// True if the ipc namespace of this process has no shared memory, no message queue and no semaphore of System V.
+pub(crate) fn has_no_system_v_objects() -> bool {
+    const SHM_INFO: libc::c_long = 14;
+    const MSG_INFO: libc::c_long = 12;
+    const SEM_INFO: libc::c_long = 19;
+    // Each answer is a struct that begins with integers. One of them is the number of objects.
+    let questions =
+        [(libc::SYS_shmctl, SHM_INFO, 0), (libc::SYS_msgctl, MSG_INFO, 0), (libc::SYS_semctl, SEM_INFO, 7)];
+    questions.into_iter().all(|(call, command, count_at)| {
+        let mut answer = [0i32; 32];
+        // SAFETY: the kernel writes at most 48 bytes to the answer, which is alive during the call.
+        let result = unsafe {
+            match call {
+                libc::SYS_semctl => libc::syscall(call, 0, 0, command, answer.as_mut_ptr()),
+                _ => libc::syscall(call, 0, command, answer.as_mut_ptr()),
+            }
+        };
+        result >= 0 && answer[count_at] == 0
+    })
 }
 
 /// Sets the attributes of a detached mount. Its files then belong to the users of the namespace in `users`, if there is
@@ -407,13 +449,8 @@ pub(crate) fn receive(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(u
 
 /// Opens a descriptor that stands for a process and becomes readable when the process ends.
 pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: takes two integers, touches no memory.
-    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
-    match RawFd::try_from(fd) {
-        // SAFETY: the kernel just gave us this descriptor, nobody else owns it.
-        Ok(fd) if fd >= 0 => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    // SAFETY: takes two integers, touches no memory. The kernel has just given us the descriptor.
+    Ok(unsafe { own(libc::syscall(libc::SYS_pidfd_open, pid, 0)) }?)
 }
 
 /// Sends a signal to the process behind a pidfd. It cannot reach a later process with the same pid.

@@ -1,5 +1,7 @@
 //! Groups of cgroup v1 that go from one task of an array to the next. To make and remove three of them takes a tenth of
 //! what a short task costs, and v1 can rename them. The group in the v2 tree, which says what runs, is always new.
+//!
+//! Groups that wait for a task are *spares*. They have the name of their last attempt, and no v2 group.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -7,14 +9,13 @@ use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use berth_core::reason::EndReason;
 use berth_shim::group::Groups;
 
-use super::{Cgroups, Error, GroupLimits, Mode, make};
-use crate::executor::Array;
+use super::{Cgroups, Error, GroupLimits, Mode, make, names_in};
+use crate::executor::{Array, End};
 
-/// Begins the names of groups that wait for a task. No attempt has such a name.
-pub(super) const SPARE: &str = "spare-";
-/// How long they wait.
+/// How long spares wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A group with more bytes of memory, such as cached files, is removed. They would count for the peak of the next task.
 const LEFT_MAX: u64 = 1 << 20;
@@ -25,7 +26,6 @@ pub(super) struct Spares {
     in_use: HashMap<String, (Array, GroupLimits)>,
     /// With their names. The one that has waited longest comes first.
     waiting: Vec<(Instant, (Array, GroupLimits), String)>,
-    count: u64,
 }
 
 impl Cgroups {
@@ -65,28 +65,24 @@ impl Cgroups {
 
     /// Keeps the v1 groups of an attempt for the next task of its array, if they are as good as new. Returns true when
     /// the attempt has no group any more.
-    pub(super) fn keep(&self, name: &str) -> bool {
-        let Some(kind) = self.spares().in_use.remove(name) else { return false };
+    pub(crate) fn keep(&self, name: &str, end: &End) -> bool {
+        let Some(kind) = self.give_up(name) else { return false };
         let groups = self.groups(name);
-        let (memory, oom_kills) = (groups.memory(), groups.oom_kills());
-        // No process can come into the others when this one is gone.
-        if memory > LEFT_MAX
-            || oom_kills > 0
-            || groups.unified.iter().any(|group| fs::remove_dir(group).is_err())
-        {
-            return false;
-        }
-        let spare = {
-            let mut spares = self.spares();
-            spares.count += 1;
-            format!("{SPARE}{}-{}", std::process::id(), spares.count)
-        };
-        let is_kept = rename(&groups, &self.groups(&spare));
-        match is_kept {
-            true => self.spares().waiting.push((Instant::now(), kind, spare)),
-            false => drop(self.remove(&spare)),
+        // The kernel's count of kills for want of memory cannot begin anew.
+        let saw_no_kill = matches!(end.reason, EndReason::Succeeded | EndReason::FailedExit(_));
+        let is_kept = saw_no_kill
+            && (end.memory_peak <= LEFT_MAX || groups.memory() <= LEFT_MAX)
+            // No process can come into the others when this one is gone.
+            && groups.unified.iter().all(|group| fs::remove_dir(group).is_ok());
+        if is_kept {
+            self.spares().waiting.push((Instant::now(), kind, name.to_owned()));
         }
         is_kept
+    }
+
+    /// Forgets that the groups of an attempt may be used again, and returns for which tasks they were.
+    pub(super) fn give_up(&self, name: &str) -> Option<(Array, GroupLimits)> {
+        self.spares().in_use.remove(name)
     }
 
     pub(crate) fn has_spares(&self) -> bool {
@@ -104,7 +100,8 @@ impl Cgroups {
 
     /// Removes all spare groups, also those that an earlier process of the agent has left.
     pub(crate) fn remove_spares(&self) {
-        for spare in self.all_names().unwrap_or_default().iter().filter(|name| name.starts_with(SPARE)) {
+        let is_spare = |name: &&String| self.groups(name).unified.is_some_and(|group| !group.exists());
+        for spare in names_in(self.roots.paths()).unwrap_or_default().iter().filter(is_spare) {
             let _ = self.remove(spare);
         }
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use berth_core::id::AttemptHandle;
 use berth_core::reason::EndReason;
+use berth_shim::nursery::Heard;
 use berth_shim::record::Fault;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -136,11 +137,12 @@ impl Watcher {
                 self.attempts.insert(attempt, Watched::new(name, dir, Stage::Queued { stopped }));
             }
             Request::Spawned { attempt, spawned: Spawned { pid, shim, said, stay } } => {
-                let heard = self.watch(&said, Source::Said(attempt))
-                    && match &stay {
-                        Some(stay) => self.watch(&stay.line, Source::Line(attempt)),
-                        None => self.watch(&shim, Source::Shim(attempt)),
-                    };
+                let heard = match &stay {
+                    Some(stay) => self.watch(&stay.line, Source::Line(attempt)),
+                    None => {
+                        self.watch(&said, Source::Said(attempt)) && self.watch(&shim, Source::Shim(attempt))
+                    }
+                };
                 self.looking |= !heard;
                 if let Some(watched) = self.attempts.get_mut(&attempt) {
                     (watched.child, watched.stay) = (pid, stay.filter(|_| heard));
@@ -184,10 +186,15 @@ impl Watcher {
         Ok(())
     }
 
-    /// Handles the line of a shim, or the closing of its pipe.
+    /// Handles what a shim has written to its pipe, or the closing of the pipe.
     fn hear(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), Unheard> {
         // `listen` takes the pipe and closes it, which also removes its descriptor from epoll.
         self.sources.remove(&token);
+        self.tell_start(attempt)
+    }
+
+    /// Reads the pipe of a shim, which must have written to it or closed it.
+    fn tell_start(&mut self, attempt: AttemptHandle) -> Result<(), Unheard> {
         let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
         match watched.listen() {
             Said::Started(at) if watched.started.is_none() => {
@@ -199,13 +206,18 @@ impl Watcher {
         }
     }
 
-    /// Handles the word of a shim that it is free, or the closing of its line.
+    /// Handles a word on the line of a shim, or the closing of the line.
     fn hear_line(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), Unheard> {
+        let stay = self.attempts.get(&attempt).and_then(|watched| watched.stay.as_ref());
+        let is_free = match stay.map(|stay| stay.line.hear()) {
+            Some(Heard::Running) => return self.tell_start(attempt),
+            Some(Heard::Free) => true,
+            Some(Heard::Closed) | None => false,
+        };
         self.sources.remove(&token);
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
         let Some(stay) = watched.stay.take() else { return Ok(()) };
         let _ = self.epoll.delete(&stay.line);
-        let is_free = stay.line.is_free();
         match std::mem::replace(&mut watched.stage, Stage::Unheard) {
             Stage::Supervised { shim, .. } if is_free => self.machine.free_shims.add(shim, stay),
             Stage::Supervised { shim, said } if self.watch(&shim, Source::Shim(attempt)) => {
@@ -214,7 +226,7 @@ impl Watcher {
             Stage::Supervised { .. } | Stage::Queued { .. } | Stage::Unheard => self.looking = true,
         }
         self.attempts.insert(attempt, watched);
-        if is_free { self.end(attempt) } else { Ok(()) }
+        is_free.then(|| self.read_end(attempt)).flatten().map_or(Ok(()), |over| self.tell_end(over))
     }
 
     /// Handles the end of a shim.
@@ -223,9 +235,14 @@ impl Watcher {
         self.end(attempt)
     }
 
-    /// Reads the end of an attempt whose shim is gone or free, and reports it when nothing of the attempt is left.
+    /// Reads the end of an attempt whose shim is gone, and reports it when nothing of the attempt is left.
     fn end(&mut self, attempt: AttemptHandle) -> Result<(), Unheard> {
-        let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
+        self.read_end(attempt).map_or(Ok(()), |over| self.finish(over))
+    }
+
+    /// Stops watching an attempt whose shim is gone or free.
+    fn read_end(&mut self, attempt: AttemptHandle) -> Option<Straggler> {
+        let mut watched = self.attempts.remove(&attempt)?;
         // The child has ended or is about to. Shims that an earlier agent process started are not children of
         // this one.
         self.unburied.extend(watched.child);
@@ -239,7 +256,7 @@ impl Watcher {
             let (boot_id, said) = (&self.machine.boot_id, watched.failed.as_deref());
             lost::lost(&watched.dir, boot_id, said, watched.started.or(heard), Fault::Node)
         });
-        self.finish(Straggler::new(attempt, watched.name, watched.started, end))
+        Some(Straggler::new(attempt, watched.name, watched.started, end))
     }
 
     /// Reports the end of an attempt, now or when nothing of it is left.
@@ -261,7 +278,11 @@ impl Watcher {
         let Straggler { attempt, name, told, end, .. } = over;
         self.machine.config.devices.give_back(attempt);
         self.machine.config.secrets.remove(Kind::Exec, &name);
-        if self.remove_group(&name) {
+        let is_kept = self.machine.cgroups().is_some_and(|cgroups| cgroups.keep(&name, &end));
+        if is_kept {
+            self.machine.give_network_back(&name);
+        }
+        if is_kept || self.remove_group(&name) {
             self.cleared.insert(name);
         }
         // A short task can end before its start was reported.

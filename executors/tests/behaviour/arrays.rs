@@ -6,6 +6,7 @@ use std::path::Path;
 
 use berth_core::reason::EndReason;
 use berth_core::time::Millis;
+use berth_executors::cgroups::{self, Mode};
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{End, Executor, Found, Health, Launch};
 use berth_shim::log::Stream;
@@ -14,7 +15,7 @@ use berth_shim::record::{RUN_FILE, Record, RunRecord};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 
-use crate::exec_ground::{Agent, ExecGround, IN_ARRAY, wait_for};
+use crate::exec_ground::{Agent, ExecGround, IN_ARRAY, has_cgroups, wait_for};
 
 const USER: u32 = 1_900_000_011;
 /// On a slow machine a shim may end before the next task comes.
@@ -90,6 +91,36 @@ fn a_task_finds_nothing_of_the_one_before() {
     let end = array.agent.wait_ended(&second);
     assert_eq!((end.reason, end.output), (EndReason::Succeeded, Vec::new()));
     assert_eq!(array.output(&second), "0\ngo\n1\nend\n");
+}
+
+#[test]
+fn a_task_finds_no_shared_memory_and_no_queue_of_the_one_before() {
+    let Some(mut array) = Array::new().filter(|_| Path::new("/usr/bin/perl").exists()) else { return };
+    // Each of these makes an object, and fails if that exists.
+    let (new, open_queue) = (0o3600, if cfg!(target_arch = "x86_64") { 240 } else { 180 });
+    for make in [
+        format!("defined shmget(7, 4096, {new})"),
+        format!("defined semget(7, 1, {new})"),
+        format!("defined msgget(7, {new})"),
+        format!("syscall({open_queue}, $name = q(queue), 0302, 0600, 0) >= 0"),
+    ] {
+        let script = format!("perl -e '{make} or die $!'");
+        let (first, second, _) = array.start_after(&script, &script);
+        let second = array.agent.wait_ended(&second);
+        assert_eq!([first.reason, second.reason], [EndReason::Succeeded, EndReason::Succeeded], "{make}");
+    }
+}
+
+#[test]
+fn a_stop_reaches_a_task_that_has_only_just_begun() {
+    let Some(mut array) = Array::new() else { return };
+    let mut launch = array.ground.script("touch begun; exec sleep 300");
+    launch.what.user = Some(USER);
+    array.agent.executor.start(launch.clone());
+    wait_for("its start", || launch.dir.join("task/work/begun").exists());
+    array.agent.executor.stop(launch.attempt, Millis(10_000));
+    array.agent.wait_started(&launch);
+    assert_eq!(array.agent.wait_ended(&launch).reason, EndReason::FailedSignal(15));
 }
 
 #[test]
@@ -178,6 +209,15 @@ fn a_shim_serves_no_other_array_and_nothing_waits_for_long() {
     });
     assert!(shims[0] != shims[1] && shims[0] != shims[2] && shims[1] != shims[2], "{shims:?}");
     wait_for("the end of the shims", || shims.into_iter().all(is_gone) && has_no_groups(&array.ground));
+}
+
+#[test]
+fn the_next_agent_removes_the_groups_that_a_killed_one_kept_for_further_tasks() {
+    let Some(array) = Array::new().filter(|_| has_cgroups() == Some(Mode::Hybrid)) else { return };
+    let groups = cgroups::detect(&array.ground.cgroup_root).unwrap().groups("run.step.0.1");
+    groups.v1.values().for_each(|group| fs::create_dir_all(group).unwrap());
+    let mut next = array.ground.start();
+    assert!(has_no_groups(&array.ground) && next.executor.rogues().is_empty());
 }
 
 #[test]

@@ -1,12 +1,14 @@
-//! Tasks on a disk that is full.
+//! Tasks on a disk that is full, or that loses power.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use berth_core::reason::EndReason;
 use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::Executor;
 use berth_shim::log::{Chunk, Reader, Stream};
+use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
 use nix::mount::{MsFlags, mount};
 
 use crate::exec_ground::{ExecGround, wait_for};
@@ -64,4 +66,35 @@ fn an_end_that_the_disk_does_not_take_is_recorded_when_there_is_room_again() {
     fs::remove_file(launch.dir.join("task/work/fill")).unwrap();
     assert_eq!(agent.wait_ended(&launch).reason, EndReason::Succeeded);
     nix::mount::umount(&launch.dir).unwrap();
+}
+
+#[test]
+fn an_end_that_was_reported_outlives_a_loss_of_power() {
+    let formats = ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"];
+    for format in formats {
+        let (ground, home) = (ExecGround::new(Best), tempfile::tempdir().unwrap());
+        let launch = ground.script("exit 7");
+        let run = |script: &str| {
+            let mut shell = Command::new("sh");
+            shell.args(["-ec", script]).env("DIR", &launch.dir).current_dir(&home).output().unwrap()
+        };
+        // It gives this thread mounts of its own, which end with the test.
+        if !mount_small_disk(&launch.dir, 4 << 10) {
+            return;
+        }
+        nix::mount::umount(&launch.dir).unwrap();
+        let made =
+            run(&format!("truncate -s 300M disk; {format} disk; mount -o loop disk $DIR; sync -f $DIR"));
+        if !made.status.success() {
+            eprintln!("SKIPPED: no disk of `{format}`: {}", String::from_utf8_lossy(&made.stderr));
+            continue;
+        }
+        assert_eq!(ground.start().end_of(&launch).reason, EndReason::FailedExit(7));
+        // The copy has only what the file system has written to its disk.
+        let after = run("cp disk copy; umount $DIR; mount -o loop copy $DIR");
+        assert!(after.status.success(), "{format}: {after:?}");
+        let record = ExitRecord::read(&launch.dir.join(EXIT_FILE));
+        nix::mount::umount(&launch.dir).unwrap();
+        assert_eq!(record.unwrap().map(|record| record.outcome), Some(Outcome::Exited(7)), "{format}");
+    }
 }

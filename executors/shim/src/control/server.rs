@@ -14,9 +14,10 @@ use super::{BODY_MAX, Reply, Request, SOCKET};
 /// The most connections that are served at once. Further ones are closed. Each visitor needs one for a moment.
 const PEERS_MAX: usize = 72;
 
-#[derive(Debug)]
+/// A new one does not listen yet.
+#[derive(Debug, Default)]
 pub(crate) struct Server {
-    listener: UnixListener,
+    listener: Option<UnixListener>,
     peers: Vec<Peer>,
 }
 
@@ -28,8 +29,11 @@ struct Peer {
 }
 
 impl Server {
-    /// Listens in the current directory, which is the attempt's.
-    pub(crate) fn bind() -> io::Result<Server> {
+    /// Listens in the current directory, which is the attempt's. Does nothing if it listens already.
+    pub(crate) fn listen(&mut self) -> io::Result<()> {
+        if self.listener.is_some() {
+            return Ok(());
+        }
         match fs::remove_file(SOCKET) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -37,17 +41,18 @@ impl Server {
         let listener = UnixListener::bind(SOCKET)?;
         fs::set_permissions(SOCKET, fs::Permissions::from_mode(0o700))?;
         listener.set_nonblocking(true)?;
-        Ok(Server { listener, peers: Vec::new() })
+        self.listener = Some(listener);
+        Ok(())
     }
 
     /// The descriptors to wait for.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        std::iter::once(self.listener.as_fd()).chain(self.peers.iter().map(|peer| peer.stream.as_fd()))
+        self.listener.iter().map(AsFd::as_fd).chain(self.peers.iter().map(|peer| peer.stream.as_fd()))
     }
 
     /// Accepts new connections, and answers all received requests with `handle`.
     pub(crate) fn serve(&mut self, mut handle: impl FnMut(Request) -> Reply) {
-        while let Ok((stream, _)) = self.listener.accept() {
+        while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             if self.peers.len() < PEERS_MAX && may_ask(&stream) && stream.set_nonblocking(true).is_ok() {
                 self.peers.push(Peer { stream, received: Vec::new(), closed: false });
             }
