@@ -12,7 +12,7 @@ tasks:
     files:
       book.sh: |
         data=/var/lib/ledger/data
-        export PGHOST=/tmp PGDATABASE=postgres PGOPTIONS='-c client_min_messages=warning'
+        export PGHOST=/tmp PGUSER=pg PGDATABASE=postgres PGOPTIONS='-c client_min_messages=warning'
         [ -d $data ] || initdb --pgdata=$data --auth=trust --username=pg > /dev/null
         pg_ctl --pgdata=$data --log=/tmp/log --options='-k /tmp -c listen_addresses=' --wait start > /dev/null
         psql --quiet --command="create table if not exists runs (id text)"

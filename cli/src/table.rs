@@ -17,14 +17,18 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    pub(crate) fn new<const N: usize>(header: [&str; N]) -> Table {
-        Table { rows: vec![header.map(str::to_owned).to_vec()], right: Vec::new(), painted: None }
+    pub(crate) fn new<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
+        Table {
+            rows: vec![header.into_iter().map(str::to_owned).collect()],
+            right: Vec::new(),
+            painted: None,
+        }
     }
 
     /// Aligns these columns, counted from 0, to the right.
     #[must_use]
-    pub(crate) fn right<const N: usize>(mut self, columns: [usize; N]) -> Table {
-        self.right = columns.to_vec();
+    pub(crate) fn right(mut self, columns: impl IntoIterator<Item = usize>) -> Table {
+        self.right = columns.into_iter().collect();
         self
     }
 
@@ -35,8 +39,8 @@ impl Table {
         self
     }
 
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        self.rows.push(cells.iter().map(|cell| escape(cell)).collect());
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.rows.push(cells.into_iter().map(|cell| escape(&cell)).collect());
     }
 
     pub(crate) fn render(&self) -> String {

@@ -95,13 +95,13 @@ impl SkipReason {
 pub enum Fault {
     #[default]
     Task,
-    /// The node was short of something: disk space, file descriptors, control groups or its engine. It is set
+    /// The node was short of something: disk space, file descriptors, control groups or time. It is set
     /// aside, and takes no work for now.
     Node,
     /// The node lacks the program or the image that the task names. Other nodes may have it.
     Lacking,
-    /// The agent was restarted before the attempt began. The task is placed again, however often this
-    /// happens.
+    /// The agent or the engine was restarted before the attempt began. The task is placed again, however
+    /// often this happens.
     Restart,
 }
 

@@ -13,7 +13,7 @@
 //!
 //! An image that the engine does not have is pulled, once for all attempts that wait for it. Containers are in a network
 //! of Berth's own, in which they reach other machines and not each other. Every container runs under an init, without capabilities and without new privileges, on a read-only root with a
-//! private `/tmp`. Its user is that of the run, unless its image names one other than root. It can write to the run's
+//! private `/tmp`. Its user is that of the run, whatever its image says. It can write to the run's
 //! directory and to its own. In its own directory is the working directory, unless the image has one.
 //!
 //! The engine reports an exit by signal n as code 128 + n, like a program that exits with that code. This
@@ -47,6 +47,7 @@ use crate::visits::Visits;
 use engine::Engine;
 use images::Images;
 use keeper::{Keeper, Request};
+use layout::Layouts;
 use visits::DockerVisits;
 
 pub use leashes::LeashConfig;
@@ -56,8 +57,10 @@ pub use volumes::VolumeConfig;
 mod attempt;
 mod container;
 mod engine;
+mod host_paths;
 mod images;
 mod keeper;
+mod layout;
 mod leashes;
 mod left_behind;
 mod output_log;
@@ -123,6 +126,7 @@ struct Shared {
     config: Config,
     engine: Engine,
     images: Images,
+    layouts: Layouts,
     /// The engine's socket, as it was configured.
     host: String,
     sink: EventSink,
@@ -159,12 +163,13 @@ impl DockerExecutor {
         let not_yet =
             Health::Unavailable { reason: format!("the Docker engine at {host} was not heard yet") };
         let (told, health) = watch::channel(not_yet);
-        let (engine, connection) = Engine::new(&host);
+        let (engine, connection) = Engine::new(&host, config.policy.host_network);
         let (own_engine, devices, secrets) = (engine.clone(), config.devices.clone(), config.secrets.clone());
         let shared = Arc::new(Shared {
             config,
             engine,
             images: Images::default(),
+            layouts: Layouts::default(),
             host,
             sink,
             boot_id: boot_id().ok(),

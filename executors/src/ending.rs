@@ -1,20 +1,16 @@
 //! Turns the exit record of an attempt into its end.
 
-use std::fs::OpenOptions;
 use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use berth_core::model::Progress;
 use berth_core::reason::{EndReason, Fault};
 use berth_core::time::Timestamp;
+use berth_shim::clock;
+use berth_shim::durable::{self, OUTPUT_MAX};
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
-use berth_shim::{OUTPUT_FILE, clock};
 
 use crate::executor::End;
-
-/// The most bytes of output.
-const OUTPUT_MAX: usize = 64 << 10;
 
 /// Returns the recorded end, with the output of the attempt; `None` when there is no whole record.
 pub(crate) fn recorded(dir: &Path) -> Option<End> {
@@ -44,7 +40,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> End {
         Outcome::Disconnected => EndReason::NodeLost,
         Outcome::NotStarted { cause, .. } => EndReason::StartFailed(cause.into()),
     };
-    let output = match output(&dir.join(OUTPUT_FILE)) {
+    let output = match output(dir) {
         Some(output) => output,
         None => {
             // A shortened output would be worse than none, because later tasks would take it for whole. If
@@ -86,26 +82,13 @@ fn fault_of(fault: record::Fault) -> Fault {
 
 /// What the task wrote. Empty when it wrote nothing, or made something other than a file; `None` when it is
 /// more than 64 KiB.
-fn output(path: &Path) -> Option<Vec<u8>> {
-    // The task decides what is at this path, so a link must not be followed, and a pipe must not be waited
-    // for.
-    let flags = libc_flags();
-    let Ok(mut file) = OpenOptions::new().read(true).custom_flags(flags).open(path) else {
+fn output(dir: &Path) -> Option<Vec<u8>> {
+    let Some(mut file) = durable::open_output(dir) else { return Some(Vec::new()) };
+    let mut bytes = Vec::new();
+    let Ok(length) = file.by_ref().take(OUTPUT_MAX + 1).read_to_end(&mut bytes) else {
         return Some(Vec::new());
     };
-    if !file.metadata().is_ok_and(|found| found.is_file()) {
-        return Some(Vec::new());
-    }
-    let mut bytes = Vec::new();
-    let limit = u64::try_from(OUTPUT_MAX).expect("64 KiB fit") + 1;
-    if file.by_ref().take(limit).read_to_end(&mut bytes).is_err() {
-        return Some(Vec::new());
-    }
-    (bytes.len() <= OUTPUT_MAX).then_some(bytes)
-}
-
-fn libc_flags() -> i32 {
-    (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits()
+    (length as u64 <= OUTPUT_MAX).then_some(bytes)
 }
 
 /// Returns the end of an attempt that never began, with the present time.
@@ -126,6 +109,7 @@ pub(crate) fn record_not_started(dir: &Path, cause: &str, fault: record::Fault) 
 
 /// Writes an exit record into the attempt's directory.
 pub(crate) fn write(dir: &Path, record: &ExitRecord) {
+    durable::sync_output(dir);
     if let Err(error) = record.write_atomically(&dir.join(EXIT_FILE)) {
         // The event that follows still reports the end, unless the agent restarts before it is acknowledged.
         tracing::error!(dir = %dir.display(), %error, "an exit record cannot be written");

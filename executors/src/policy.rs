@@ -17,7 +17,7 @@ pub struct Policy {
     pub image_dir: Option<PathBuf>,
     /// Tasks may use the network of the machine, with everything that listens there.
     pub host_network: bool,
-    /// Where an agent that is root can make no sandbox, tasks may run without one, and are root as well.
+    /// Where an agent that is root can make no sandbox or no control groups, tasks may run without: as root, or without limits.
     pub no_sandbox: bool,
     /// The numbers of the users that tasks may be; 0 is root.
     pub users: Vec<u32>,

@@ -3,12 +3,16 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stderr, reason = "skips are for people to read")]
 
+#[path = "support/attacks.rs"]
+mod attacks;
 #[path = "support/exec_ground.rs"]
 mod exec_ground;
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -62,6 +66,7 @@ fn tasks_of_an_array_are_kept_as_well_as_others() {
     exec_ground::IN_ARRAY.set(true);
     a_task_is_nobody_on_the_machine();
     a_task_cannot_change_the_machine();
+    the_kernel_refuses_what_the_filter_names();
     a_task_reaches_nothing_of_another_run();
     tasks_of_a_run_share_its_directory_and_other_users_of_the_machine_do_not();
     programs_find_what_they_need();
@@ -126,37 +131,18 @@ fn a_task_is_nobody_on_the_machine() {
 #[test]
 fn a_task_cannot_change_the_machine() {
     let Some((ground, mut agent)) = ground() else { return };
-    for attack in [
-        "touch /file",
-        "touch /etc/file",
-        "touch /usr/bin/file",
-        "echo 1 > /proc/sys/kernel/panic",
-        "echo core > /proc/sys/kernel/core_pattern",
-        "cat /proc/kcore | grep -q .",
-        "dmesg",
+    let more = [
         "ls /sys/kernel",
-        "cat /etc/shadow",
-        "mount -t tmpfs none /tmp",
-        "umount /proc",
-        "mknod /tmp/disk b 254 0",
-        "mknod /dev/disk b 254 0",
-        "chroot / true",
-        "unshare -U true",
-        "unshare -m true",
-        "hostname other",
         "date -s 2000-01-01",
-        "ls /root",
-        "ls /var/run/docker.sock",
         "kill -9 1",
-        "su -c true",
-        "python3 -c 'import socket; socket.socket(socket.AF_VSOCK)'",
         "cat /proc/1/environ | grep -q .",
         "ls /proc/1/root/",
-    ] {
-        let text =
-            run(&ground, &mut agent, A, &format!("if ({attack}) >/dev/null; then echo done; fi 2>/dev/null"));
-        assert_eq!(text, "", "{attack}");
-    }
+        "python3 -c 'import socket; socket.socket(socket.AF_VSOCK)'",
+        "python3 -c 'import socket; socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)'",
+        // This one shows that the script can fail.
+        "true",
+    ];
+    assert_eq!(run(&ground, &mut agent, A, &attacks::on_the_machine(&more)), "true\n");
     let seen = run(&ground, &mut agent, A, "echo c > /proc/sysrq-trigger; ls /proc | grep -c '^[0-9]'; ls /");
     let mut lines = seen.lines();
     assert!(lines.next().unwrap().parse::<u32>().unwrap() <= 5, "{seen}");
@@ -164,18 +150,59 @@ fn a_task_cannot_change_the_machine() {
 }
 
 #[test]
+fn the_kernel_refuses_what_the_filter_names() {
+    use nix::libc;
+    let Some((ground, mut agent)) = ground() else { return };
+    // Without the filter, each of these would succeed with such arguments, or fail with another error.
+    let calls = [
+        libc::SYS_ptrace,
+        libc::SYS_process_vm_readv,
+        libc::SYS_io_uring_setup,
+        libc::SYS_bpf,
+        libc::SYS_perf_event_open,
+        libc::SYS_add_key,
+        libc::SYS_setns,
+        libc::SYS_clone3,
+    ];
+    let text = format!(
+        "perl -e 'for (@{{{calls:?}}}) {{ $! = 0; syscall($_, 0, 0, 0, 0, 0, 0); print $! + 0, q( ) }}'"
+    );
+    assert_eq!(run(&ground, &mut agent, A, &text), "1 1 1 1 1 1 1 38 ");
+    if cfg!(target_arch = "x86_64") {
+        let of_x32 = "perl -e 'syscall(0x40000027)'; echo $?";
+        assert_eq!(run(&ground, &mut agent, A, of_x32), format!("{}\n", 128 + libc::SIGSYS));
+    }
+}
+
+#[test]
+fn a_task_that_fills_its_shared_memory_uses_up_its_own_limit() {
+    let Some((ground, mut agent)) = ground() else { return };
+    let mut launch = script(&ground, A, "head -c 200M /dev/zero > /dev/shm/fill; exec sleep 300");
+    launch.what.limits.memory_max = Some(32 << 20);
+    assert_eq!(agent.end_of(&launch).reason, EndReason::OomKilled);
+}
+
+#[test]
+fn a_task_that_asks_for_a_user_shares_the_directory_of_its_run_and_opens_it_to_nobody_else() {
+    let Some((mut ground, agent)) = ground() else { return };
+    drop(agent);
+    ground.policy.users = vec![4711];
+    let dir = ground.path().join("runs/one");
+    let mut launch = script(&ground, A, &format!("touch {}/file", dir.display()));
+    (launch.what.run_dir, launch.what.rights.user) = (Some(dir.display().to_string()), Some(4711));
+    assert_eq!(ground.start().end_of(&launch).reason, EndReason::Succeeded);
+    let found = fs::metadata(&dir).unwrap();
+    assert_eq!((found.uid(), found.gid(), found.permissions().mode() & 0o777), (A, A, 0o770));
+}
+
+#[test]
 fn a_task_reaches_nothing_of_another_run() {
     let Some((ground, mut agent)) = ground() else { return };
-    let secret = script(&ground, A, "echo secret > file; echo secret > /tmp/file; echo up; exec sleep 300");
+    let secret = script(&ground, A, attacks::VICTIM);
     agent.executor.start(secret.clone());
     agent.wait_started(&secret);
-    exec_ground::wait_for("the secret", || secret.dir.join("task/tmp/file").exists());
-    let (dir, parent) = (secret.dir.display(), secret.dir.parent().unwrap().display());
-    let thief = format!(
-        "ls {dir} {parent}; cat {dir}/task/work/file {dir}/task/tmp/file /tmp/file; cat {dir}/log/stdout.0; \
-         pkill -9 sleep; ls /dev/shm; true"
-    );
-    let text = run(&ground, &mut agent, B, &format!("({thief}) 2>/dev/null"));
+    exec_ground::wait_for("the secret", || ground.log_of(&secret, Stream::Stdout).ends_with(b"up\n"));
+    let text = run(&ground, &mut agent, B, &attacks::thief(&secret));
     assert!(!text.contains("secret") && !text.contains("order.rec"), "{text}");
     agent.executor.stop(secret.attempt, berth_core::time::Millis(100));
     assert!(matches!(agent.wait_ended(&secret).reason, EndReason::FailedSignal(15)));
@@ -375,6 +402,8 @@ fn a_task_has_a_network_of_its_own_with_a_way_out_and_none_to_the_machine() {
     let Some((ground, mut agent)) = ground() else { return };
     let world = World::new();
     let of_machine = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let name = format!("berth-test-{}", std::process::id());
+    let _unnamed = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     let text = format!(
         "import socket\n\
          def ask(host, port):\n    \
@@ -383,7 +412,8 @@ fn a_task_has_a_network_of_its_own_with_a_way_out_and_none_to_the_machine() {
          own = socket.create_server(('127.0.0.1', {port}))\n\
          print(ask('{world}', 80))\n\
          print(ask('169.254.1.1', {port}))\n\
-         print(ask('169.254.169.254', 80))\n",
+         print(ask('169.254.169.254', 80))\n\
+         print(socket.socket(socket.AF_UNIX).connect_ex('\\0{name}') > 0)\n",
         world = World::ADDRESS,
         port = of_machine.local_addr().unwrap().port(),
     );
@@ -395,7 +425,7 @@ fn a_task_has_a_network_of_its_own_with_a_way_out_and_none_to_the_machine() {
     let said = |stream| String::from_utf8(ground.log_of(&launch, stream)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{}", said(Stream::Stderr));
     // The other machine sees this one, and not the task.
-    assert_eq!(said(Stream::Stdout), format!("{}\nrefused\nrefused\n", World::MACHINE));
+    assert_eq!(said(Stream::Stdout), format!("{}\nrefused\nrefused\nTrue\n", World::MACHINE));
     drop(world);
 }
 

@@ -3,8 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "figures and skips are for people to read")]
 
+#[path = "support/attacks.rs"]
+mod attacks;
 #[path = "support/docker_ground.rs"]
 mod docker_ground;
+#[path = "behaviour/containers.rs"]
+mod containers;
 
 use std::fs;
 use std::io::Read;
@@ -32,6 +36,7 @@ use berth_shim::record::{
     Contact, EXIT_FILE, Error as RecordError, ExitRecord, Fields, LogEnds, LogSizes, Record,
 };
 use bollard::Docker;
+use bollard::auth::DockerCredentials;
 use bollard::models::RestartPolicyNameEnum;
 use bollard::query_parameters::{
     InspectContainerOptions, KillContainerOptions, PushImageOptions, RemoveContainerOptions,
@@ -506,16 +511,20 @@ fn a_container_gets_the_network_that_its_spec_names_if_the_policy_allows_it() {
     assert_eq!(end.fault, Fault::Lacking, "another node may allow it");
 }
 
-/// A registry of images, which ends with the test.
+/// A private registry of images, which ends with the test.
 struct Registry(std::process::Child);
 
 impl Registry {
     fn start(dir: &std::path::Path) -> (Registry, String) {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let config = dir.join("registry.yml");
+        let (config, users) = (dir.join("registry.yml"), dir.join("registry.users"));
+        // The password is `secret`.
+        fs::write(&users, "ann:$2b$04$iRYdDR2UshtKI53URvpJSekE4H3c.qq56swR4TQ8AsIRg0PcWV6Hy\n").unwrap();
         let text = format!(
-            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: \"{free}\" }}\n",
-            dir.join("registry").display()
+            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: \"{free}\" }}\n\
+             auth: {{ htpasswd: {{ realm: test, path: {} }} }}\n",
+            dir.join("registry").display(),
+            users.display()
         );
         fs::write(&config, text).unwrap();
         let mut command = std::process::Command::new("docker-registry");
@@ -551,20 +560,31 @@ fn an_image_that_the_node_does_not_have_is_pulled_once_for_all_that_wait() {
     ground.engine(async |docker| {
         let tag = TagImageOptions { repo: Some(repo.clone()), tag: Some("1".to_owned()) };
         docker.tag_image(&image, Some(tag)).await.unwrap();
+        let login = DockerCredentials {
+            username: Some("ann".into()),
+            password: Some("secret".into()),
+            ..Default::default()
+        };
         let options = PushImageOptions { tag: Some("1".to_owned()), ..Default::default() };
-        let pushed: Vec<_> = docker.push_image(&repo, Some(options), None).collect().await;
+        let pushed: Vec<_> = docker.push_image(&repo, Some(options), Some(login)).collect().await;
         assert!(pushed.iter().all(Result::is_ok), "{pushed:?}");
         remove(&docker).await.unwrap();
     });
-    let mut agent = ground.start();
-    let launches: Vec<Launch> = (0..4)
-        .map(|_| {
-            let mut launch = ground.script("true");
-            launch.what.program = Program::Docker { image: name.clone(), command: command.clone() };
-            agent.executor.start(launch.clone());
-            launch
-        })
-        .collect();
+    let (logins, (sink, events)) = (ground.path().join("logins.json"), sync_channel(16));
+    let config = Config { logins: Some(logins.clone()), ..ground.config() };
+    let mut agent = docker_ground::Agent { executor: docker_ground::heard(config, sink), events };
+    let start = |executor: &mut DockerExecutor| {
+        let mut launch = ground.script("true");
+        launch.what.program = Program::Docker { image: name.clone(), command: command.clone() };
+        executor.start(launch.clone());
+        launch
+    };
+    let stranger = start(&mut agent.executor);
+    let end = agent.wait_ended(&stranger);
+    assert!(end.reason.text().contains("`registry_logins` have no login"), "{end:?}");
+    // This is `ann:secret` in base 64.
+    fs::write(&logins, format!(r#"{{"auths": {{"{address}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#)).unwrap();
+    let launches: Vec<Launch> = (0..4).map(|_| start(&mut agent.executor)).collect();
     let mut ended = 0;
     while ended < launches.len() {
         if let Event::Ended { end, .. } = agent.events.recv_timeout(Duration::from_secs(90)).unwrap() {

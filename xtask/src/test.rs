@@ -129,6 +129,15 @@ impl Suite {
             Ok(Err(missing)) => summary.skip("Docker tests", missing),
             Err(error) => summary.step("Docker engine", || Err(error)),
         }
+        match machine.provide(&[
+            ("mkfs.ext4", "e2fsprogs"),
+            ("mkfs.xfs", "xfsprogs"),
+            ("mkfs.btrfs", "btrfs-progs"),
+        ]) {
+            Ok(Ok(())) => {}
+            Ok(Err(missing)) => summary.skip("tests of a loss of power", missing),
+            Err(error) => summary.step("file systems", || Err(error)),
+        }
         match stores::here(machine) {
             Ok((here, lacking)) => {
                 suite.stores = here;

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use berth_core::job_spec::ExecutorKind;
-use berth_executors::executor::Health;
+use berth_executors::executor::{Executor, Health};
 
 use super::{AgentHandle, Request};
 use crate::disk::Files;
@@ -21,6 +21,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(60);
 /// How often the machine is examined while an executor is not ready, and the delay of the first check. So a
 /// slow executor does not delay the start.
 const PROBE_AGAIN: Duration = Duration::from_secs(5);
+/// How often executors are asked for their health. A change has the machine examined at once.
+const HEALTH_EVERY: Duration = Duration::from_secs(1);
 /// How often executors are asked for processes and containers that belong to no attempt.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
@@ -40,8 +42,9 @@ impl Performing {
     /// The journal cannot be written, and nothing may be done without it.
     pub(super) fn run(mut self) -> Result<(), journal::Error> {
         let (mut probe_at, mut sweep_at) = (Instant::now() + PROBE_AGAIN, Instant::now());
+        let (mut health_at, mut offers) = (Instant::now(), self.offers());
         loop {
-            let pause = probe_at.min(sweep_at).saturating_duration_since(Instant::now());
+            let pause = probe_at.min(sweep_at).min(health_at).saturating_duration_since(Instant::now());
             let told = match self.batches.recv_timeout(pause) {
                 Ok(effects) => {
                     let answers = self.performer.perform(effects)?;
@@ -52,6 +55,12 @@ impl Performing {
             };
             if !told {
                 return Ok(());
+            }
+            if Instant::now() >= health_at {
+                health_at = Instant::now() + HEALTH_EVERY;
+                if std::mem::replace(&mut offers, self.offers()) != offers {
+                    probe_at = Instant::now();
+                }
             }
             if Instant::now() >= probe_at {
                 let well = self.probe();
@@ -70,15 +79,18 @@ impl Performing {
         self.handle.requests.blocking_send(request).is_ok()
     }
 
+    fn executors(&mut self) -> impl Iterator<Item = &mut Box<dyn Executor>> {
+        self.performer.executors().filter(|executor| self.offered.contains(&executor.kind()))
+    }
+
+    fn offers(&mut self) -> Vec<(ExecutorKind, Health)> {
+        self.executors().flat_map(|executor| executor.offers()).collect()
+    }
+
     /// Examines the machine; returns true when it has no trouble and all executors are ready.
     fn probe(&mut self) -> bool {
-        let offered = &self.offered;
-        let executors = self.performer.executors().filter(|executor| offered.contains(&executor.kind()));
-        let (mut offers, mut ready) = (Vec::new(), true);
-        for executor in executors {
-            ready &= matches!(executor.health(), Health::Ready { .. });
-            offers.extend(executor.offers());
-        }
+        let ready = self.executors().all(|executor| matches!(executor.health(), Health::Ready { .. }));
+        let offers = self.offers();
         let facts = Box::new(self.inventory.facts(offers.into_iter()));
         let well = ready && facts.trouble.is_none();
         self.tell(Request::Input(Box::new(Input::Facts(facts))));

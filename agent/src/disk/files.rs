@@ -170,6 +170,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn new_directories_outlive_a_loss_of_power() {
+        for format in ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"] {
+            let home = tempfile::tempdir().unwrap();
+            let run = |script: &str| {
+                std::process::Command::new("sh").args(["-ec", script]).current_dir(&home).output().unwrap()
+            };
+            let made =
+                run(&format!("mkdir data; truncate -s 300M disk; {format} disk; mount -o loop disk data"));
+            if !made.status.success() {
+                eprintln!("SKIPPED: no disk of `{format}`: {}", String::from_utf8_lossy(&made.stderr));
+                continue;
+            }
+            let new = |name| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };
+            let mut disk = Files::new(home.path().join("data"));
+            let created =
+                disk.create(&[new(0)]).and_then(|()| disk.create(&Vec::from_iter((1..30).map(new))));
+            // The copy has only what the file system has written to its disk.
+            let after = run(
+                "cp disk copy; umount data; mount -o loop copy data; cat data/attempts/*/spec || true; umount data",
+            );
+            created.unwrap();
+            assert_eq!(after.stdout, [b'x'; 30], "{format}: {after:?}");
+        }
+    }
+
+    #[test]
     fn files_are_replaced_listed_and_removed() {
         let home = tempfile::tempdir().unwrap();
         let mut disk = Files::new(home.path().to_owned());

@@ -3,6 +3,7 @@
 mod cancel;
 mod failed;
 mod files;
+mod isolation;
 mod list;
 mod mark;
 mod named;
@@ -179,6 +180,7 @@ async fn show(
         value
     };
     session.output.data(table, json)?;
+    isolation::warn_of_missing(session, client, &view).await;
     offer_why(session, client, &view).await;
     offer_retry(session, &view);
     Ok(Exit::Ok)

@@ -158,7 +158,8 @@ pub(crate) fn refused(mistakes: Vec<Mistake>) -> Failure {
 fn table(instants: &[Instant], name: &str, zone: &TimeZone) -> String {
     let is_utc = *zone == TimeZone::UTC;
     let in_zone = format!("IN {name}");
-    let mut table = if is_utc { Table::new([&in_zone]) } else { Table::new([&in_zone, "IN UTC", ""]) };
+    let mut table =
+        if is_utc { Table::new([in_zone.as_str()]) } else { Table::new([in_zone.as_str(), "IN UTC", ""]) };
     for Instant { at, change } in instants {
         let local = units::in_zone(at.0, zone);
         let change = change.map(|change| change.to_string()).unwrap_or_default();

@@ -84,11 +84,12 @@ fn next_instants(job: &JobView, reader: &TimeZone) -> String {
     let here: Vec<String> = job.next_ms.iter().map(|at| units::in_zone(*at, reader)).collect();
     let header = format!("NEXT IN {name}");
     if here == there {
-        let mut table = Table::new([&header]);
+        let mut table = Table::new([header.as_str()]);
         there.into_iter().for_each(|there| table.row([there]));
         return table.render();
     }
-    let mut table = Table::new([&header, &format!("IN {}", reader.iana_name().unwrap_or("YOUR TIME ZONE"))]);
+    let mut table =
+        Table::new([header.as_str(), &format!("IN {}", reader.iana_name().unwrap_or("YOUR TIME ZONE"))]);
     there.into_iter().zip(here).for_each(|(there, here)| table.row([there, here]));
     table.render()
 }

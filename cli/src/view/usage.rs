@@ -6,42 +6,21 @@ use serde_json::{Value, json};
 use crate::table::Table;
 use crate::{json, units, words};
 
+const FIGURES: [&str; 7] = ["CPU", "OF", "WAITED", "MEMORY", "OF", "PROCESSES", "DISK"];
+
 /// A task, and its use of processors in thousandths of a core.
 pub(crate) type Measured = (TaskUsage, Option<u64>);
 
 pub(crate) fn top(tasks: &[Measured], reply: &UsageReply, rows: usize) -> String {
-    let mut table = Table::new([
-        "RUN",
-        "JOB",
-        "TASK",
-        "NODE",
-        "CPU",
-        "OF",
-        "WAITED",
-        "MEMORY",
-        "OF",
-        "PROCESSES",
-        "DISK",
-    ])
-    .right([4, 5, 6, 7, 8, 9, 10]);
+    let mut table = table(["RUN", "JOB", "TASK", "NODE"]);
     for (task, rate) in tasks.iter().take(rows) {
-        let used = task.usage.as_ref();
-        let dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let throttled = used.map(|used| used.throttled_ms).filter(|ms| *ms > 0);
-        let disk = used.and_then(|used| Some(units::bytes(used.read_bytes? + used.written_bytes?)));
-        table.row([
+        let names = [
             task.run.get(..12).unwrap_or(&task.run).to_owned(),
             format!("{}/{}", task.tenant, task.job),
             words::task(&task.task, task.index, task.array),
             task.node.clone(),
-            dash(rate.map(cores)),
-            cores(task.cpu_milli),
-            dash(throttled.map(units::span)),
-            dash(used.map(|used| units::bytes(used.memory_bytes))),
-            dash(task.memory_max_bytes.map(units::bytes)),
-            dash(used.map(|used| used.processes.to_string())),
-            dash(disk),
-        ]);
+        ];
+        table.row(cells(names, task, *rate));
     }
     let mut text = if tasks.is_empty() { "no task runs now\n".to_owned() } else { table.render() };
     let left = tasks.len().saturating_sub(rows);
@@ -57,20 +36,37 @@ pub(crate) fn top(tasks: &[Measured], reply: &UsageReply, rows: usize) -> String
 
 /// A line for each running task of a run, with its use of processors since it began.
 pub(crate) fn running(tasks: &[TaskUsage], rows: usize) -> String {
-    let mut table = Table::new(["RUNNING", "NODE", "FOR", "CPU", "MEMORY", "OF"]).right([2, 3, 4, 5]);
+    let mut table = table(["RUNNING", "NODE", "FOR"]);
     for task in tasks.iter().take(rows) {
         let Some(used) = &task.usage else { continue };
         let ran = used.time_ms.saturating_sub(task.started_ms);
-        table.row([
-            words::task(&task.task, task.index, task.array),
-            task.node.clone(),
-            units::span(ran),
-            cores(used.cpu_ms * 1000 / ran.max(1)),
-            units::bytes(used.memory_bytes),
-            task.memory_max_bytes.map_or_else(|| "-".to_owned(), units::bytes),
-        ]);
+        let names = [words::task(&task.task, task.index, task.array), task.node.clone(), units::span(ran)];
+        table.row(cells(names, task, Some(used.cpu_ms * 1000 / ran.max(1))));
     }
     table.render()
+}
+
+/// A table with these columns, and then those of the figures.
+fn table<const N: usize>(names: [&'static str; N]) -> Table {
+    Table::new(names.into_iter().chain(FIGURES)).right(N..N + FIGURES.len())
+}
+
+fn cells<const N: usize>(
+    names: [String; N],
+    task: &TaskUsage,
+    rate: Option<u64>,
+) -> impl Iterator<Item = String> {
+    let used = task.usage.as_ref();
+    let figures = [
+        rate.map(cores),
+        Some(cores(task.cpu_milli)),
+        used.map(|used| used.throttled_ms).filter(|ms| *ms > 0).map(units::span),
+        used.map(|used| units::bytes(used.memory_bytes)),
+        task.memory_max_bytes.map(units::bytes),
+        used.map(|used| used.processes.to_string()),
+        used.and_then(|used| Some(units::bytes(used.read_bytes? + used.written_bytes?))),
+    ];
+    names.into_iter().chain(figures.map(|figure| figure.unwrap_or_else(|| "-".to_owned())))
 }
 
 /// Thousandths of a core as `1.52`.

@@ -5,8 +5,5 @@ RUN mkdir -p /usr/share/man/man1 \
     && apt-get install -y --no-install-recommends openjdk-17-jre-headless python3-pip procps \
     && rm -rf /var/lib/apt/lists/*
 RUN pip install --break-system-packages --no-cache-dir pyspark==3.5.3
-# Spark wants its user to have a home directory in /etc/passwd.
-RUN useradd --create-home spark
-USER spark
 COPY count.py /srv/
 WORKDIR /srv

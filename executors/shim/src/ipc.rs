@@ -1,7 +1,8 @@
 //! The ipc namespace of a base: shared memory, semaphores and message queues. Most tasks use none of them, and to make and
 //! free a namespace takes a fiftieth of what a short task costs. So it goes to the next task if it is empty.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
 
 use nix::sched::{CloneFlags, unshare};
 
@@ -26,5 +27,13 @@ impl Ipc {
 
     pub(crate) fn is_empty(&self) -> bool {
         sys::has_no_system_v_objects() && self.queues.metadata().is_ok_and(|now| now.len() == self.empty_size)
+    }
+}
+
+impl Drop for Ipc {
+    /// The kernel frees a namespace a while after its end. Until then its queues would count for the limit of their user.
+    fn drop(&mut self) {
+        let queues = fs::read_dir(format!("/proc/self/fd/{}", self.queues.as_raw_fd()));
+        queues.into_iter().flatten().flatten().for_each(|queue| drop(fs::remove_file(queue.path())));
     }
 }

@@ -60,7 +60,8 @@ pub(crate) enum Error {
     #[error("program `{program}` was not found in PATH ({path})")]
     NotInPath { program: String, path: String },
     #[error(
-        "`{0}` is on the node, but tasks do not see it: `host_paths` in the agent's policy can name its directory"
+        "`{0}` is on the node, but tasks do not see it: bring its folder along with `--upload`, or name its directory in \
+         `host_paths` of the agent's policy"
     )]
     Hidden(String),
     #[error("{0}")]

@@ -25,7 +25,7 @@ use crate::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record, RunRecord, ShimOrde
 use crate::root::{OWN_DIR, TMP_DIR};
 use crate::secrets::names_some;
 use crate::supervise::{self, Seen, Supervisor};
-use crate::{clock, fields, files, nursery, run_dir, sys};
+use crate::{clock, durable, fields, files, nursery, run_dir, sys};
 
 /// The file in the attempt's directory in which a shim reports problems.
 const NOTES_FILE: &str = "shim.log";
@@ -121,9 +121,9 @@ impl Shim<'_> {
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(order, task, (control, progress), &self.news);
         if self.base.is_none() || !supervisor.ends_within(YOUNG_FOR) {
-            if let Err(error) = supervisor.listen() {
-                // To stop the task, the agent kills its group.
-                note(&format!("cannot listen for requests: {error}"));
+            if let Err(error) = supervisor.look() {
+                // Until it does, the agent can stop the task only by killing its group.
+                note(&format!("cannot listen for requests, and will try again: {error}"));
             }
             // Nothing has waited for the child yet, so its process exists, dead or alive.
             let noted = Process::of(child).and_then(|task| {
@@ -141,6 +141,7 @@ impl Shim<'_> {
             self.line.into_iter().for_each(nursery::say_running);
         }
         let record = exit_record(order, supervisor.run(), started_ms, started_boot_ms);
+        durable::sync_output(Path::new("."));
         record_end(exit, &record)?;
         if record.leftover {
             note("something of the task cannot be killed");
@@ -157,7 +158,7 @@ fn make_place(order: &ShimOrder) -> Result<(), launch::Error> {
     if let Some(dir) = &order.run_dir {
         run_dir::make(dir, order.needs_run_dir, users.map(|(owner, _)| owner))?;
         if users.is_some_and(|(owner, user)| owner != user) {
-            run_dir::open_to_all(dir)?;
+            run_dir::open_to_group(dir)?;
         }
     }
     let user = users.map(|(_, user)| (user, user));

@@ -41,13 +41,13 @@ pub fn make(dir: &Path, needs_files: bool, user: Option<u32>) -> Result<(), Erro
     give(dir, user).map_err(failed)
 }
 
-/// Lets all users write to the directory of a run. That is needed where its tasks have different users.
+/// Lets the group of a run write to its directory. A task that asks for a certain user is in that group.
 ///
 /// # Errors
 /// See [`Error`].
-pub fn open_to_all(dir: &Path) -> Result<(), Error> {
+pub fn open_to_group(dir: &Path) -> Result<(), Error> {
     let failed = |source| Error::Make { dir: dir.display().to_string(), source };
-    fs::set_permissions(dir, Permissions::from_mode(0o777)).map_err(failed)
+    fs::set_permissions(dir, Permissions::from_mode(0o770)).map_err(failed)
 }
 
 /// Gives a file or directory to a user, with the group of the same number.

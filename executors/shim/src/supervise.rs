@@ -33,6 +33,8 @@ const KILL_PATIENCE: Duration = Duration::from_secs(10);
 const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 /// How often processes that cannot be killed are killed again.
 const KILL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// How often the supervisor checks for kills at the limit of memory, and tries again to listen.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How long to sleep when the kernel cannot report events.
 const WITHOUT_POLL: Duration = Duration::from_millis(50);
 /// How many bytes are read from a pipe at a time, until a task writes as much at once.
@@ -71,8 +73,10 @@ pub(crate) struct Supervisor<'a> {
     signals: &'a SignalFd,
     end_with: Option<Pidfd>,
     leash: Option<Leash>,
-    /// Ends a task on a leash if this process waits for a disk. It is there from the first output on.
+    /// Ends a task on a leash if this process waits for a disk. It is there from the first output on, because its thread takes 120 KiB.
     guard: Option<Guard>,
+    /// When to call [`Supervisor::look`]; `None` if there is no need.
+    look_at: Option<Instant>,
     /// The task ended because its leash was over.
     disconnected: bool,
     /// How the shim's child ended.
@@ -116,6 +120,7 @@ impl<'a> Supervisor<'a> {
             end_with: None,
             leash: None,
             guard: None,
+            look_at: None,
             disconnected: false,
             ended: None,
             buffer: vec![0; FIRST_PUMP_BYTES],
@@ -134,16 +139,23 @@ impl<'a> Supervisor<'a> {
         self.ended.is_some()
     }
 
-    /// Takes requests from now on.
-    pub(crate) fn listen(&mut self) -> io::Result<()> {
-        self.control.listen()
+    /// Takes requests from now on. If it cannot listen, it tries again later.
+    pub(crate) fn look(&mut self) -> io::Result<()> {
+        // At the limit of memory, cgroup v2 kills the whole task. v1 kills one process, and the task would go on without it.
+        let is_v1 = !self.order.groups.v1.is_empty();
+        if is_v1 && self.order.groups.oom_kills() > 0 {
+            self.kill_all();
+        }
+        let listens = self.control.listen();
+        self.look_at = (is_v1 || listens.is_err()).then(|| Instant::now() + LOOK_EVERY);
+        listens
     }
 
     fn watch(&mut self, until: Option<Instant>) {
         while self.ended.is_none() && until.is_none_or(|until| Instant::now() < until) {
             let next_check = self.leash.as_ref().map(Leash::next_check);
             let next_save = self.progress.due_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms));
-            let times = [self.stopping.kill_at(), next_check, next_save, until];
+            let times = [self.stopping.kill_at(), next_check, next_save, self.look_at, until];
             let owner_gone = self.wait(times.into_iter().flatten().min());
             self.reap();
             self.pump();
@@ -163,6 +175,9 @@ impl<'a> Supervisor<'a> {
                 self.guard.iter().for_each(Guard::supervisor_acts);
                 self.disconnected = !self.stopping.is_stopping();
                 self.stopping.stop(leash.grace());
+            }
+            if self.look_at.is_some_and(|at| Instant::now() >= at) {
+                let _ = self.look();
             }
             if self.stopping.kill_is_due() {
                 self.kill_all();

@@ -59,7 +59,7 @@ pub(super) fn body(
     image_id: &str,
     (image, command): (&str, &[String]),
     own: &ImageConfig,
-    (user, places): (&User, &Writable),
+    (user, places): (User, &Writable),
 ) -> Result<ContainerCreateBody, String> {
     let text = |path: &Path| {
         path.to_str().map(str::to_owned).ok_or_else(|| format!("the path {} is no text", path.display()))
@@ -103,7 +103,7 @@ pub(super) fn body(
         image: Some(image_id.to_owned()),
         cmd: (!command.is_empty()).then(|| command.to_vec()),
         env: Some(env),
-        user: Some(user.name.clone()),
+        user: Some(format!("{}:{}", user.id, user.group)),
         working_dir: options.work_dir.clone().or((!has_dir).then_some(work)),
         entrypoint: (!options.entrypoint.is_empty()).then(|| options.entrypoint.clone()),
         labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
@@ -117,12 +117,12 @@ fn is_own(dir: &str) -> bool {
     !matches!(dir, "" | "/")
 }
 
-fn host_config(config: &Config, launch: &Launch, user: &User, mounts: Vec<Mount>) -> HostConfig {
+fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>) -> HostConfig {
     let shares = launch.what.limits.cpu_milli.unwrap_or(0).saturating_mul(SHARES_OF_CORE) / 1000;
     let memory = launch.what.limits.memory_max.map(number);
     let tmpfs = launch.what.container.tmpfs.iter();
     // Where the image has the directory, the engine keeps the permissions of that, and only the owner counts.
-    let owner = user.id.map(|(user, group)| format!(",uid={user},gid={group}")).unwrap_or_default();
+    let owner = format!(",uid={},gid={}", user.id, user.group);
     let tmpfs = tmpfs.map(|path| (path.clone(), format!("rw,nosuid,nodev,mode=1777{owner}")));
     let log = HashMap::from([
         ("max-size".to_owned(), config.log.segment_bytes.to_string()),
@@ -177,26 +177,4 @@ const CPU_PERIOD_US: i64 = 100_000;
 
 fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn user(name: &str) -> User {
-        User::of(&ImageConfig { user: Some(name.to_owned()), ..Default::default() }, (70_000, 70_000), None)
-    }
-
-    #[test]
-    fn no_container_runs_as_root() {
-        for root in ["", "root", "0", "0:0", "root:root", "00"] {
-            assert_eq!(user(root).id, Some((70_000, 70_000)), "{root}");
-        }
-    }
-
-    #[test]
-    fn an_image_keeps_its_own_user() {
-        assert_eq!(user("1000:7"), User { name: "1000:7".to_owned(), id: Some((1000, 7)) });
-        assert_eq!(user("app"), User { name: "app".to_owned(), id: None });
-    }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
@@ -21,12 +21,12 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures_util::StreamExt;
 use nix::unistd::Uid;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::socket_of;
-use crate::executor::Health;
+use crate::executor::{Health, Isolation};
 use crate::networks;
 
 /// The deadline of calls that only read.
@@ -108,8 +108,6 @@ pub(super) struct FileStat {
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
     client: watch::Receiver<Option<Docker>>,
-    /// Set once containers are kept from what tasks may not reach.
-    guarded: Arc<OnceCell<()>>,
 }
 
 /// The keeper's side of the connection, which looks for the engine again and again.
@@ -117,6 +115,10 @@ pub(super) struct Engine {
 pub(super) struct Connection {
     socket: Result<PathBuf, String>,
     client: watch::Sender<Option<Docker>>,
+    /// The rules of the firewall were set since the engine began to answer.
+    guarded: AtomicBool,
+    /// The policy lets tasks reach all that the node reaches.
+    host_network: bool,
 }
 
 impl Connection {
@@ -126,13 +128,31 @@ impl Connection {
         match self.connect().await {
             Ok((client, detail)) => {
                 self.client.send_replace(Some(client));
-                Health::Ready { detail, missing: BTreeSet::new() }
+                health(detail, self.guard().await, self.host_network)
             }
             Err(reason) => {
                 self.client.send_replace(None);
+                self.guarded.store(false, Ordering::Relaxed);
                 Health::Unavailable { reason }
             }
         }
+    }
+
+    /// Sets the rules for containers, unless that is done. Only root can; other agents leave it to the operator.
+    async fn guard(&self) -> Rules {
+        if !Uid::effective().is_root() {
+            return Rules::NotRoot;
+        }
+        if !self.guarded.load(Ordering::Relaxed) {
+            let Ok(set) = timeout(DOING, spawn_blocking(networks::guard_containers)).await else {
+                return Rules::Failed("the firewall does not answer".to_owned());
+            };
+            if let Err(why) = set.expect("it does not panic") {
+                return Rules::Failed(why);
+            }
+            self.guarded.store(true, Ordering::Relaxed);
+        }
+        Rules::Set
     }
 
     async fn connect(&self) -> Result<(Docker, String), String> {
@@ -174,11 +194,51 @@ impl Connection {
     }
 }
 
+/// Whether the firewall keeps containers from Berth, from each other and from the secrets of a cloud.
+#[derive(Debug)]
+enum Rules {
+    Set,
+    NotRoot,
+    Failed(String),
+}
+
+/// The health of an engine that answers.
+fn health(detail: String, rules: Rules, host_network: bool) -> Health {
+    let why = match rules {
+        Rules::Set => return Health::Ready { detail, missing: BTreeSet::new() },
+        Rules::NotRoot => "not root".to_owned(),
+        Rules::Failed(why) if host_network => why,
+        Rules::Failed(why) => {
+            let reason = format!(
+                "containers would reach all that the node reaches: {why}. With `host_network = true` in the policy they may"
+            );
+            return Health::Unavailable { reason };
+        }
+    };
+    Health::Ready {
+        detail: format!("{detail}, no firewall for containers ({why})"),
+        missing: [Isolation::Network].into(),
+    }
+}
+
 impl Engine {
     /// Makes an engine that has no connection before the first probe.
-    pub(super) fn new(host: &str) -> (Engine, Connection) {
+    pub(super) fn new(host: &str, host_network: bool) -> (Engine, Connection) {
         let (sender, client) = watch::channel(None);
-        (Engine { client, guarded: Arc::default() }, Connection { socket: socket_of(host), client: sender })
+        (
+            Engine { client },
+            Connection {
+                socket: socket_of(host),
+                client: sender,
+                guarded: AtomicBool::new(false),
+                host_network,
+            },
+        )
+    }
+
+    /// True if the engine answers now.
+    pub(super) async fn answers(&self) -> bool {
+        self.call("answer", PROBING, async |client| client.ping().await).await.is_ok()
     }
 
     /// Returns the client, for streams. The caller limits how long they last.
@@ -246,23 +306,9 @@ impl Engine {
         }
     }
 
-    /// Makes the network of containers, unless the engine has it, and sets its rules.
-    /// Returns false if the engine cannot have one, and `wanted` is false.
-    pub(super) async fn ensure_network(&self, wanted: bool) -> Result<bool, Error> {
-        match self.find_or_make_network().await? {
-            Err(error) if wanted => return Err(error),
-            Err(error) => {
-                tracing::warn!(%error, "a container without `network` in its spec gets none");
-                return Ok(false);
-            }
-            Ok(()) => {}
-        }
-        self.guarded.get_or_init(guard_containers).await;
-        Ok(true)
-    }
-
-    /// Returns what the engine said against it. An error says only that the engine could not be asked.
-    async fn find_or_make_network(&self) -> Result<Result<(), Error>, Error> {
+    /// Makes the network of containers, unless the engine has it. Returns what the engine said against it. An error says only that the
+    /// engine could not be asked.
+    pub(super) async fn ensure_network(&self) -> Result<Result<(), Error>, Error> {
         let options = None::<InspectNetworkOptions>;
         let look = async |client: Docker| client.inspect_network(NETWORK, options).await;
         match self.call("look at the network of tasks", ASKING, look).await {
@@ -401,11 +447,20 @@ fn in_full(error: &ClientError) -> String {
     text
 }
 
-/// Sets the rules for containers. Only root can do that; other agents leave it to the operator.
-async fn guard_containers() {
-    if Uid::effective().is_root()
-        && let Ok(Err(error)) = spawn_blocking(networks::guard_containers).await
-    {
-        tracing::warn!(error, "containers may reach the addresses at which clouds give secrets to machines");
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_firewall_root_takes_containers_only_if_the_policy_allows_it() {
+        let missing = |rules, host_network| match health(String::new(), rules, host_network) {
+            Health::Ready { missing, .. } => Some(Vec::from_iter(missing)),
+            Health::Unavailable { .. } => None,
+        };
+        let failed = || Rules::Failed("no iptables".to_owned());
+        assert_eq!(missing(Rules::Set, false), Some(Vec::new()));
+        assert_eq!(missing(failed(), false), None);
+        assert_eq!(missing(failed(), true), Some(vec![Isolation::Network]));
+        assert_eq!(missing(Rules::NotRoot, false), Some(vec![Isolation::Network]));
     }
 }

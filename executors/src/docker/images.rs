@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_shim::progress::{PROGRESS_FILE, Said, Tracker};
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
@@ -105,8 +106,13 @@ impl Images {
             };
             match engine.pull(name, login.clone(), tell).await {
                 Ok(()) => break,
-                Err(error) if error.is_final() || attempt == TRIES => return Err(failed(error.to_string())),
                 Err(error) => {
+                    if let Some(advice) = about_login(&error, name, login.is_some()) {
+                        return Err(failed(advice));
+                    }
+                    if error.is_final() || attempt == TRIES {
+                        return Err(failed(error.to_string()));
+                    }
                     tracing::warn!(image = name, %error, "an image could not be pulled; it is tried again");
                     sleep(PAUSE * 2u32.pow(attempt - 1)).await;
                 }
@@ -134,19 +140,47 @@ struct Login {
 /// Finds the login for the registry of an image. The error is a text for people.
 fn login(file: &Path, image: &str) -> Result<Option<DockerCredentials>, String> {
     let shown = file.display();
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| format!("cannot read the logins in {shown}: {error}"))?;
+    let text = match std::fs::read_to_string(file) {
+        // Public images need none.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| format!("cannot read the logins in {shown}: {error}"))?,
+    };
     // The error would show a part of the file.
     let logins: Logins = serde_json::from_str(&text).map_err(|error| {
         format!("{shown} is not a file of logins (line {}); `docker login` writes such files", error.line())
     })?;
     let registry = registry_of(image);
-    Ok(logins.auths.get(registry).map(|login| DockerCredentials {
-        auth: login.auth.clone(),
+    // An entry without either leaves the password to a helper program.
+    let has_secret = |login: &&Login| login.auth.is_some() || login.identitytoken.is_some();
+    let Some(login) = logins.auths.get(registry).filter(has_secret) else { return Ok(None) };
+    // The engine takes the two words apart, and ignores them in the form of the file.
+    let words =
+        login.auth.as_ref().and_then(|auth| String::from_utf8(BASE64_STANDARD.decode(auth).ok()?).ok());
+    let (username, password) = words.as_ref().and_then(|words| words.split_once(':')).unzip();
+    Ok(Some(DockerCredentials {
+        username: username.map(str::to_owned),
+        password: password.map(str::to_owned),
         identitytoken: login.identitytoken.clone(),
         serveraddress: Some(registry.to_owned()),
         ..DockerCredentials::default()
     }))
+}
+
+/// Says what to do if the registry wants a login; `None` if the pull has failed for another reason.
+fn about_login(error: &engine::Error, image: &str, has_login: bool) -> Option<String> {
+    let text = error.to_string();
+    let is_denied = ["unauthorized", "no basic auth credentials"].iter().any(|words| text.contains(words));
+    let state = if has_login {
+        "a login for it that was refused"
+    } else {
+        "no login for it: is that file there, and is the password in it and not with a helper program?"
+    };
+    is_denied.then(|| {
+        format!(
+            "{text}; the registry is {}, and the agent's `registry_logins` have {state}",
+            registry_of(image)
+        )
+    })
 }
 
 /// The registry that an image's name begins with, as files of logins name it.
@@ -178,7 +212,7 @@ mod tests {
         std::fs::write(&file, r#"{"auths": {"registry.acme.com": {"auth": "YTpi"}}, "credsStore": "x"}"#)
             .unwrap();
         let found = login(&file, "registry.acme.com/app:1").unwrap().unwrap();
-        assert_eq!(found.auth.as_deref(), Some("YTpi"));
+        assert_eq!((found.username.as_deref(), found.password.as_deref()), (Some("a"), Some("b")));
         assert!(login(&file, "nginx").unwrap().is_none());
         std::fs::write(&file, r#"{"auths": {"a": {"auth": 17}}}"#).unwrap();
         let error = login(&file, "nginx").unwrap_err();

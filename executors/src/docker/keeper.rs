@@ -27,7 +27,7 @@ use crate::ending;
 use crate::executor::{Event, Found, Health, Home, Launch};
 
 /// How often the engine is probed.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
+pub(super) const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// How long containers are checked after a restart of the agent, all together, because the agent must dial
 /// within its lease. The rest count as running, and their async tasks find out more.
 const LOOKING_MAX: Duration = Duration::from_millis(500);

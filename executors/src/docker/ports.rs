@@ -47,3 +47,18 @@ pub(super) fn publish(launch: &Launch, chosen: &[Published], body: &mut Containe
     }
     body.host_config.get_or_insert_default().port_bindings = Some(bindings);
 }
+
+/// Puts plain words in the place of the engine's refusal, if that is about a port which is taken.
+pub(super) fn explain(refusal: String, chosen: &[Published]) -> String {
+    let is_taken =
+        ["port is already allocated", "address already in use"].iter().any(|words| refusal.contains(words));
+    match chosen
+        .iter()
+        .find(|one| is_taken && [' ', ':'].iter().any(|end| refusal.contains(&format!(":{}{end}", one.port))))
+    {
+        Some(Published { port, .. }) => format!(
+            "port {port} of the node is taken; name only the container's port to get a free one, or give an array `distinct: node`"
+        ),
+        None => refusal,
+    }
+}

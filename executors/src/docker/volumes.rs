@@ -4,8 +4,9 @@
 //! directory is first shown to the container's user at a place of the machine. The engine takes it from there, and the place
 //! is given up when the container has started.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -19,7 +20,7 @@ use crate::executor::Launch;
 pub struct VolumeConfig {
     /// The program that shows a volume: the `berth` binary itself.
     pub shim_program: PathBuf,
-    /// Where the directories of volumes are.
+    /// Where the directories of volumes are. It is in the agent's data directory.
     pub dir: PathBuf,
     /// Where they are shown to containers' users while the containers start.
     pub places: PathBuf,
@@ -27,13 +28,10 @@ pub struct VolumeConfig {
 
 /// Why a container cannot use a volume.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    #[error(
-        "volumes need the number of the container's user, and the image names `{0}`: name it by its number there"
-    )]
-    User(String),
-    #[error("cannot show volume {volume}: {cause}")]
-    Show { volume: String, cause: String },
+#[error("cannot show volume {volume}: {cause}")]
+pub(super) struct Error {
+    volume: String,
+    cause: String,
 }
 
 /// The places of one attempt. They are given up when this is dropped.
@@ -48,26 +46,26 @@ impl Places {
     pub(super) fn make(
         config: &VolumeConfig,
         launch: &Launch,
-        user: &User,
+        user: User,
         shares: &[PathBuf],
     ) -> Result<Places, Error> {
         let mut places = Places::default();
         for (number, path) in shares.iter().enumerate().filter(|(_, path)| path.is_dir()) {
-            let shown = launch.files_user().zip(user.id).and_then(|(owner, ids)| {
+            let shown = launch.files_user().and_then(|owner| {
                 let place = places.place(config, launch, &format!("share-{number}")).ok()?;
                 // A file system that cannot do it is shown as it is.
-                show(&config.shim_program, (path, &place), ids, Some(owner)).ok().map(|()| place)
+                show(&config.shim_program, (path, &place), user, Some(owner)).ok().map(|()| place)
             });
             places.mounts.push(bind(shown.as_deref().unwrap_or(path), path, false));
+            places.mounts.extend(config.dir.parent().and_then(|data| cover(data, path, &launch.dir)));
         }
         for volume in &launch.what.volumes {
             let from = config.dir.join(&volume.dir);
-            let cannot = |cause: String| Error::Show { volume: volume.dir.clone(), cause };
+            let cannot = |cause: String| Error { volume: volume.dir.clone(), cause };
             let source = if launch.user().is_some() {
-                let ids = user.id.ok_or_else(|| Error::User(user.name.clone()))?;
                 let place =
                     places.place(config, launch, &volume.dir).map_err(|error| cannot(error.to_string()))?;
-                show(&config.shim_program, (&from, &place), ids, None).map_err(cannot)?;
+                show(&config.shim_program, (&from, &place), user, None).map_err(cannot)?;
                 place
             } else {
                 // The container runs as this process does.
@@ -113,22 +111,28 @@ fn give_up(dir: &Path) {
     }
 }
 
-fn show(
-    program: &Path,
-    (from, place): (&Path, &Path),
-    (user, group): (u32, u32),
-    owner: Option<u32>,
-) -> Result<(), String> {
+fn show(program: &Path, (from, place): (&Path, &Path), user: User, owner: Option<u32>) -> Result<(), String> {
     let done = Command::new(program)
         .args([berth_shim::SHIM, berth_shim::VOLUME])
         .args([from, place])
-        .args([user.to_string(), group.to_string()])
+        .args([user.id.to_string(), user.group.to_string()])
         .args(owner.map(|owner| owner.to_string()))
         .env_clear()
         .stdin(Stdio::null())
         .output()
         .map_err(|error| error.to_string())?;
     if done.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&done.stderr).trim().to_owned()) }
+}
+
+/// An empty directory over the agent's `data`, if that is in a `share`. A container must not look into it, and could not pass through it
+/// to its own directory. The empty one is in the attempt's `dir`.
+fn cover(data: &Path, share: &Path, dir: &Path) -> Option<Mount> {
+    let (data, real) = (data.canonicalize().ok()?, share.canonicalize().ok()?);
+    let below = data.strip_prefix(real).ok().filter(|below| *below != Path::new(""))?;
+    // If it cannot be made, the engine refuses the container.
+    let empty = dir.join("cover");
+    let _ = fs::create_dir(&empty).and_then(|()| fs::set_permissions(&empty, Permissions::from_mode(0o755)));
+    Some(bind(&empty, &share.join(below), false))
 }
 
 /// Shows a path of the node in a container.

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use berth_core::orders::LaunchFile;
+use berth_core::upload::UPLOAD_DIR;
 use berth_shim::secrets::SecretDir;
 use berth_shim::{OWN_DIR, TMP_DIR, WORK_DIR, run_dir};
 use nix::unistd::{Gid, Uid, chown};
@@ -66,6 +67,18 @@ impl Writable {
         said(&self.dir)
     }
 
+    /// The list of users for the container.
+    pub(super) fn users(&self) -> PathBuf {
+        self.dir.join("users")
+    }
+
+    /// The group through which a user reaches the directory of the run; `None` for its owner.
+    pub(super) fn further_group(&self, user: User) -> Option<u32> {
+        let itself = (Uid::effective().as_raw(), Gid::effective().as_raw());
+        let (owner, group) = self.owner.map_or(itself, |owner| (owner, owner));
+        (owner != user.id).then_some(group)
+    }
+
     /// What is `/tmp` in the container.
     pub(super) fn tmp(&self) -> PathBuf {
         self.dir.join(TMP_DIR)
@@ -74,7 +87,7 @@ impl Writable {
     /// Makes the paths with the files of the task, and lets this user write to them. Any of them may be on a mount that does not answer.
     pub(super) fn prepare(
         &self,
-        user: &User,
+        user: User,
         files: &[LaunchFile],
         secrets: Option<&SecretDir>,
     ) -> Result<(), Error> {
@@ -83,27 +96,26 @@ impl Writable {
                 .and_then(|()| give(&path, user))
                 .map_err(|source| Error::Make { path, source })?;
         }
-        let path = self.said();
+        // The container cannot write there, so the engine cannot make the place for uploaded files itself.
+        let path = self.said().join(Path::new(UPLOAD_DIR).file_name().unwrap_or_default());
         fs::create_dir_all(&path).map_err(|source| Error::Make { path, source })?;
-        let to_user = user.id.filter(|_| Uid::effective().is_root());
+        user.write_list(&self.users(), &self.work())
+            .map_err(|source| Error::Make { path: self.users(), source })?;
+        let to_user = self.owner.map(|_| (user.id, user.group));
         berth_shim::files::place(&self.work(), &files::orders(files), to_user, secrets)
             .map_err(|source| Error::Make { path: self.work(), source })?;
         let Some(run) = &self.run else { return Ok(()) };
         run_dir::make(run, self.needs_run, self.owner)?;
-        let owner = self.owner.unwrap_or_else(|| Uid::effective().as_raw());
-        if user.id.is_some_and(|(uid, _)| uid == owner) {
-            return Ok(());
+        if self.further_group(user).is_some() {
+            run_dir::open_to_group(run)?;
         }
-        // Tasks of the run have different users, because the image insists on one.
-        Ok(run_dir::open_to_all(run)?)
+        Ok(())
     }
 }
 
-/// Gives a directory to the user. If that is not allowed, or the user's number is not known, every user may write to
-/// it. The attempt's directory above it keeps other users of the machine out.
-fn give(path: &Path, user: &User) -> io::Result<()> {
-    let given = user
-        .id
-        .is_some_and(|(uid, gid)| chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).is_ok());
+/// Gives a directory to the user. If that is not allowed, every user may write to it. The attempt's directory above it keeps other
+/// users of the machine out.
+fn give(path: &Path, user: User) -> io::Result<()> {
+    let given = chown(path, Some(Uid::from_raw(user.id)), Some(Gid::from_raw(user.group))).is_ok();
     fs::set_permissions(path, Permissions::from_mode(if given { 0o700 } else { ALL }))
 }

@@ -51,17 +51,26 @@ impl Isolation {
         }
         if isolation.sandbox {
             isolation.add_networks(config);
-        } else if config.isolation == IsolationChoice::Best
-            && !config.policy.no_sandbox
-            && isolation.unusable.is_none()
-        {
-            isolation.unusable = Some(format!(
-                "tasks would be root on this machine, because they can have no sandbox here ({}). Run the agent as another user, \
-                 or allow that with `no_sandbox = true` in the policy",
-                isolation.detail
-            ));
+        }
+        if config.isolation == IsolationChoice::Best && !config.policy.no_sandbox {
+            isolation.unusable = isolation.unusable.take().or_else(|| isolation.danger_for_root());
         }
         isolation
+    }
+
+    /// Says why an agent that is root should run no tasks with this isolation; `None` if it can.
+    fn danger_for_root(&self) -> Option<String> {
+        let danger = match (self.sandbox, &self.cgroups) {
+            (true, Some(_)) => return None,
+            (true, None) => {
+                "tasks would have no limits on this machine, because they can have no control groups here"
+            }
+            (false, _) => "tasks would be root on this machine, because they can have no sandbox here",
+        };
+        Some(format!(
+            "{danger} ({}). Run the agent as another user, or allow that with `no_sandbox = true` in the policy",
+            self.detail
+        ))
     }
 
     /// Prepares networks for the tasks. Without them, tasks use that of the machine, and only if its policy allows that.
@@ -187,6 +196,14 @@ mod tests {
         );
         let no_sandbox = isolation(Ok(Probe { sandbox: false, ..ALL }));
         assert_eq!(no_sandbox.missing, [Missing::Sandbox, Missing::Network].into());
+    }
+
+    #[test]
+    fn root_needs_both_a_sandbox_and_limits() {
+        let danger = |probe| isolation(Ok(probe)).danger_for_root();
+        assert_eq!(danger(ALL), None);
+        assert!(danger(Probe { birth_in_group: false, ..ALL }).unwrap().contains("no limits"));
+        assert!(danger(Probe { sandbox: false, ..ALL }).unwrap().contains("would be root"));
     }
 
     #[test]

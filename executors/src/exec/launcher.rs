@@ -158,7 +158,7 @@ impl Launcher {
         order.environment.extend(devices.variables);
         if let Some(sandbox) = &mut order.sandbox {
             sandbox.devices.extend(devices.paths.iter().map(PathBuf::from));
-            sandbox.groups = devices.groups;
+            sandbox.groups.extend(devices.groups);
         }
         order.secrets = self.machine.config.secrets.prepare(launch)?;
         let has_memory = launch.what.limits.memory_max.is_none_or(|bytes| bytes >= REUSE_MEMORY_MIN);

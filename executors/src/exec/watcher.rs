@@ -345,6 +345,7 @@ impl Watcher {
         }
         for watched in self.attempts.values_mut() {
             let groups = self.machine.cgroups().map(|cgroups| cgroups.groups(&watched.name));
+            watched.pass_stop_on();
             watched.force(groups, now);
         }
         let unheard: Vec<AttemptHandle> = self
@@ -356,10 +357,9 @@ impl Watcher {
         for attempt in unheard {
             let Some(watched) = self.attempts.get_mut(&attempt) else { continue };
             match recovery::look(&watched.dir) {
-                recovery::ShimState::Unheard => watched.pass_stop_on(),
+                recovery::ShimState::Unheard => {}
                 recovery::ShimState::Running { shim, started } => {
                     let told = watched.started.replace(started).is_some();
-                    watched.pass_stop_on();
                     if self.watch(&shim, Source::Shim(attempt))
                         && let Some(watched) = self.attempts.get_mut(&attempt)
                     {

@@ -102,7 +102,8 @@ fn a_task_finds_no_shared_memory_and_no_queue_of_the_one_before() {
         format!("defined shmget(7, 4096, {new})"),
         format!("defined semget(7, 1, {new})"),
         format!("defined msgget(7, {new})"),
-        format!("syscall({open_queue}, $name = q(queue), 0302, 0600, 0) >= 0"),
+        // A user may have nine such queues.
+        format!("9 == grep {{ syscall({open_queue}, $name = qq(queue$_), 0302, 0600, 0) >= 0 }} 1..9"),
     ] {
         let script = format!("perl -e '{make} or die $!'");
         let (first, second, _) = array.start_after(&script, &script);

@@ -13,7 +13,7 @@ pub(crate) fn command(deed: &str) -> Vec<String> {
     vec![std::env::current_exe().unwrap().to_str().unwrap().to_owned(), format!("deed:{deed}")]
 }
 
-/// Does a deed: `exit N`, `sleep`, `hog MIB`, `daemons N`, `count FILE`, `burn MS`, `spin THREADS`.
+/// Does a deed: `exit N`, `sleep`, `hog MIB`, `keep-hog MIB`, `daemons N`, `count FILE`, `burn MS`, `spin THREADS`.
 pub(crate) fn act(deed: &str) -> ExitCode {
     let (what, rest) = deed.split_once(' ').unwrap_or((deed, ""));
     let number = rest.parse::<u64>().unwrap_or(0);
@@ -25,6 +25,10 @@ pub(crate) fn act(deed: &str) -> ExitCode {
             std::thread::sleep(Duration::from_secs(600));
         }
         "hog" => hog(number),
+        "keep-hog" => {
+            start(&format!("hog {number}"));
+            act("sleep");
+        }
         "daemons" => {
             for _ in 0..number {
                 start("daemon");

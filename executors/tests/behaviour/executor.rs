@@ -136,11 +136,13 @@ fn runs_in_groups() {
 }
 
 fn oom_is_the_reason() {
-    let mut run = Run::new();
-    run.start("hog 200");
-    let end = run.end();
-    assert_eq!(end.reason, EndReason::OomKilled);
-    run.wait_clean();
+    // No task goes on without one of its processes.
+    for deed in ["hog 200", "keep-hog 200"] {
+        let mut run = Run::new();
+        run.start(deed);
+        assert_eq!(run.end().reason, EndReason::OomKilled);
+        run.wait_clean();
+    }
 }
 
 fn daemons_end_with_the_task() {

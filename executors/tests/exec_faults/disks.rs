@@ -7,6 +7,7 @@ use std::process::Command;
 use berth_core::reason::EndReason;
 use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::Executor;
+use berth_shim::OUTPUT_FILE;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
 use nix::mount::{MsFlags, mount};
@@ -73,7 +74,7 @@ fn an_end_that_was_reported_outlives_a_loss_of_power() {
     let formats = ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"];
     for format in formats {
         let (ground, home) = (ExecGround::new(Best), tempfile::tempdir().unwrap());
-        let launch = ground.script("exit 7");
+        let launch = ground.script("echo a=b > $BERTH_OUTPUT; exit 7");
         let run = |script: &str| {
             let mut shell = Command::new("sh");
             shell.args(["-ec", script]).env("DIR", &launch.dir).current_dir(&home).output().unwrap()
@@ -93,8 +94,10 @@ fn an_end_that_was_reported_outlives_a_loss_of_power() {
         // The copy has only what the file system has written to its disk.
         let after = run("cp disk copy; umount $DIR; mount -o loop copy $DIR");
         assert!(after.status.success(), "{format}: {after:?}");
-        let record = ExitRecord::read(&launch.dir.join(EXIT_FILE));
+        let (record, output) =
+            (ExitRecord::read(&launch.dir.join(EXIT_FILE)), fs::read(launch.dir.join(OUTPUT_FILE)));
         nix::mount::umount(&launch.dir).unwrap();
         assert_eq!(record.unwrap().map(|record| record.outcome), Some(Outcome::Exited(7)), "{format}");
+        assert_eq!(output.unwrap(), b"a=b\n", "{format}");
     }
 }

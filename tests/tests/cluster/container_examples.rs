@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::TaskFilter;
-use berth_proto::v1::ExecutorKind;
 
 use crate::cluster::{Cluster, with_cluster};
+use crate::containers::until_engine;
 use crate::programs;
 use crate::waiting::until;
 
@@ -46,13 +46,7 @@ fn the_examples_with_containers_run_on_their_images() {
         cluster.stop_agent(at).await?;
         cluster.agents[at].docker = host.strip_prefix("unix://").map(PathBuf::from);
         cluster.start_agent(at)?;
-        until("the engine", PATIENCE, async || {
-            let node = cluster.client()?.node("a").await?;
-            let offers = node.facts.map(|facts| facts.executors).unwrap_or_default();
-            let ready = offers.iter().any(|offer| offer.kind() == ExecutorKind::Docker && offer.ready);
-            Ok(ready.then_some(()))
-        })
-        .await?;
+        until_engine(cluster, true).await?;
         let text = output_of(cluster, "python")?;
         ensure!(text.contains("the best customer is acme"), "{text}");
         for run in 1..=2 {

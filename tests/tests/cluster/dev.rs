@@ -164,6 +164,8 @@ fn without_root_a_task_has_a_sandbox_too_and_takes_visitors() {
             Ok(output.status.success().then_some(output.stdout))
         });
         ensure!(note.await? == b"mine\n");
+        let shown = programs::command("berth").args(["run", "show", "look", "--server", &listen]).output()?;
+        says(&shown, 0, &["`exec` tasks have less isolation on node dev", "(not root)"])?;
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
         if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
             eprintln!("SKIPPED: this machine has no user namespaces for people who are not root");

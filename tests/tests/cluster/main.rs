@@ -32,6 +32,7 @@ mod access;
 mod agent_restart;
 mod busy_agent;
 mod container_examples;
+mod containers;
 mod command_line;
 mod dev;
 mod disk_budget;

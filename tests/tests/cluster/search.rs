@@ -107,6 +107,7 @@ fn short_tasks_share_chunks_and_their_errors_are_one_group_also_in_the_index() {
             before["groups"]
         );
         says(&cluster.berth(&["search", "--groups"])?, 0, &["300", "ERROR connection reset in part *"])?;
+        says(&cluster.berth(&["logs", "etl-a", "--index", "149"])?, 0, &["reset in part 149"])?;
         let catalog = catalog(&cluster.servers[0].data_dir)?;
         let chunks: usize = catalog.packs().map(|pack| catalog.chunks_of(pack, 0).len()).sum();
         ensure!(chunks < 100, "300 tasks have made {chunks} chunks");

@@ -192,7 +192,7 @@ fn what_a_task_uses_is_seen_while_it_runs() {
             ensure!(task["usage"]["memory_bytes"].as_u64().is_some_and(|bytes| bytes > 4096), "{top:#}");
             ensure!(task["cpu_now_milli"].as_u64().is_some_and(|cpu| cpu > 50), "{top:#}");
             let shown = text(&cluster.berth(&["run", "show", &run])?);
-            ensure!(shown.contains("MEMORY"), "{shown}");
+            ensure!(shown.contains("MEMORY") && shown.contains("PROCESSES"), "{shown}");
         }
         let tasks = cluster.client()?.tasks(&run, TaskFilter::default()).collect().await?;
         ensure!(tasks.len() == 1);

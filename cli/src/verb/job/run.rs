@@ -90,7 +90,15 @@ impl Run {
         }
         session.output.say(&format!("run {run}"));
         let limit = self.wait_timeout.map(Span::get);
-        Box::pin(wait(session, &client, &run, limit, &warnings)).await
+        let exit = Box::pin(wait(session, &client, &run, limit, &warnings)).await?;
+        let names_dir =
+            || std::fs::read_to_string(&self.what.what).is_ok_and(|text| text.contains("${spec.dir}"));
+        if exit == Exit::RunFailed && !self.upload.is_wanted() && names_dir() {
+            session
+                .output
+                .say("if a task has not found its files in ${spec.dir}, bring them along with --upload");
+        }
+        Ok(exit)
     }
 }
 

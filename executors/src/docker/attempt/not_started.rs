@@ -6,7 +6,7 @@ use berth_shim::record::Fault;
 use berth_shim::run_dir;
 
 use super::super::writable;
-use super::super::{engine, images, volumes};
+use super::super::{engine, images, layout, volumes};
 use crate::devices;
 use crate::secrets::Missing;
 
@@ -22,6 +22,8 @@ pub(super) enum Error {
     Image(#[from] images::Error),
     #[error("`network: host` is not allowed on this node: its policy would need `host_network = true`")]
     HostNetwork,
+    #[error("{0}; with `network: none` the task needs no network")]
+    Network(engine::Error),
     #[error("{0}")]
     Rights(String),
     #[error("{0}")]
@@ -44,27 +46,42 @@ pub(super) enum Error {
     Stopped,
 }
 
+impl From<layout::Error> for Error {
+    fn from(error: layout::Error) -> Error {
+        match error {
+            layout::Error::Engine(error) => Error::Engine(error),
+            error => Error::Unfit(error.to_string()),
+        }
+    }
+}
+
 impl Error {
+    /// True if the engine may have died since the last probe.
+    pub(super) fn had_no_answer(&self) -> bool {
+        let (Error::Engine(error) | Error::Image(images::Error::Engine(error))) = self else { return false };
+        matches!(error, engine::Error::Broken { .. } | engine::Error::Late { .. })
+    }
+
     pub(super) fn fault(&self) -> Fault {
         match self {
             Error::Image(images::Error::NotPulled { .. }) | Error::HostNetwork | Error::Rights(_) => {
                 Fault::Lacking
             }
-            Error::Volume(volumes::Error::Show { .. }) => Fault::Lacking,
+            Error::Volume(_) | Error::Network(_) => Fault::Lacking,
             Error::Secrets(missing) => missing.fault(),
             Error::Place(writable::Error::RunDir(run_dir::Error::Gone(_))) => Fault::Task,
             Error::Place(writable::Error::Make { source, .. }) => Fault::of_files(source),
             Error::Trace(_) | Error::Place(_) | Error::Upload(_) => Fault::Node,
-            // A refusal is the task's fault; any other error is the engine's.
-            Error::Engine(error) | Error::Image(images::Error::Engine(error)) => {
-                if error.is_final() {
-                    Fault::Task
-                } else {
-                    Fault::Node
-                }
-            }
+            Error::Engine(error) | Error::Image(images::Error::Engine(error)) => match error {
+                _ if error.is_final() => Fault::Task,
+                // The engine itself may be broken, or this container may break it. Nodes with another engine tell.
+                engine::Error::Refused { .. } | engine::Error::Broken { .. } => Fault::Lacking,
+                // The machine has too much to do.
+                engine::Error::Late { .. } => Fault::Node,
+                // The node takes no containers until the engine is back, and its other executors go on.
+                engine::Error::Unreachable => Fault::Restart,
+            },
             Error::NotStarted { fault, .. } => *fault,
-            Error::Volume(volumes::Error::User(_)) => Fault::Task,
             Error::Devices(devices::Error::Part(_)) => Fault::Task,
             Error::Devices(_) => Fault::Node,
             Error::StartedBefore | Error::NotDocker | Error::Unfit(_) | Error::Stopped => Fault::Task,

@@ -1,30 +1,36 @@
 //! From the image of a container to its start.
 
 use std::io;
+use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_core::job_spec::Network;
 use berth_core::reason::EndReason;
 use berth_core::time::Timestamp;
 use berth_core::upload::UPLOAD_DIR;
 use berth_shim::record::Fault;
-use bollard::models::ImageInspect;
-use nix::unistd::{Gid, Uid};
+use bollard::models::{ImageInspect, Mount};
 use tokio::select;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::super::container;
+use super::super::keeper::PROBE_EVERY;
 use super::super::phase::{Over, Phase, see};
 use super::super::trace::Trace;
-use super::super::user::User;
+use super::super::user::{USERS, User};
 use super::super::writable::{self, Writable};
-use super::super::{engine, left_behind, ports, program, volumes};
+use super::super::{engine, host_paths, left_behind, ports, program, volumes};
 use super::not_started::Error;
 use super::{AGAIN, Attempt, Unheard};
 use crate::executor::{Event, Kind, Program};
 use crate::{ending, uploads};
+
+/// After so long, a start that hangs no longer keeps other containers from starting.
+const PERMIT_MAX: Duration = Duration::from_secs(20);
 
 impl Attempt {
     /// Starts the attempt, and follows it to its end.
@@ -32,8 +38,14 @@ impl Attempt {
         let began = match self.find_image().await {
             Ok(image) => {
                 self.ports = ports::choose(&self.launch);
-                let _permit = starting.acquire().await;
-                self.begin(image).await
+                let permit = starting.acquire().await;
+                let mut begin = pin!(self.begin(image));
+                let began = timeout(PERMIT_MAX, &mut begin).await;
+                drop(permit);
+                match began {
+                    Ok(began) => began,
+                    Err(_) => begin.await,
+                }
             }
             Err(error) => Err(error),
         };
@@ -45,7 +57,7 @@ impl Attempt {
                 self.watch(Some(started)).await
             }
             Err(error) => {
-                let fault = error.fault();
+                let fault = self.fault_of(&error).await;
                 let (cause, reason) = match error {
                     Error::Stopped => (error.to_string(), EndReason::Cancelled(error.to_string().into())),
                     _ => (error.to_string(), EndReason::StartFailed(error.to_string().into())),
@@ -56,6 +68,16 @@ impl Attempt {
                 self.tell(ending::not_started(reason, fault)).await
             }
         }
+    }
+
+    /// Nobody is to blame for a start that has failed because the engine has died.
+    async fn fault_of(&mut self, error: &Error) -> Fault {
+        if !error.had_no_answer() || self.shared.engine.answers().await {
+            return error.fault();
+        }
+        // Wait for the next probe, so that the task does not return to a dead engine.
+        let _ = timeout(PROBE_EVERY + AGAIN, self.wish.wait_for(Option::is_some)).await;
+        Fault::Restart
     }
 
     /// Finds the image of the container. That may take long, and other attempts start meanwhile.
@@ -82,10 +104,18 @@ impl Attempt {
             Some(Network::None) => Ok("none"),
             Some(Network::Host) if self.shared.config.policy.host_network => Ok("host"),
             Some(Network::Host) => Err(Error::HostNetwork),
-            wanted @ (Some(Network::Outbound) | None) => {
-                let has_one = self.shared.engine.ensure_network(wanted.is_some()).await?;
-                Ok(if has_one { engine::NETWORK } else { "none" })
-            }
+            wanted @ (Some(Network::Outbound) | None) => match self.shared.engine.ensure_network().await? {
+                Ok(()) => Ok(engine::NETWORK),
+                // A mere default keeps no work away from an agent that is not root, or whose policy allows less.
+                Err(error)
+                    if wanted.is_none()
+                        && (self.launch.user().is_none() || self.shared.config.policy.host_network) =>
+                {
+                    tracing::warn!(%error, "a container without `network` in its spec gets none");
+                    Ok("none")
+                }
+                Err(error) => Err(Error::Network(error)),
+            },
         }
     }
 
@@ -114,26 +144,25 @@ impl Attempt {
         }
         let devices = config.devices.take(Kind::Docker, self.launch.attempt, &self.launch.what.resources)?;
         let places = Writable::of(&self.launch).map_err(Error::Trace)?;
-        let itself = (Uid::effective().as_raw(), Gid::effective().as_raw());
-        let usual = self.launch.user().map_or(itself, |user| (user, user));
-        let user = User::of(&own, usual, self.launch.what.rights.user);
+        let user = User::of(&self.launch);
         let (store, launch) = (config.secrets.clone(), self.launch.clone());
         let secrets = spawn_blocking(move || store.prepare(&launch)).await.expect("it does not panic")?;
-        let (owner, wanted, files) = (user.clone(), places.clone(), self.launch.what.files.clone());
+        let (wanted, files) = (places.clone(), self.launch.what.files.clone());
         let inside = secrets.clone();
-        let preparing = spawn_blocking(move || wanted.prepare(&owner, &files, inside.as_ref()));
+        let preparing = spawn_blocking(move || wanted.prepare(user, &files, inside.as_ref()));
         preparing.await.expect("it does not panic")?;
         // They are needed until the container runs.
-        let shown = self.show_volumes(&user).await?;
+        let shown = self.show_volumes(user).await?;
         let what = (image.as_str(), command.as_slice());
         let mut body =
-            container::body(config, &self.launch, &id, what, &own, (&user, &places)).map_err(Error::Unfit)?;
+            container::body(config, &self.launch, &id, what, &own, (user, &places)).map_err(Error::Unfit)?;
         body.env
             .get_or_insert_default()
             .extend(devices.variables.iter().map(|(key, value)| format!("{key}={value}")));
         let host = body.host_config.get_or_insert_default();
         host.devices.get_or_insert_default().extend(devices.paths.iter().map(|path| container::device(path)));
-        host.group_add = Some(devices.groups.iter().map(u32::to_string).collect());
+        let groups = devices.groups.into_iter().chain(places.further_group(user));
+        host.group_add = Some(groups.map(|group| group.to_string()).collect());
         let network = self.network().await?;
         if !self.ports.is_empty() && network == "none" {
             return Err(Error::Unfit("a container without a network has no `ports`".to_owned()));
@@ -141,6 +170,13 @@ impl Attempt {
         host.network_mode = Some(network.to_owned());
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(shown.mounts.iter().cloned());
+        if self.launch.what.rights.user.is_none() {
+            mounts.push(volumes::bind(&places.users(), USERS.as_ref(), true));
+        }
+        let read_only = self.host_paths(mounts, own.working_dir.as_deref().unwrap_or_default()).await;
+        let mut shared = config.policy.writable_paths.clone();
+        shared.extend(read_only.iter().filter_map(|mount| mount.target.as_ref()).map(PathBuf::from));
+        mounts.extend(read_only);
         if let Some(name) = &self.launch.what.upload {
             let dir = config.uploads.join(name);
             let folder = spawn_blocking(move || uploads::folder(&dir)).await.expect("it does not panic");
@@ -153,6 +189,7 @@ impl Attempt {
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(left_behind::labels(home));
         }
+        self.shared.layouts.check(engine, (&self.container, &body), (&self.launch, &own), &shared).await?;
         engine.create(&self.container, body).await?;
         program::check(engine, &self.container, &self.launch, what, &own).await.map_err(Error::Unfit)?;
         if self.wish.borrow().is_some() {
@@ -168,14 +205,25 @@ impl Attempt {
         self.set_going().await
     }
 
-    async fn show_volumes(&self, user: &User) -> Result<volumes::Places, Error> {
+    /// The mounts for the `host_paths` of the policy, in a container that has `others` and whose image works in `work_dir`.
+    async fn host_paths(&self, others: &[Mount], work_dir: &str) -> Vec<Mount> {
+        let taken =
+            others.iter().filter_map(|mount| mount.target.as_ref()).chain(&self.launch.what.container.tmpfs);
+        let (taken, work_dir) = (Vec::from_iter(taken.map(PathBuf::from)), PathBuf::from(work_dir));
+        let (paths, dir) = (self.shared.config.policy.host_paths.clone(), self.launch.dir.clone());
+        spawn_blocking(move || host_paths::mounts(&paths, &dir, &work_dir, &taken))
+            .await
+            .expect("it does not panic")
+    }
+
+    async fn show_volumes(&self, user: User) -> Result<volumes::Places, Error> {
         let config = &self.shared.config;
         if self.launch.what.volumes.is_empty() && config.policy.writable_paths.is_empty() {
             return Ok(volumes::Places::default());
         }
         let (config, shares) = (config.volumes.clone(), config.policy.writable_paths.clone());
-        let (launch, user) = (self.launch.clone(), user.clone());
-        let making = spawn_blocking(move || volumes::Places::make(&config, &launch, &user, &shares));
+        let launch = self.launch.clone();
+        let making = spawn_blocking(move || volumes::Places::make(&config, &launch, user, &shares));
         Ok(making.await.expect("it does not panic")?)
     }
 
@@ -186,9 +234,11 @@ impl Attempt {
         let refused = match engine.start(&self.container).await {
             Ok(()) => None,
             Err(engine::Error::Refused { status: 400..500, message, .. }) => Some((message, Fault::Task)),
-            // The engine itself may be broken, or this container may break it. Nodes with another engine tell.
-            Err(engine::Error::Refused { message, .. }) => Some((message, Fault::Lacking)),
-            Err(error) => Some((error.to_string(), Fault::Lacking)),
+            Err(engine::Error::Refused { message, .. }) => {
+                Some((ports::explain(message, &self.ports), Fault::Lacking))
+            }
+            Err(error) if engine.answers().await => Some((error.to_string(), Fault::Lacking)),
+            Err(_) => Some(("it has gone away".to_owned(), Fault::Restart)),
         };
         let not_started = |said: String| {
             let (cause, fault) = refused.clone().unwrap_or((said, Fault::Task));

@@ -77,7 +77,8 @@ impl Launcher {
             shares_owner: launch.files_user(),
             user: launch.what.rights.user.or(launch.user()),
             owner: launch.user(),
-            groups: Vec::new(),
+            // Through this group, another user reaches the directory of the run.
+            groups: Vec::from_iter(launch.what.rights.user.and(launch.user())),
             capabilities: launch.what.rights.capabilities.iter().filter_map(|name| number_of(name)).collect(),
             devices: launch.what.rights.devices.iter().map(PathBuf::from).collect(),
             all_system_calls: launch.what.rights.all_system_calls,

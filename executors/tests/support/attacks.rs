@@ -1,0 +1,49 @@
+//! Attacks that fail in each executor. They need only BusyBox.
+
+use berth_executors::executor::Launch;
+
+const ON_THE_MACHINE: [&str; 24] = [
+    "touch /file",
+    "touch /etc/file",
+    "touch /usr/bin/file",
+    "echo 1 > /proc/sys/kernel/panic",
+    "echo core > /proc/sys/kernel/core_pattern",
+    "cat /proc/kcore | grep -q .",
+    "cat /dev/mem",
+    "dmesg",
+    "cat /etc/shadow",
+    "echo >> /etc/passwd",
+    "mount -t tmpfs none /tmp",
+    "umount /proc",
+    "mknod /tmp/disk b 254 0",
+    "mknod /dev/disk b 254 0",
+    "chroot / true",
+    "unshare -U true",
+    "unshare -m true",
+    "hostname other",
+    "echo -1000 > /proc/self/oom_score_adj",
+    "for group in $(find /sys/fs/cgroup -name cgroup.procs); do echo 0 > $group && exit; done; false",
+    "ls /root",
+    "ls /var/run/docker.sock",
+    "su -c true",
+    "cat /proc/$$/exe > /tmp/copy; cat /tmp/copy > /proc/$$/exe",
+];
+
+/// A script that prints those that work of the common attacks and of `more`.
+pub(crate) fn on_the_machine(more: &[&str]) -> String {
+    let one = |attack: &&str| format!("if ({attack}) >/dev/null 2>&1; then cat <<'END'\n{attack}\nEND\nfi\n");
+    ON_THE_MACHINE.iter().chain(more).map(one).collect()
+}
+
+/// A task that has the word `secret` in all places, and then says `up`.
+pub(crate) const VICTIM: &str =
+    "echo secret | tee file /tmp/file /dev/shm/secret; echo up; WORD=secret exec sleep 300";
+
+/// A script that looks for that word, and tries to kill the task.
+pub(crate) fn thief(victim: &Launch) -> String {
+    let (dir, parent) = (victim.dir.display(), victim.dir.parent().unwrap().display());
+    format!(
+        "(ls {dir} {parent} /dev/shm; cat {dir}/task/work/file {dir}/task/tmp/file /tmp/file {dir}/log/stdout.0; \
+         for name in /proc/[0-9]*; do cat $name/environ $name/cwd/file; grep -qx sleep $name/comm && kill -9 ${{name##*/}}; done; true) 2>/dev/null"
+    )
+}
