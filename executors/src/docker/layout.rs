@@ -14,6 +14,7 @@ use super::user::USERS;
 use crate::executor::Launch;
 
 const GROUPS: &str = "/etc/group";
+const OF_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// The bits of Go's `FileMode` for a directory, and for all kinds but plain files.
 const DIRECTORY: u32 = 1 << 31;
 const NO_FILE: u32 = 0x8F28_0000;
@@ -71,22 +72,7 @@ impl Layouts {
             is_plain.then_some(()).ok_or(Error::NoFile(list))?;
         }
         if !shared.is_empty() {
-            // Other tasks can put links into these at any time.
-            let volumes = || launch.what.volumes.iter().map(|volume| &volume.path);
-            let mut changing = Vec::from_iter(volumes().chain(&launch.what.run_dir).map(PathBuf::from));
-            changing.extend_from_slice(shared);
-            let work_dir = Path::new(
-                body.working_dir.as_ref().or(image.working_dir.as_ref()).map_or("/", String::as_str),
-            );
-            for path in changing.iter().map(PathBuf::as_path).chain([work_dir]) {
-                look.refuse_links(path).await?;
-            }
-            if !work_dir.starts_with(&launch.dir) {
-                refuse_inside(work_dir, &changing)?;
-            }
-            // The engine makes the places of mounts.
-            let places = volumes().chain(&launch.what.container.tmpfs).chain(image.volumes.iter().flatten());
-            places.into_iter().try_for_each(|place| refuse_inside(place.as_ref(), shared))?;
+            look.guard(shared, launch, image).await?;
         }
         if look.is_made {
             engine.remove(name).await?;
@@ -116,8 +102,35 @@ struct Look<'a> {
 }
 
 impl Look<'_> {
+    /// Refuses paths by which the engine could come into the `shared` directories.
+    async fn guard(&mut self, shared: &[PathBuf], launch: &Launch, image: &ImageConfig) -> Result<(), Error> {
+        let whole = |path: &String| Path::new("/").join(path);
+        let work_dir =
+            self.body.working_dir.as_ref().or(image.working_dir.as_ref()).map_or("/".into(), whole);
+        let volumes = Vec::from_iter(launch.what.volumes.iter().map(|volume| whole(&volume.path)));
+        let of_image = Vec::from_iter(image.volumes.iter().flatten().map(whole));
+        // These can have links that the image does not show.
+        let mut changing = [shared, &volumes, &OF_KERNEL.map(PathBuf::from)].concat();
+        changing.extend(launch.what.run_dir.iter().map(whole));
+        for path in changing.iter().chain(&of_image).chain([&work_dir]) {
+            self.refuse_links(path).await?;
+        }
+        if !work_dir.starts_with(&launch.dir) {
+            refuse_inside(&work_dir, &changing)?;
+            launch
+                .what
+                .files
+                .iter()
+                .try_for_each(|file| refuse_inside(&work_dir.join(&file.path), shared))?;
+        }
+        // The engine makes the places of mounts.
+        let mut places =
+            volumes.into_iter().chain(of_image).chain(launch.what.container.tmpfs.iter().map(whole));
+        places.try_for_each(|place| refuse_inside(&place, shared))
+    }
+
     async fn refuse_links(&mut self, path: &Path) -> Result<(), Error> {
-        if path.is_relative() || path.components().any(|part| part == Component::ParentDir) {
+        if path.components().any(|part| part == Component::ParentDir) {
             return Err(Error::Link(path.into()));
         }
         for above in Vec::from_iter(path.ancestors()).into_iter().rev().skip(1) {
@@ -131,6 +144,8 @@ impl Look<'_> {
     }
 
     async fn at(&mut self, path: &Path) -> Result<Entry, engine::Error> {
+        // With a slash at its end, the engine would follow a link.
+        let path = &PathBuf::from_iter(path.components());
         let key = (self.body.image.clone().unwrap_or_default(), path.to_owned());
         if let Some(entry) = self.layouts.known().get(&key) {
             return Ok(entry.clone());

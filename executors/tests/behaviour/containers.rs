@@ -96,7 +96,9 @@ fn the_engine_opens_no_closed_directory_of_the_node_for_a_container() {
     for (files, line, words) in [
         ("true".to_owned(), format!("WORKDIR {inner}"), "lies inside"),
         ("true".to_owned(), format!("VOLUME {inner}/new"), "lies inside"),
+        ("true".to_owned(), format!("WORKDIR /proc/self/root{inner}"), "lies inside"),
         (format!("ln -s {inner} link"), "WORKDIR /link".to_owned(), "is a link"),
+        (format!("ln -s {inner} link"), "VOLUME /link/".to_owned(), "is a link"),
         (
             "mkdir other; ln -s /other var".to_owned(),
             format!("WORKDIR {}", inner.replace("/var/", "/other/")),

@@ -50,7 +50,9 @@ impl From<layout::Error> for Error {
     fn from(error: layout::Error) -> Error {
         match error {
             layout::Error::Engine(error) => Error::Engine(error),
-            error => Error::Unfit(error.to_string()),
+            layout::Error::NoFile(_) => Error::Unfit(error.to_string()),
+            // A node that shares no directories takes it.
+            layout::Error::Link(_) | layout::Error::Inside { .. } => Error::Rights(error.to_string()),
         }
     }
 }
