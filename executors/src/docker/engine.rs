@@ -104,6 +104,12 @@ pub(super) struct FileStat {
     pub(super) link: String,
 }
 
+impl FileStat {
+    pub(super) fn is_dir(&self) -> bool {
+        self.mode & (1 << 31) != 0
+    }
+}
+
 /// The engine, for the async tasks of the attempts.
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
@@ -416,7 +422,11 @@ impl Engine {
         let options = ContainerArchiveInfoOptions { path: path.to_owned() };
         let make = async |client: Docker| client.get_container_archive_info(name, Some(options)).await;
         match self.call("look into the container", ASKING, make).await {
-            Ok(stat) => Ok(Some(FileStat { mode: stat.file_mode, link: stat.link_target })),
+            Ok(stat) => {
+                // Podman names a plain file as its own target.
+                let link = if stat.link_target == path { String::new() } else { stat.link_target };
+                Ok(Some(FileStat { mode: stat.file_mode, link }))
+            }
             Err(error) if error.is_absent() => Ok(None),
             Err(error) => Err(error),
         }

@@ -15,8 +15,7 @@ use crate::executor::Launch;
 
 const GROUPS: &str = "/etc/group";
 const OF_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// The bits of Go's `FileMode` for a directory, and for all kinds but plain files.
-const DIRECTORY: u32 = 1 << 31;
+/// The bits of Go's `FileMode` for all kinds but plain files.
 const NO_FILE: u32 = 0x8F28_0000;
 /// With so many known paths, all are forgotten.
 const KNOWN_MAX: usize = 10_000;
@@ -159,11 +158,8 @@ impl Look<'_> {
         }
         let entry = match self.engine.stat(self.name, &path.to_string_lossy()).await? {
             None => Entry::Absent,
-            // Podman names a plain file as its own target.
-            Some(stat) if !stat.link.is_empty() && Path::new(&stat.link) != path => {
-                Entry::Link(stat.link.into())
-            }
-            Some(stat) if stat.mode & DIRECTORY != 0 => Entry::Dir,
+            Some(stat) if !stat.link.is_empty() => Entry::Link(stat.link.into()),
+            Some(stat) if stat.is_dir() => Entry::Dir,
             Some(stat) if stat.mode & NO_FILE == 0 => Entry::File,
             Some(_) => Entry::Other,
         };

@@ -11,8 +11,6 @@ use crate::executor::Launch;
 
 /// An executable file has at least one of these permissions.
 const EXECUTABLE: u32 = 0o111;
-/// The bit of a directory in Go's `FileMode`.
-const DIRECTORY: u32 = 1 << 31;
 /// The most symbolic links that are followed in a row.
 const LINKS_MAX: usize = 16;
 
@@ -78,9 +76,8 @@ async fn look(engine: &Engine, container: &str, mut path: String) -> Result<Find
     for _ in 0..LINKS_MAX {
         match engine.stat(container, &path).await? {
             None => return Ok(Finding::Nothing),
-            // Podman names a plain file as its own target.
-            Some(stat) if !stat.link.is_empty() && stat.link != path => path = stat.link,
-            Some(stat) if stat.mode & EXECUTABLE != 0 && stat.mode & DIRECTORY == 0 => {
+            Some(stat) if !stat.link.is_empty() => path = stat.link,
+            Some(stat) if stat.mode & EXECUTABLE != 0 && !stat.is_dir() => {
                 return Ok(Finding::Program);
             }
             Some(_) => return Ok(Finding::NoProgram),
