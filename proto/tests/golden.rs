@@ -114,7 +114,7 @@ fn every_enum_begins_with_unspecified() {
 
 /// A line for every field, enum value and method.
 fn listing() -> BTreeSet<String> {
-    let files = [berth_proto::DESCRIPTORS, berth_replica::DESCRIPTORS]
+    let files = [berth_proto::DESCRIPTORS, berth_raft::DESCRIPTORS]
         .map(|bytes| FileDescriptorSet::decode(bytes).expect("the build wrote it"));
     let mut lines = BTreeSet::new();
     for file in files.into_iter().flat_map(|set| set.file) {

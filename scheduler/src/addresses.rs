@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;

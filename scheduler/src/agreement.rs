@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 
 use crate::log::Log;
 

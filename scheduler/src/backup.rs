@@ -12,9 +12,9 @@ use std::iter;
 
 use berth_core::state::{State, snapshot};
 use berth_core::{level, stored};
-use berth_replica::entry::EntryId;
-use berth_replica::identity::Identity;
-use berth_replica::membership::{MemberId, Membership};
+use berth_raft::entry::EntryId;
+use berth_raft::identity::Identity;
+use berth_raft::membership::{MemberId, Membership};
 use berth_tls::Keys;
 use serde::{Deserialize, Serialize};
 
@@ -141,7 +141,7 @@ fn unpack(file: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
 
 #[cfg(test)]
 mod tests {
-    use berth_replica::identity::ClusterId;
+    use berth_raft::identity::ClusterId;
 
     use super::*;
 

@@ -21,7 +21,7 @@ use std::fmt;
 
 pub use berth_core::time::Boot;
 use berth_core::time::{Millis, Timestamp};
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 
 /// If the wall clock moves by more than this against the boot clock, it was set.
 const JUMP: Millis = Millis(60_000);

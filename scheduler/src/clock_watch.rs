@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_core::time::Timestamp;
 use berth_daemon::tasks::Tasks;
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;

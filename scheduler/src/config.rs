@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_core::id::ClusterId;
-use berth_replica::config::Settings;
-use berth_replica::membership::MemberId;
+use berth_raft::config::Settings;
+use berth_raft::membership::MemberId;
 
 use crate::leader;
 use crate::rates::Pace;

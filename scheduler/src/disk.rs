@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Gauge;
-use berth_replica::driver::TransferError;
+use berth_raft::driver::TransferError;
 use nix::sys::statvfs::statvfs;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -15,7 +15,7 @@ use berth_core::time::Millis;
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_proto::agent;
-use berth_replica::entry::EntryId;
+use berth_raft::entry::EntryId;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

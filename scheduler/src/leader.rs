@@ -33,7 +33,7 @@ use berth_core::id::{ClusterId, NodeHandle};
 use berth_core::model::NodeState;
 use berth_core::time::{Millis, Timestamp};
 use berth_proto::agent::{self, refused::Code};
-use berth_replica::entry::EntryId;
+use berth_raft::entry::EntryId;
 use prost::bytes::Bytes;
 
 use crate::publish::{Past, View};

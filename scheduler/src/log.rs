@@ -18,10 +18,10 @@ use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_proto::convert::status::{detail, of_refusal};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
-use berth_replica::driver::{ProposeError, ReadError, Role, Status};
-use berth_replica::entry::EntryId;
-use berth_replica::membership::MemberId;
-use berth_replica::node::{Class, NodeHandle};
+use berth_raft::driver::{ProposeError, ReadError, Role, Status};
+use berth_raft::entry::EntryId;
+use berth_raft::membership::MemberId;
+use berth_raft::node::{Class, NodeHandle};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 

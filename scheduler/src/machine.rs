@@ -8,8 +8,8 @@ use berth_core::command::{Command, Envelope};
 use berth_core::reply::Applied;
 use berth_core::state::{State, snapshot};
 use berth_core::{id, level};
-use berth_replica::entry::EntryId;
-use berth_replica::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, TooOld, View};
+use berth_raft::entry::EntryId;
+use berth_raft::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, TooOld, View};
 
 /// The hash of the state is kept at each multiple of this index, so that members can compare their states.
 pub const HASH_EVERY: u64 = 10_000;

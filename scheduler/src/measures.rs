@@ -11,7 +11,7 @@ use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_core::{due, level};
 use berth_daemon::metrics::Registry;
-use berth_replica::metrics::{Durations, Metrics};
+use berth_raft::metrics::{Durations, Metrics};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;

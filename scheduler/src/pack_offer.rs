@@ -1,7 +1,7 @@
 //! Offers the packs of this server's log store to those who copy them: other servers, and backups.
 
-use berth_logs::catalog::{Catalog, Pack};
-use berth_logs::pack::PackName;
+use berth_logstore::catalog::{Catalog, Pack};
+use berth_logstore::pack::PackName;
 use berth_proto::v1::{ListPacksReply, ListPacksRequest, ReadPackReply, ReadPackRequest};
 use tokio::sync::watch;
 use tonic::Status;

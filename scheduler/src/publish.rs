@@ -8,9 +8,9 @@ use berth_core::event::{Event, EventId};
 use berth_core::reply::Applied;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
-use berth_replica::entry::EntryId;
-use berth_replica::machine::Observer;
-use berth_replica::metrics::Durations;
+use berth_raft::entry::EntryId;
+use berth_raft::machine::Observer;
+use berth_raft::metrics::Durations;
 use imbl::Vector;
 use tokio::sync::watch;
 

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_daemon::datadir::DataDir;
-use berth_replica::entry::EntryId;
-use berth_replica::identity::{ClusterId, Identity};
-use berth_replica::membership::{MemberId, Membership};
-use berth_replica::node::offline;
+use berth_raft::entry::EntryId;
+use berth_raft::identity::{ClusterId, Identity};
+use berth_raft::membership::{MemberId, Membership};
+use berth_raft::node::offline;
 use berth_tls::{Dialer, Keys, write_private_file};
 use futures_util::future::join_all;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_replica::transport::announce;
+use berth_raft::transport::announce;
 use berth_tls::{Dialer, Keys};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};

@@ -18,10 +18,10 @@ use std::sync::Arc;
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_logs::catalog::Catalog;
-use berth_logs::chunk::Weight;
-use berth_logs::limits::Limits;
-use berth_logs::store::Store;
+use berth_logstore::catalog::Catalog;
+use berth_logstore::chunk::Weight;
+use berth_logstore::limits::Limits;
+use berth_logstore::store::Store;
 use tokio::sync::watch;
 
 use crate::log::Log;

@@ -10,7 +10,7 @@ use berth_core::id::RunHandle;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_core::upload::Bytes;
-use berth_logs::text;
+use berth_logstore::text;
 use berth_tls::Keys;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;

@@ -6,7 +6,7 @@ import fs from "node:fs";
 import { after, before, describe, it } from "node:test";
 import { promisify } from "node:util";
 
-import { Cluster, shell, until } from "../../web/tests/support/cluster.js";
+import { Cluster, shell, until } from "../../scheduler/web/tests/support/cluster.js";
 
 describe("the examples in other languages", () => {
   const cluster = new Cluster();

@@ -1,4 +1,4 @@
-//! Checks the alerts and the dashboard in `dist/monitoring` with the tool of Prometheus.
+//! Checks the alerts and the dashboard in `xtask/dist/monitoring` with the tool of Prometheus.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,14 +44,15 @@ pub(crate) fn test(promtool: &Path) -> Result<()> {
     each_alert_has_a_case_and_a_page()?;
     let queries = folder()?.join("dashboard-queries.yml");
     fs::write(&queries, dashboard_as_rules()?.to_string())?;
-    let files = workspace::root().join("dist/monitoring");
+    let files = workspace::root().join("xtask/dist/monitoring");
     run(Command::new(promtool).args(["check", "config"]).arg(files.join("prometheus.yml")))?;
     run(Command::new(promtool).args(["test", "rules"]).arg(files.join("alerts.test.yml")))?;
     run(Command::new(promtool).args(["check", "rules"]).arg(queries))
 }
 
 fn each_alert_has_a_case_and_a_page() -> Result<()> {
-    let (rules, cases) = (read("dist/monitoring/alerts.yml")?, read("dist/monitoring/alerts.test.yml")?);
+    let (rules, cases) =
+        (read("xtask/dist/monitoring/alerts.yml")?, read("xtask/dist/monitoring/alerts.test.yml")?);
     let alerts: Vec<_> = rules.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')).collect();
     for (name, rule) in &alerts {
         let path = format!("docs/alerts/{name}.md");
@@ -70,8 +71,9 @@ fn each_alert_has_a_case_and_a_page() -> Result<()> {
 
 /// The queries of the dashboard in a form that the tool reads.
 fn dashboard_as_rules() -> Result<Value> {
-    let dashboard: Value =
-        serde_json::from_str(&read("dist/monitoring/dashboard.json")?.replace("$__rate_interval", "1m"))?;
+    let dashboard: Value = serde_json::from_str(
+        &read("xtask/dist/monitoring/dashboard.json")?.replace("$__rate_interval", "1m"),
+    )?;
     let panels = dashboard["panels"].as_array().context("the dashboard has no panels")?;
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
     let rules = targets

@@ -44,8 +44,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     // The benchmarks start real servers and agents, which are the product's own binary.
     run_built(
         &[
-            "--profile",
-            "dist",
+            "--release",
             "--bin",
             "berth",
             "--bin",
@@ -55,7 +54,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
             "--bin",
             "berth-bench",
         ],
-        "dist/berth-bench",
+        "release/berth-bench",
         &arguments,
         stores,
     )

@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let machine = Machine::here();
     ready(machine, tests)??;
     let programs = match options {
-        [] => programs::build("dist")?,
+        [] => programs::build("release")?,
         ["--profile", profile] => programs::build(profile)?,
         ["--programs", folder] => fs::canonicalize(folder).with_context(|| format!("no folder {folder}"))?,
         _ => bail!("usage: cargo xtask dist [--profile NAME | --programs DIR] [--test]"),

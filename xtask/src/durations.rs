@@ -21,7 +21,7 @@ pub(crate) fn first_build() -> Result<()> {
     let folder = workspace::target().join("first-build");
     let _ = fs::remove_dir_all(&folder);
     let began = Instant::now();
-    let built = run_command(cargo(&["build", "--quiet", "--release"]).env("CARGO_TARGET_DIR", &folder));
+    let built = run_command(cargo(&["build", "--quiet"]).env("CARGO_TARGET_DIR", &folder));
     let took = began.elapsed();
     fs::remove_dir_all(&folder)?;
     built?;

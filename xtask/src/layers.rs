@@ -9,9 +9,9 @@ use crate::command::{cargo, quiet};
 /// No fault of an index may stop a server.
 const APART: [(&str, &[&str]); 4] = [
     ("berth-cli", &["tantivy"]),
-    ("berth-web", &["berth-scheduler", "berth-replica"]),
+    ("berth-web", &["berth-scheduler", "berth-raft"]),
     ("berth-shim", &["tokio"]),
-    ("berth-replica", &["berth-core", "berth-daemon"]),
+    ("berth-raft", &["berth-core", "berth-daemon"]),
 ];
 
 /// Checks each tree as cargo resolves it.

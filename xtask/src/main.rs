@@ -44,13 +44,13 @@ usage: cargo xtask <verb>
   guest [--test NAME | PROGRAM] [ARG..]
                              the cgroup v2 tests, another test program, or PROGRAM, in a QEMU guest
   dist [--profile NAME | --programs DIR] [--test]
-                             all packages, in target/packages: of a build (profile dist), or of ready programs;
+                             all packages, in target/packages: of a build (profile release), or of ready programs;
                              --test installs and uses each of them, which needs root
   keep-release NAME          adds small data directories of this source to tests/releases; needs root
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
                              the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
                              or lying-disks; a story tells what happens
-  bench NAME [--short]       a benchmark, built as packages are (profile dist); without a name, their list
+  bench NAME [--short]       a benchmark, built as packages are (profile release); without a name, their list
   bench all [--build] [--keep]
                              all of them in a short form, beside the ratios in docs/benchmarks.md; --build also
                              measures the first build, and --keep writes the new ratios there

@@ -32,7 +32,7 @@ pub(crate) fn test(browser: &Path, long: bool) -> Result<()> {
     let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefer-offline", "--prefix"];
     quiet(command("npm", &install).arg(&folder).args(MODULES))?;
     let programs = build_programs()?;
-    run(command("node", &["--test-reporter=spec", "web/tests/all.js"])
+    run(command("node", &["--test-reporter=spec", "scheduler/web/tests/all.js"])
         .env("NODE_PATH", folder.join("node_modules"))
         .env("BERTH_TEST_PROGRAMS", programs)
         .env("BERTH_TEST_CHROMIUM", browser)

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use berth_core::resources::MEMORY;
-use berth_logs::index;
-use berth_logs::limits::Limits;
+use berth_logstore::index;
+use berth_logstore::limits::Limits;
 use berth_scheduler::config::KEYS;
 use berth_scheduler::task_logs;
 use serde::{Deserialize, Serialize};

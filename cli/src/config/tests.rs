@@ -41,7 +41,7 @@ fn metrics_are_opened_to_others_without_opening_the_cluster() {
 
 #[test]
 fn the_sample_file_is_valid_with_and_without_its_examples() {
-    let sample = include_str!("../../../dist/berth.toml");
+    let sample = include_str!("../../../xtask/dist/berth.toml");
     let uncommented = |line: &str| {
         let setting = line.strip_prefix("# ").filter(|line| {
             line.split_once(" = ")

@@ -13,7 +13,7 @@ const SECTIONS: [(&str, &str); 4] = [
     ("server", include_str!("../config/server.rs")),
     ("agent", include_str!("../config/agent.rs")),
     ("policy", include_str!("../../../executors/src/policy.rs")),
-    ("log", include_str!("../../../daemon/src/telemetry.rs")),
+    ("log", include_str!("../../../lib/daemon/src/telemetry.rs")),
 ];
 
 const INTRODUCTION: &str = "# Settings

@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn known_schedules_have_the_known_instants_on_the_command_line() {
-        let vectors = include_str!("../../../calendar/tests/vectors.json");
+        let vectors = include_str!("../../../lib/calendar/tests/vectors.json");
         for vector in serde_json::from_str::<Vec<Value>>(vectors).unwrap() {
             let text = |key: &str| vector[key].as_str().unwrap();
             let expected = vector["expect"].as_array().unwrap();

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use berth_core::name::Named;
 use berth_proto::v1::entry_server::Entry;
 use berth_proto::v1::{self, ErrorCode};
-use berth_replica::driver::ChangeRequest;
+use berth_raft::driver::ChangeRequest;
 use berth_tls::{Authority, Keys, Who};
 use tonic::{Request, Response, Status};
 

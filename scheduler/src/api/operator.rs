@@ -9,8 +9,8 @@ use berth_core::time::Millis;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::operator_server::Operator;
 use berth_proto::v1::{self, AlarmKind, ErrorCode, MemberRole};
-use berth_replica::driver::{self, ChangeError, ChangeRequest};
-use berth_replica::membership::{MemberId, Standing};
+use berth_raft::driver::{self, ChangeError, ChangeRequest};
+use berth_raft::membership::{MemberId, Standing};
 use tonic::{Request, Response, Status};
 
 use super::{Api, Parts, failed, invalid, key, must_lead, unknown};

@@ -10,7 +10,7 @@ use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_proto::v1::recovery_server::Recovery;
 use berth_proto::v1::{self, ErrorCode};
-use berth_replica::driver::TransferError;
+use berth_raft::driver::TransferError;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;

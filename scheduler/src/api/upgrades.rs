@@ -3,7 +3,7 @@ use berth_core::level;
 use berth_core::model::Node;
 use berth_proto::v1::upgrades_server::Upgrades;
 use berth_proto::v1::{self, ErrorCode, MemberRelease};
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 use tonic::{Request, Response, Status};
 
 use super::{Api, unknown};

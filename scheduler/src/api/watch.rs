@@ -187,13 +187,13 @@ mod tests {
     use berth_core::fixtures::{a_job, a_task};
     use berth_core::id::RequestId;
     use berth_core::time::Timestamp;
-    use berth_replica::entry::EntryId;
+    use berth_raft::entry::EntryId;
 
     use super::*;
     use crate::log::Request;
     use crate::machine::Machine;
     use crate::publish::Publisher;
-    use berth_replica::machine::{Observer, StateMachine};
+    use berth_raft::machine::{Observer, StateMachine};
 
     struct Cluster {
         machine: Machine,

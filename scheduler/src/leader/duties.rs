@@ -8,7 +8,7 @@ use berth_core::model::{NodeState, Restore};
 use berth_core::placement::Planner;
 use berth_core::state::State;
 use berth_core::time::Millis;
-use berth_replica::entry::EntryId;
+use berth_raft::entry::EntryId;
 
 use super::lease::Leases;
 use super::pass_size::PassSize;

@@ -6,9 +6,9 @@ use berth_core::command::{Command, Origin};
 use berth_core::reply::Applied;
 use berth_core::time::Millis;
 use berth_proto::agent::{self, refused, to_agent};
-use berth_replica::driver::{ProposeError, Status};
-use berth_replica::entry::EntryId;
-use berth_replica::membership::MemberId;
+use berth_raft::driver::{ProposeError, Status};
+use berth_raft::entry::EntryId;
+use berth_raft::membership::MemberId;
 
 use crate::log::Request;
 use crate::publish::View;

@@ -6,7 +6,7 @@ use berth_core::id::NodeEpoch;
 use berth_core::reply::{Applied, Refusal, Reply};
 use berth_core::time::Millis;
 use berth_proto::agent::{self, refused::Code};
-use berth_replica::entry::EntryId;
+use berth_raft::entry::EntryId;
 
 use super::exchange::{ConnectionId, NotApplied, Ticket};
 use super::session::Step;

@@ -12,8 +12,8 @@ use berth_core::reply::Applied;
 use berth_core::time::Timestamp;
 use berth_proto::agent::{from_agent, refused::Code, to_agent};
 use berth_proto::convert::facts;
-use berth_replica::entry::EntryId;
-use berth_replica::machine::StateMachine;
+use berth_raft::entry::EntryId;
+use berth_raft::machine::StateMachine;
 
 use super::*;
 use crate::log::Request;

@@ -2,8 +2,8 @@
 
 use berth_proto::convert::status::{self, detail};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
-use berth_replica::driver::{ProposeError, ReadError};
-use berth_replica::transport;
+use berth_raft::driver::{ProposeError, ReadError};
+use berth_raft::transport;
 
 /// The message for a leader that did not answer.
 pub(super) const UNANSWERED: &str = "the leader did not answer in time; ask again with the same key";

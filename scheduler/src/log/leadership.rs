@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use berth_replica::driver::Status;
-use berth_replica::membership::MemberId;
+use berth_raft::driver::Status;
+use berth_raft::membership::MemberId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -44,7 +44,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use berth_replica::membership::Membership;
+    use berth_raft::membership::Membership;
 
     fn status(term: u64, leader: Option<MemberId>) -> Status {
         Status { term, leader, ..Status::new(Arc::new(Membership::first([]))) }

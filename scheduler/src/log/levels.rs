@@ -8,7 +8,7 @@ use berth_core::state::State;
 use berth_core::time::Timestamp;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, MemberRelease};
-use berth_replica::driver::ProposeError;
+use berth_raft::driver::ProposeError;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 

@@ -2,7 +2,7 @@ use std::io;
 use std::path::PathBuf;
 
 use berth_daemon::datadir;
-use berth_replica::node;
+use berth_raft::node;
 
 use crate::{agreement, backup};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_replica::node;
+use berth_raft::node;
 use berth_tls::Keys;
 
 use crate::config::{Birth, Config, KEYS};

@@ -27,7 +27,7 @@ use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
 use berth_proto::v1::upgrades_server::UpgradesServer;
 use berth_proto::v1::visits_server::VisitsServer;
-use berth_replica::node::NodeHandle;
+use berth_raft::node::NodeHandle;
 use tonic::transport::server::Router;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_daemon::metrics::Gauge;
-use berth_logs::pack::PackName;
+use berth_logstore::pack::PackName;
 use berth_proto::peer::errand::Errand;
 use berth_proto::peer::errand_reply::Answer;
 use berth_proto::v1::{ListPacksRequest, ReadPackRequest};
-use berth_replica::membership::MemberId;
+use berth_raft::membership::MemberId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};

@@ -11,9 +11,9 @@ use berth_core::model::{AttemptState, DeedRecord, OutcomeKind};
 use berth_core::reason::EndReason;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
-use berth_logs::catalog::{Catalog, Pack};
-use berth_logs::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source};
-use berth_logs::pack::Shelf;
+use berth_logstore::catalog::{Catalog, Pack};
+use berth_logstore::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source};
+use berth_logstore::pack::Shelf;
 
 use super::writer::WriterHandle;
 use crate::deeds::{self, Object};

@@ -7,11 +7,11 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_daemon::metrics::{Component, Gauge};
-use berth_logs::catalog::Catalog;
-use berth_logs::chunk::Weight;
-use berth_logs::index::{Process, Question};
-use berth_logs::search;
-use berth_logs::tally::Tally;
+use berth_logstore::catalog::Catalog;
+use berth_logstore::chunk::Weight;
+use berth_logstore::index::{Process, Question};
+use berth_logstore::search;
+use berth_logstore::tally::Tally;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -79,7 +79,7 @@ impl Searcher {
         let (mut index, catalog) = (self.index.blocking_lock(), self.packs.catalog());
         // An index that is there must forget the packs that go.
         let is_needed =
-            catalog.weight() >= INDEXED_MIN || catalog.dir().join(berth_logs::index::DIR).exists();
+            catalog.weight() >= INDEXED_MIN || catalog.dir().join(berth_logstore::index::DIR).exists();
         if let Some(program) =
             self.program.as_ref().filter(|_| index.is_none() && is_needed && self.has_program())
         {

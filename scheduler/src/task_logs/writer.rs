@@ -5,11 +5,11 @@ use std::io;
 use std::time::Duration;
 
 use berth_daemon::metrics::{Component, Gauge};
-use berth_logs::catalog::Catalog;
-use berth_logs::chunk::{Chunk, Piece};
-use berth_logs::disk::Disk;
-use berth_logs::pack::{PackName, Shelf};
-use berth_logs::store::Store;
+use berth_logstore::catalog::Catalog;
+use berth_logstore::chunk::{Chunk, Piece};
+use berth_logstore::disk::Disk;
+use berth_logstore::pack::{PackName, Shelf};
+use berth_logstore::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 

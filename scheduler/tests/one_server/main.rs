@@ -19,7 +19,7 @@ use berth_proto::convert::{facts, status};
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::{self, watch_runs_reply};
-use berth_replica::config::Settings;
+use berth_raft::config::Settings;
 use berth_scheduler::config::{Birth, Config};
 use berth_scheduler::door::{Everyone, Identify};
 use berth_scheduler::leader;

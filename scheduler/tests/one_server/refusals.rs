@@ -8,7 +8,7 @@ use berth_proto::convert::status;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest};
-use berth_replica::config::Settings;
+use berth_raft::config::Settings;
 use berth_scheduler::config::Config;
 use berth_scheduler::rates::Pace;
 use tokio::task::JoinSet;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
-use berth_replica::config::Settings;
+use berth_raft::config::Settings;
 use berth_scheduler::config::{Birth, Config};
 use berth_scheduler::leader;
 use berth_scheduler::rates::Pace;

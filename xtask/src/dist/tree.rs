@@ -16,10 +16,10 @@ pub(super) const UNITS: &str = "lib/systemd/system";
 
 /// Files of the repository, and their places.
 const FILES: [(&str, &str); 5] = [
-    ("dist/systemd", UNITS),
-    ("dist/sysusers.conf", "lib/sysusers.d/berth.conf"),
-    ("dist/berth.toml", "share/berth/berth.toml"),
-    ("dist/monitoring", "share/berth/monitoring"),
+    ("xtask/dist/systemd", UNITS),
+    ("xtask/dist/sysusers.conf", "lib/sysusers.d/berth.conf"),
+    ("xtask/dist/berth.toml", "share/berth/berth.toml"),
+    ("xtask/dist/monitoring", "share/berth/monitoring"),
     ("LICENSE", "share/doc/berth/copyright"),
 ];
 const DOCUMENTS: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs", "examples"];
@@ -39,6 +39,8 @@ pub(super) fn make(programs: &Path, tree: &Path) -> Result<()> {
     }
     FILES.into_iter().try_for_each(|(from, to)| copy(from, &tree.join(to)))?;
     DOCUMENTS.into_iter().try_for_each(|name| copy(name, &documents.join(name)))?;
+    // The site generator is source code, not documentation.
+    fs::remove_dir_all(documents.join("docs/site"))?;
     write(&documents.join("LIBRARIES"), libraries()?)?;
     for (shell, place) in COMPLETIONS {
         // The script calls the program by the name with which it was started.

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::{fs, io};
 
-use berth_logs::limits::Limits;
-use berth_logs::pack::PackName;
-use berth_logs::store::Store;
+use berth_logstore::limits::Limits;
+use berth_logstore::pack::PackName;
+use berth_logstore::store::Store;
 use berth_scheduler::task_logs;
 
 use crate::failure::Failure;

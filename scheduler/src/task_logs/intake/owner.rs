@@ -6,7 +6,7 @@ use berth_core::model::AttemptState;
 use berth_core::reason::EndReason;
 use berth_core::state::State;
 use berth_core::time::Timestamp;
-use berth_logs::chunk::{Kind, Source};
+use berth_logstore::chunk::{Kind, Source};
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
 

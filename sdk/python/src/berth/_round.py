@@ -1,4 +1,4 @@
-"""Decides after a failed try whom to ask next and when to give up, as `client/src/round.rs` does."""
+"""Decides after a failed try whom to ask next and when to give up, as `sdk/rust/src/round.rs` does."""
 
 import random
 from dataclasses import dataclass

@@ -1,0 +1,184 @@
+//! Which path stands for which method of the API.
+
+use std::sync::LazyLock;
+
+use berth_proto::{json as form, v1};
+use http::Method;
+use percent_encoding::percent_decode_str;
+use prost::{DecodeError, Message};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use serde_json::{Value, json};
+
+use super::replies::{self, list, page};
+
+/// Names and values.
+pub(super) type PathFields = Vec<(String, String)>;
+
+/// Makes JSON of an encoded reply.
+pub(crate) type Render = fn(&[u8]) -> Result<Value, DecodeError>;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reply {
+    One(Render),
+    /// A new token, with its secret.
+    Token,
+    /// The lines of `crate::logs`.
+    Log,
+}
+
+#[derive(Debug)]
+pub(crate) struct Route {
+    /// `GET` never changes anything.
+    pub(crate) verb: Method,
+    /// A part in braces is a field of the request.
+    pub(crate) path: &'static str,
+    /// Such as `Jobs/List`.
+    pub(crate) method: &'static str,
+    pub(crate) reply: Reply,
+}
+
+/// A route, with the JSON of its reply. Without one, the reply is an empty object.
+macro_rules! route {
+    ($verb:ident $path:literal, $method:literal) => {
+        Route { verb: Method::$verb, path: $path, method: $method, reply: Reply::One(|_| Ok(json!({}))) }
+    };
+    ($verb:ident $path:literal, $method:literal, |$reply:ident: $type:ident| $json:expr) => {{
+        let reply = Reply::One(|bytes| {
+            let $reply = v1::$type::decode(bytes)?;
+            Ok($json)
+        });
+        Route { verb: Method::$verb, path: $path, method: $method, reply }
+    }};
+}
+
+pub(crate) static ROUTES: &[Route] = &[
+    route!(GET "/v1/whoami", "Tokens/WhoAmI", |r: WhoAmIReply| form::caller(&r)),
+    route!(GET "/v1/jobs", "Jobs/List", |r: ListJobsReply| page(&r.jobs, form::job, &r.next_page_token)),
+    route!(POST "/v1/jobs/validate", "Jobs/Validate", |r: ValidateReply| replies::validated(&r)),
+    route!(POST "/v1/jobs/plan", "Placement/Plan", |r: PlanReply| json!(r)),
+    route!(GET "/v1/jobs/{tenant}/{job}", "Jobs/Get", |r: GetJobReply| replies::job(r)),
+    route!(POST "/v1/jobs/{tenant}/{job}", "Jobs/Submit", |r: SubmitReply| replies::submitted(&r)),
+    route!(DELETE "/v1/jobs/{tenant}/{job}", "Jobs/Delete"),
+    route!(POST "/v1/jobs/{tenant}/{job}/stop", "Jobs/Stop"),
+    route!(PUT "/v1/jobs/{tenant}/{job}/pause", "Jobs/Pause"),
+    route!(POST "/v1/jobs/{tenant}/{job}/backfills", "Jobs/Backfill",
+        |r: BackfillReply| json!({ "id": r.id, "instants_ms": r.instants_ms })),
+    route!(POST "/v1/jobs/{tenant}/{job}/backfills/{id}/cancel", "Jobs/CancelBackfill"),
+    route!(GET "/v1/runs", "Runs/List", |r: ListRunsReply| page(&r.runs, form::run, &r.next_page_token)),
+    route!(GET "/v1/runs/{run}", "Runs/Get", |r: GetRunReply| replies::run(r)),
+    route!(GET "/v1/runs/{run}/tasks", "Runs/ListTasks",
+        |r: ListTasksReply| page(&r.tasks, form::task, &r.next_page_token)),
+    Route { verb: Method::GET, path: "/v1/runs/{run}/logs", method: "Logs/Read", reply: Reply::Log },
+    route!(GET "/v1/runs/{run}/why", "Placement/Why", |r: WhyReply| json!(r)),
+    route!(POST "/v1/runs/{run}/cancel", "Runs/Cancel", |r: CancelRunReply| json!({ "run": r.run })),
+    route!(POST "/v1/runs/{run}/retry", "Runs/Retry", |r: RetryRunReply| json!({ "run": r.run })),
+    route!(POST "/v1/runs/{run}/tasks/{task}/mark", "Runs/MarkTask", |r: MarkTaskReply| json!({ "run": r.run })),
+    route!(GET "/v1/stages", "Lineage/ListStages", |r: ListStagesReply| list(&r.stages, |stage| json!(stage))),
+    route!(GET "/v1/lineage", "Lineage/Trace", |r: TraceReply| json!(r)),
+    route!(GET "/v1/jobs/{tenant}/{job}/repair", "Lineage/PlanRepair", |r: RepairReply| json!(r.repair)),
+    route!(POST "/v1/jobs/{tenant}/{job}/repair", "Lineage/Repair", |r: RepairReply| json!(r.repair)),
+    route!(POST "/v1/jobs/{tenant}/{job}/accept", "Lineage/Accept"),
+    route!(GET "/v1/repairs", "Lineage/ListRepairs", |r: ListRepairsReply| list(&r.repairs, |repair| json!(repair))),
+    route!(GET "/v1/repairs/{id}", "Lineage/GetRepair", |r: RepairReply| json!(r.repair)),
+    route!(POST "/v1/repairs/{id}/{action}", "Lineage/SteerRepair", |r: RepairReply| json!(r.repair)),
+    route!(POST "/v1/events/{tenant}/{name}", "Events/Emit", |r: EmitReply| json!(r)),
+    route!(GET "/v1/jobs/{tenant}/{job}/events", "Events/List", |r: ListEventsReply| json!(r)),
+    route!(GET "/v1/search", "Search/Find", |r: FindReply| form::found(&r)),
+    route!(GET "/v1/usage", "Visits/Usage", |r: UsageReply| replies::usage(r)),
+    route!(GET "/v1/pools", "Pools/List", |r: ListPoolsReply| list(&r.pools, form::pool)),
+    route!(POST "/v1/pools", "Pools/Apply"),
+    route!(GET "/v1/pools/{name}", "Pools/Get", |r: GetPoolReply| form::pool(&r.pool.unwrap_or_default())),
+    route!(DELETE "/v1/pools/{name}", "Pools/Delete"),
+    route!(GET "/v1/nodes", "Nodes/List", |r: ListNodesReply| page(&r.nodes, form::node, &r.next_page_token)),
+    route!(GET "/v1/nodes/{name}", "Nodes/Get", |r: GetNodeReply| form::node(&r.node.unwrap_or_default())),
+    route!(DELETE "/v1/nodes/{name}", "Nodes/Remove"),
+    route!(POST "/v1/nodes/{name}/drain", "Nodes/Drain"),
+    route!(POST "/v1/nodes/{name}/undrain", "Nodes/Undrain"),
+    route!(POST "/v1/nodes/{name}/admit", "Nodes/Admit"),
+    route!(GET "/v1/tenants", "Tenants/List",
+        |r: ListTenantsReply| page(&r.tenants, form::tenant, &r.next_page_token)),
+    route!(POST "/v1/tenants", "Tenants/Apply"),
+    route!(PUT "/v1/tenants", "Tenants/ApplyAll"),
+    route!(DELETE "/v1/tenants/{name}", "Tenants/Delete"),
+    route!(GET "/v1/tenant-usage", "Tenants/Usage", |r: TenantUsageReply| json!(r)),
+    route!(GET "/v1/tenants/{name}", "Tenants/Get", |r: GetTenantReply| form::tenant(&r.tenant.unwrap_or_default())),
+    route!(GET "/v1/queue", "Tenants/ListQueue", |r: ListQueueReply| page(&r.steps, form::queued, &r.next_page_token)),
+    route!(GET "/v1/volumes", "Tenants/ListVolumes", |r: ListVolumesReply| list(&r.volumes, form::volume)),
+    route!(DELETE "/v1/volumes/{tenant}/{name}", "Tenants/DeleteVolume"),
+    route!(GET "/v1/secrets", "Secrets/List", |r: ListSecretsReply| list(&r.secrets, form::secret)),
+    route!(PUT "/v1/secrets/{tenant}/{name}", "Secrets/Set"),
+    route!(DELETE "/v1/secrets/{tenant}/{name}", "Secrets/Delete"),
+    Route { verb: Method::POST, path: "/v1/tokens", method: "Tokens/Create", reply: Reply::Token },
+    route!(GET "/v1/tokens", "Tokens/List", |r: ListTokensReply| list(&r.tokens, form::token)),
+    route!(DELETE "/v1/tokens/{name}", "Tokens/Revoke"),
+    route!(GET "/v1/notices", "Notices/List",
+        |r: ListNoticesReply| page(&r.notices, form::notice, &r.next_page_token)),
+    route!(GET "/v1/notices/{id}", "Notices/Get", |r: GetNoticeReply| form::notice(&r.notice.unwrap_or_default())),
+    route!(POST "/v1/notices/retry", "Notices/Retry", |r: RetryNoticesReply| json!({ "ids": r.ids })),
+    route!(POST "/v1/channels/{channel}/test", "Notices/Test", |r: TestChannelReply| json!({ "id": r.id })),
+    route!(GET "/v1/audit", "Audit/List", |r: ListDeedsReply| page(&r.deeds, form::deed, &r.next_page_token)),
+    route!(GET "/v1/status", "Operator/Status", |r: StatusReply| form::status(&r)),
+    route!(GET "/v1/members", "Operator/Members", |r: MembersReply| list(&r.members, form::member)),
+    route!(POST "/v1/members", "Operator/AddMember", |r: AddMemberReply| json!({ "id": r.id, "cluster_id": r.cluster_id })),
+    route!(DELETE "/v1/members/{id}", "Operator/RemoveMember"),
+    route!(GET "/v1/metrics", "Operator/Metrics", |r: MetricsReply| json!({ "text": r.text })),
+    route!(PUT "/v1/cluster/leader", "Recovery/TransferLeader"),
+    route!(PUT "/v1/cluster/hold", "Operator/Hold"),
+    route!(PUT "/v1/cluster/stop-after", "Operator/SetStopAfter"),
+    route!(PATCH "/v1/cluster/keep", "Operator/SetKeep"),
+    route!(PUT "/v1/cluster/user-ids", "Operator/SetUserIds"),
+    route!(POST "/v1/cluster/close", "Operator/Close"),
+    route!(GET "/v1/cluster/resume", "Recovery/Forecast", |r: ForecastReply| json!(r)),
+    route!(POST "/v1/cluster/resume", "Recovery/Resume"),
+    route!(GET "/v1/upgrade", "Upgrades/Status", |r: UpgradeStatusReply| form::upgrade(&r)),
+    route!(POST "/v1/upgrade/finalize", "Upgrades/Finalize", |r: FinalizeReply| json!({ "feature_level": r.feature_level })),
+];
+
+pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(berth_proto::DESCRIPTORS).expect("the build has checked the descriptors")
+});
+
+impl Route {
+    pub(crate) fn descriptor(&self) -> MethodDescriptor {
+        let found = self.method.split_once('/').and_then(|(service, name)| {
+            let service = DESCRIPTORS.get_service_by_name(&format!("berth.v1.{service}"))?;
+            service.methods().find(|method| method.name() == name)
+        });
+        found.expect("the test of OpenAPI finds the method of every route")
+    }
+
+    /// The fields that a path gives, with their values; `None` if it is the path of another route.
+    pub(super) fn fields_in(&self, path: &str) -> Option<PathFields> {
+        let (mut parts, mut fields) = (path.split('/'), Vec::new());
+        for wanted in self.path.split('/') {
+            let part = parts.next()?;
+            if wanted.starts_with('{') && !part.is_empty() {
+                let value = percent_decode_str(part).decode_utf8_lossy().into_owned();
+                fields.push((wanted.trim_matches(['{', '}']).to_owned(), value));
+            } else if wanted != part {
+                return None;
+            }
+        }
+        parts.next().is_none().then_some(fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_has_a_route_or_the_documentation_says_why_not() {
+        let page = include_str!("../../../../docs/page.md");
+        for service in DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1") {
+            for name in service.methods().map(|method| format!("{}/{}", service.name(), method.name())) {
+                let has_route = ROUTES.iter().any(|route| route.method == name);
+                assert_ne!(
+                    has_route,
+                    page.contains(&format!("`{name}`")),
+                    "{name}: see the table in docs/page.md"
+                );
+            }
+        }
+    }
+}

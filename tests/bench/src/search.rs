@@ -1,0 +1,161 @@
+//! 5 GB of logs through the store and the real `berth-search`, beside a search that reads all chunks.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::{Context as _, Result, ensure};
+use berth_logstore::catalog::Catalog;
+use berth_logstore::chunk::{Chunk, Piece, Source};
+use berth_logstore::index::{self, Covered, Process, Question};
+use berth_logstore::limits::Limits;
+use berth_logstore::pack::Shelf;
+use berth_logstore::query::Query;
+use berth_logstore::search::{self, Hits};
+use berth_logstore::store::Store;
+use berth_logstore::tally::Tally;
+
+use crate::report::Report;
+use crate::row::Row;
+use crate::size::Size;
+use crate::yardstick::Yardstick;
+
+const MB_PER_SECOND_MIN: f64 = 10.0;
+const QUERY_SECONDS_MAX: f64 = 0.2;
+const MEMORY_BYTES_MAX: f64 = 512.0 * 1024.0 * 1024.0;
+/// The logs are those of one week that ends now.
+const NOW_MS: u64 = 7 * 24 * 3600 * 1000;
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+const QUERIES: [(&str, &str); 9] = [
+    ("errors of two hours", r#"level:error "connection reset" job:etl-* since:2h"#),
+    ("errors of all time", r#"level:error "connection reset" job:etl-*"#),
+    ("all errors", "level:error"),
+    ("one id", "needle-3f2a9c1e"),
+    ("a frequent word", "rows"),
+    ("a frequent phrase", r#""rows to" -tenant:t1"#),
+    ("a path", "/data/out/part-4711.parquet"),
+    ("the beginning of a word", "time* node:n7"),
+    ("everything", ""),
+];
+
+pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
+    let (dir, bytes) = (tempfile::tempdir()?, size.pick(5_000_000_000, 200_000_000));
+    let catalog = fill(dir.path(), bytes)?;
+    let began = Instant::now();
+    let everything = question("rows")?;
+    search::complete(&catalog, &everything, everything.unanswered());
+    let (reading, megabytes) = (began.elapsed().as_secs_f64(), bytes as f64 / 1e6);
+
+    let began = Instant::now();
+    let mut process = Process::start(&std::env::current_exe()?.with_file_name(index::PROGRAM), dir.path())?;
+    let all: Covered = catalog.packs().map(|pack| (pack.name.id, pack.last.end)).collect();
+    let mut memory = 0;
+    while process.covered()?.as_ref() != Some(&all) {
+        ensure!(began.elapsed() < WAIT_MAX, "the index is not complete");
+        memory = own_memory(&process)?.max(memory);
+        thread::sleep(Duration::from_millis(100));
+    }
+    report.section(&format!("{megabytes} MB of logs of 4 tenants, in {} packs", all.len()));
+    let (rate, read_rate) =
+        (megabytes / began.elapsed().as_secs_f64(), Yardstick::took("reading all", reading / megabytes));
+    report.limit(Row::rate("MB indexed", rate, &read_rate), MB_PER_SECOND_MIN);
+    let text = Yardstick { name: "the text", value: bytes as f64 };
+    report.row(Row::size("packs", bytes_in(dir.path())? as f64, &text));
+    report.row(Row::size("index", bytes_in(&dir.path().join(index::DIR))? as f64, &text));
+
+    report.section("100 lines with histogram and groups, the median of 5");
+    for (name, query) in QUERIES {
+        let mut tries = (0..5).map(|_| find(&mut process, &catalog, query)).collect::<Result<Vec<_>>>()?;
+        tries.sort_by_key(|(took, _)| *took);
+        let (took, tally) = &tries[2];
+        report.limit(
+            Row::time(name, took.as_secs_f64(), &Yardstick::took("reading all", reading)),
+            QUERY_SECONDS_MAX,
+        );
+        report
+            .tell("", &format!("{}{} lines", tally.unseen_until_ms.map_or("", |_| "at least "), tally.lines));
+        memory = own_memory(&process)?.max(memory);
+    }
+    report.limit(Row::size("memory, without mapped files", memory as f64, &text), MEMORY_BYTES_MAX);
+    Ok(())
+}
+
+fn question(query: &str) -> Result<Question> {
+    Ok(Question { query: Query::parse(query, NOW_MS)?, tally: Tally::new(100, None), patience: WAIT_MAX })
+}
+
+/// Does what a server does for one search.
+fn find(process: &mut Process, catalog: &Catalog, query: &str) -> Result<(Duration, Tally)> {
+    let (began, question) = (Instant::now(), question(query)?);
+    let tally = search::complete(catalog, &question, process.ask(&question)?.context("the index is busy")?);
+    let mut hits = Hits::new(catalog, &question.query);
+    let mut shown = tally.hits.iter().copied().chain(tally.groups.values().map(|group| group.newest));
+    ensure!(tally.lines > 0 && shown.all(|id| hits.read(id).is_some()), "`{query}` has not found its lines");
+    Ok((began.elapsed(), tally))
+}
+
+fn fill(dir: &Path, bytes: u64) -> Result<Catalog> {
+    let (mut store, mut written, mut random) = (Store::open(dir, Limits::default())?, 0, 1);
+    for shipment in 0.. {
+        let time_ms = written * NOW_MS / bytes;
+        if time_ms >= NOW_MS {
+            break;
+        }
+        let mut pieces: Vec<Piece> =
+            (0..40).map(|at| piece(shipment * 40 + at, time_ms, &mut random)).collect();
+        if shipment == 1 {
+            pieces[0].text.extend(b"request needle-3f2a9c1e is lost\n");
+        }
+        written += pieces.iter().map(|piece| piece.text.len() as u64).sum::<u64>();
+        store.add(&Shelf::Output(format!("t{}", shipment % 4)), Chunk::gather(pieces), time_ms)?;
+    }
+    Ok(store.catalog().clone())
+}
+
+/// 200 lines of about 110 bytes. Each has an id of its own, which costs an index most. One of 100 is an error.
+fn piece(number: u64, time_ms: u64, random: &mut u64) -> Piece {
+    let mut text = String::new();
+    for _ in 0..200 {
+        *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let (id, n, kind) = (*random >> 16, (*random >> 24) % 10_000, (*random >> 48) % 1000);
+        let message = match kind {
+            0..2 => format!("ERROR db: connection reset by peer 10.0.{}.{}:5432", n / 100, n % 100),
+            2..10 => format!("ERROR ValueError: cannot read a number in row {n} of the input"),
+            10..50 => format!("WARN timeout after {n} ms, the connection will be tried again"),
+            50..500 => format!("INFO writer: copied {} rows to /data/out/part-{n}.parquet", id % 99_999),
+            _ => format!("INFO http: GET /api/orders/{n}?page={} status=200 took={}ms", n % 7, id % 900),
+        };
+        let second = time_ms / 1000;
+        let (day, hour, minute) = (second / 86_400 + 1, second / 3600 % 24, second / 60 % 60);
+        let _ = writeln!(
+            text,
+            "2026-03-0{day}T{hour:02}:{minute:02}:{:02}.{:03}Z {message} request={id:012x}",
+            second % 60,
+            id % 1000
+        );
+    }
+    let source = Source {
+        job: format!("{}-{}", if number.is_multiple_of(2) { "etl" } else { "report" }, number % 50),
+        run: format!("{:026x}", number / 8),
+        task: "load".to_owned(),
+        attempt: 1,
+        attempt_handle: number,
+        node: format!("n{}", number / 40 % 21),
+        ..Source::default()
+    };
+    Piece { source, time_ms, text: text.into(), ..Piece::default() }
+}
+
+fn bytes_in(dir: &Path) -> Result<u64> {
+    Ok(fs::read_dir(dir)?.flatten().filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum())
+}
+
+fn own_memory(process: &Process) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))
+        .context("the kernel says no RssAnon")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024)
+}

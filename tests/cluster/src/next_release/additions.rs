@@ -1,0 +1,53 @@
+//! What the next release adds, in the same places as a real one would.
+
+/// A file, a text of it in which `^` marks a place, and what is put there. `NEXT` stands for the new level.
+pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
+    // A field of tasks: the agent gives `patience: 3s` to the task as `PATIENCE_MS=3000`.
+    ("lib/spec/src/fields/task.rs", "TaskFields, \"task\" {^", "\n/// New.\noptional patience: Grace;"),
+    ("lib/spec/src/build.rs", "handling: Handling {^", "patience: fields.patience.value().map(|span| span.0),"),
+    ("proto/proto/berth/v1/job_spec.proto", "message TaskSpec {^", "optional uint64 patience_ms = 999;"),
+    ("proto/src/convert/job_spec/task.rs", "handling: Handling {^", "patience: task.patience_ms.map(Millis),"),
+    ("proto/src/convert/job_spec/task.rs", "    v1::TaskSpec {^", "patience_ms: task.handling.patience.map(|span| span.0),"),
+    ("lib/types/src/job_spec/handling.rs", "pub struct Handling {^", "pub patience: Option<Millis>,"),
+    ("lib/types/src/job_spec/handling.rs", "3: network^ });", ", 64: patience since NEXT"),
+    ("lib/types/src/fixtures.rs", "Handling { ^timeout", "patience: None, "),
+    // The first is changed by now, so this is the second.
+    ("lib/types/src/fixtures.rs", "Handling { ^timeout", "patience: None, "),
+    (
+        "agent/src/performer.rs",
+        "-> executor::Launch {^",
+        "let mut launch = launch.clone();
+         launch.env.extend(launch.handling.patience.map(|span| (\"PATIENCE_MS\".into(), span.0.to_string())));",
+    ),
+    // A command: `berth operator upgrade relax` doubles the cluster's `stop-after`.
+    ("lib/types/src/command.rs", "pub enum Command {^", "Relax,"),
+    ("lib/types/src/command.rs", "^});", "999: Relax since NEXT,"),
+    (
+        "lib/types/src/apply.rs",
+        "^Command::RaiseLevel",
+        "Command::Relax => self.set_stop_after(self.state.tables.header.stop_after_s * 2),",
+    ),
+    ("scheduler/src/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
+    ("scheduler/src/deeds.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),
+    ("proto/proto/berth/v1/upgrades.proto", "^service Upgrades {", "message Relaxed {}"),
+    ("proto/proto/berth/v1/upgrades.proto", "service Upgrades {^", "rpc Relax(Relaxed) returns (Relaxed);"),
+    ("scheduler/src/access/methods.rs", "^(\"berth.v1.Upgrades/Status\"", "(\"berth.v1.Upgrades/Relax\", Action::Operate),"),
+    (
+        "scheduler/src/api/upgrades.rs",
+        "impl Upgrades for Api {^",
+        "async fn relax(&self, request: Request<v1::Relaxed>) -> Result<Response<v1::Relaxed>, Status> {
+             let (admitted, relaxed) = self.gate.admit(request, |_| Resource::Cluster)?;
+             admitted.write(None, Command::Relax).await.map(|_| Response::new(relaxed))
+         }",
+    ),
+    (
+        "sdk/rust/src/upgrades.rs",
+        "impl Client {^",
+        "pub async fn relax(&self) -> Result<(), Error> {
+             let request = berth_proto::v1::Relaxed {};
+             self.write(RequestKey::random(), call!(UpgradesClient::relax, request)).await.map(drop)
+         }",
+    ),
+    ("cli/src/verb/operator/upgrade.rs", "enum Upgrade {^", "Relax,"),
+    ("cli/src/verb/operator/upgrade.rs", "match self {^", "Upgrade::Relax => Ok(client.relax().await.map(|()| Exit::Ok)?),"),
+];

@@ -1,0 +1,166 @@
+//! A year of hourly jobs, from due instant to due instant, with the duties of the leader and the real calendar.
+
+use std::sync::Arc;
+
+use berth_calendar::Plans;
+use berth_core::apply::apply;
+use berth_core::command::{
+    AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, PauseRequest, Placement, Submit,
+};
+use berth_core::due;
+use berth_core::event::Event;
+use berth_core::fixtures;
+use berth_core::id::{AttemptHandle, EntryId, JobHandle, NodeHandle, TaskHandle};
+use berth_core::job_spec::{JobSpec, Overlap, Pattern, Schedule, When};
+use berth_core::model::Usage;
+use berth_core::reason::{EndReason, Fault};
+use berth_core::reply::Reply;
+use berth_core::state::State;
+use berth_core::time::{Millis, Timestamp};
+use berth_simulation::size;
+
+const HOUR: u64 = 3_600_000;
+const DAY: u64 = 24 * HOUR;
+const JOBS: usize = 100;
+/// The first moment of 2026.
+const NEW_YEAR: u64 = 1_767_225_600_000;
+
+/// A state and its log.
+struct Cluster {
+    state: State,
+    plans: Plans,
+    index: u64,
+    now: Timestamp,
+    /// For each job, the instants that were decided.
+    decided: Vec<u64>,
+}
+
+impl Cluster {
+    fn ask(&mut self, command: Command) -> Reply {
+        self.index += 1;
+        let envelope = Envelope {
+            feature_level: 1,
+            cluster_epoch: 1,
+            term: 1,
+            time: self.now,
+            request: None,
+            actor: "ann".to_owned(),
+            origin: Origin::Leader,
+            command,
+            from: String::new(),
+            deed: None,
+        };
+        let applied = apply(&mut self.state, EntryId { term: 1, index: self.index }, envelope);
+        for event in applied.events {
+            if let Event::FireDecided { job: JobHandle(job), .. } = event {
+                self.decided[usize::try_from(job).expect("there are a hundred")] += 1;
+            }
+        }
+        applied.reply
+    }
+
+    /// Registers an hourly job.
+    fn submit(&mut self, job: usize, minute: usize) {
+        let zone = ["Europe/Berlin", "America/New_York", "Asia/Kolkata", "Australia/Sydney"][job % 4];
+        let cron = Pattern::Cron(format!("{minute} * * * *"));
+        let when = When { timezone: zone.to_owned(), ..When::new(cron) };
+        let (tenant, name) = ("default".to_owned(), format!("job-{job}"));
+        let spec = JobSpec {
+            schedule: Some(Schedule::new(when, Overlap::Skip)),
+            ..fixtures::a_job(&name, vec![fixtures::a_task("work", &[])])
+        };
+        let submit = Submit { tenant, job: name, spec: Some(Arc::new(spec)), ..Submit::default() };
+        assert!(matches!(self.ask(Command::Submit(submit)), Reply::Submitted { .. }));
+    }
+
+    fn pause(&mut self, job: usize, until: Option<u64>) {
+        let pause = until.map(|until| PauseRequest { note: String::new(), until: Some(Timestamp(until)) });
+        let (tenant, job) = ("default".to_owned(), format!("job-{job}"));
+        assert_eq!(self.ask(Command::PauseJob { tenant, job, pause }), Reply::Done);
+    }
+
+    /// Does what the leader does at this moment, and all work at once.
+    fn work(&mut self, node: NodeHandle) {
+        loop {
+            let fires = due::fires(&self.state, &mut self.plans, self.now, usize::MAX);
+            if !fires.is_empty() {
+                self.ask(Command::Fire(fires));
+            } else if due::advance_needed(&self.state, self.now) {
+                self.ask(Command::Advance);
+            } else if !self.run_tasks(node) {
+                return;
+            }
+        }
+    }
+
+    /// Places some waiting tasks, and ends them. Returns false if none waits.
+    fn run_tasks(&mut self, node: NodeHandle) -> bool {
+        const AT_ONCE: usize = 8;
+        let (epoch, journal) = (self.state.node(node).epoch, self.state.node(node).journal);
+        let waiting = self.state.index().queue.iter().take(AT_ONCE);
+        let tasks: Vec<TaskHandle> = waiting.map(|key| self.state.step(key.step).task(0)).collect();
+        if tasks.is_empty() {
+            return false;
+        }
+        let placements = tasks.iter().map(|task| Placement { task: *task, node, epoch }).collect();
+        assert_eq!(self.ask(Command::Place(placements)), Reply::Placed { refused: Vec::new() });
+        let first = self.state.node(node).reported + 1;
+        let ended = |(sequence, task): (u64, &TaskHandle)| {
+            let attempt: AttemptHandle = self.state.task(*task).latest;
+            let update = AttemptUpdate::Ended {
+                reason: EndReason::Succeeded,
+                started: Some(self.now),
+                at: self.now,
+                output: Vec::new(),
+                usage: Usage::default(),
+                fault: Fault::Task,
+                stopped: false,
+                progress: None,
+            };
+            AttemptReport { sequence, attempt, update }
+        };
+        let reports = (first..).zip(&tasks).map(ended).collect();
+        self.ask(Command::Report(NodeReport { node, epoch, journal, reports }));
+        true
+    }
+}
+
+#[test]
+fn each_hour_of_a_year_is_decided_once_for_each_hourly_job() {
+    let days = size(30, 365);
+    let mut cluster = Cluster {
+        state: State::new(),
+        plans: Plans::default(),
+        index: 0,
+        now: Timestamp(NEW_YEAR),
+        decided: vec![0; JOBS],
+    };
+    let reply = cluster.ask(Command::RegisterNode(fixtures::a_node("n1")));
+    let Reply::Registered { node, .. } = reply else { panic!("{reply:?}") };
+    (0..JOBS).for_each(|job| cluster.submit(job, 5 + job % 50));
+    let end = Timestamp(NEW_YEAR + days * DAY);
+    // Each day one job is changed, and another one is paused for six hours.
+    let mut changes = (1..days).map(|day| (Timestamp(NEW_YEAR + day * DAY), usize::try_from(day).unwrap()));
+    let mut next_change = changes.next();
+    loop {
+        cluster.work(node);
+        let next = due::next_instant(&cluster.state).unwrap_or(Timestamp::FAR);
+        match next_change {
+            Some((at, day)) if at <= next => {
+                cluster.now = at;
+                cluster.submit(day % 40, 5 + (day + 1) % 50);
+                cluster.pause(40 + day % 40, Some(at.0 + 6 * HOUR));
+                next_change = changes.next();
+            }
+            _ if next >= end => break,
+            _ => cluster.now = next.max(cluster.now + Millis(1)),
+        }
+    }
+    for (job, decided) in cluster.decided.into_iter().enumerate() {
+        let paused = (1..days).filter(|day| 40 + day % 40 == job as u64).count() as u64;
+        // The minute of a changed job may have passed in the hour of the change, or may come again.
+        let changes = (1..days).filter(|day| day % 40 == job as u64).count() as u64;
+        let expected = days * 24 - 6 * paused;
+        assert!(decided.abs_diff(expected) <= changes, "job-{job}: {decided} instants, not {expected}");
+    }
+}
