@@ -82,6 +82,20 @@ impl Attempt {
         self.launch.as_ref()?.limits.disk_max
     }
 
+    /// The `attempt.run` span. It is created for each event instead of stored, so an attempt that was recovered from
+    /// the journal has the same span as a new one.
+    pub(crate) fn span(&self, handle: AttemptHandle) -> tracing::Span {
+        let labels = self.launch.as_ref().map(|launch| &launch.labels);
+        tracing::debug_span!(
+            "attempt.run",
+            run = labels.map(|labels| tracing::field::display(labels.run)),
+            task = labels.map(|labels| labels.task.as_str()),
+            task.index = labels.map(|labels| labels.index),
+            attempt.number = labels.map(|labels| labels.number),
+            attempt.id = handle.0
+        )
+    }
+
     fn deadline(&self) -> Option<Boot> {
         let timeout = self.launch.as_ref()?.handling.timeout?;
         self.state.started.map(|(_, boot)| boot + timeout)

@@ -13,10 +13,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
+use tracing::Instrument as _;
 
 use super::seat::SessionParts;
 use super::{log_stream, restored};
-use crate::message::HighestFence;
+use crate::message::{HighestFence, Intent, Said, ToAgent};
 use crate::session::SessionId;
 use crate::supervisor::Input;
 use crate::wire;
@@ -46,7 +47,8 @@ impl Connection {
         let open = CancellationToken::new();
         let (session, tasks) = (seat.session, seat.tasks.clone());
         let token = open.clone();
-        tasks.spawn("agent.session", OnFailure::Log, async move {
+        let span = tracing::info_span!(parent: None, "agent.session", node = seat.node);
+        let run = async move {
             let handle = seat.handle.clone();
             tokio::select! {
                 () = token.cancelled() => {}
@@ -54,7 +56,8 @@ impl Connection {
                     handle.input(Input::Disconnected(session)).await;
                 }
             }
-        });
+        };
+        tasks.spawn("agent.session", OnFailure::Log, run.instrument(span));
         Connection { session, outgoing, welcomed: Some(welcomed), _open: open.drop_guard() }
     }
 
@@ -129,6 +132,7 @@ async fn converse(
         match incoming.message().await {
             Ok(Some(message)) => match wire::from_leader(message) {
                 Ok(said) => {
+                    log_assignments(&said);
                     if !handle.input(Input::Said(session, said)).await {
                         return;
                     }
@@ -142,6 +146,20 @@ async fn converse(
             Err(status) => {
                 return tracing::debug!(address, code = ?status.code(), reason = status.message(), "the session broke");
             }
+        }
+    }
+}
+
+/// Logs each assignment in a message from the leader. An assignment to stop does not contain the full run ID.
+fn log_assignments(message: &ToAgent) {
+    let ToAgent::Fenced(_, Said::Desired(desired)) = message else { return };
+    for order in &desired.set {
+        let (name, id) = (&order.name, order.attempt.0);
+        match &order.intent {
+            Intent::Start(launch) => {
+                tracing::debug!(run = %launch.labels.run, name, attempt.id = id, "assignment received");
+            }
+            Intent::Stop { .. } => tracing::debug!(name, attempt.id = id, "stop request received"),
         }
     }
 }

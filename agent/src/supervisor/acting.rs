@@ -81,6 +81,7 @@ impl Supervisor {
                 unwanted: false,
                 end: None,
             };
+            attempt.span(order.attempt).in_scope(|| tracing::debug!(name = order.name, "attempt accepted"));
             self.attempts.insert(order.attempt, attempt);
             taken.push(order);
         }
@@ -119,6 +120,7 @@ impl Supervisor {
         reason: EndReason,
         now: Now,
     ) {
+        let result = reason.word();
         let end = AttemptUpdate::Ended {
             reason,
             started: None,
@@ -139,12 +141,14 @@ impl Supervisor {
             unwanted: false,
             end: Some(end),
         };
+        attempt.span(handle).in_scope(|| tracing::debug!(name = attempt.name, result, "attempt not started"));
         self.attempts.insert(handle, attempt);
     }
 
     /// Asks an attempt to stop. Only the cause of the first request counts.
     fn stop(&mut self, handle: AttemptHandle, grace: Millis, cause: StopCause, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        attempt.span(handle).in_scope(|| tracing::debug!(?cause, grace_ms = grace.0, "stopping attempt"));
         let (name, mut state) = (attempt.name.clone(), attempt.state);
         if state.stop.is_none() {
             state.stop = Some(cause);

@@ -32,6 +32,7 @@ impl Supervisor {
     ) {
         let fresh = self.attempts.get(handle).filter(|a| a.is_live() && a.state.started.is_none());
         let Some(attempt) = fresh else { return };
+        attempt.span(handle).in_scope(|| tracing::debug!("attempt started"));
         let (name, mut state) = (attempt.name.clone(), attempt.state);
         state.started = Some(started);
         out.push(Output::Perform(Effect::NoteState { name, state }));
@@ -47,8 +48,10 @@ impl Supervisor {
     pub(super) fn ended(&mut self, handle: AttemptHandle, end: End, now: Now, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
         let failure = (end.fault == Fault::Node).then(|| end.reason.text().to_owned());
+        let reason = true_reason(attempt.state.stop, &end);
+        attempt.span(handle).in_scope(|| tracing::debug!(result = reason.word(), "attempt finished"));
         let update = report::bounded(AttemptUpdate::Ended {
-            reason: true_reason(attempt.state.stop, &end),
+            reason,
             started: end.started.or(attempt.state.started.map(|(at, _)| at)),
             at: end.finished,
             output: end.output,
