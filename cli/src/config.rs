@@ -97,6 +97,7 @@ fn problems(loaded: &Loaded<Tree>) -> Vec<Problem> {
     if let Err((key, why)) = server.logs() {
         blame(key, Some(why));
     }
+    blame("server.election_timeout", server.raft().err());
     blame("server.members", members(server).err());
     blame("server.id", (server.id == 0).then(|| "ids of members count from 1".to_owned()));
     let alone = server.members.is_empty() && server.join.is_none() && !server.data_dir.join(KEYS).exists();

@@ -24,7 +24,6 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::cgroups::Mounts;
 use berth_executors::secrets::Secrets;
 use berth_proto::bearer::{self, Bearer};
-use berth_raft::config::Settings;
 use berth_raft::node::FOUNDED;
 use berth_scheduler::config::{self as scheduler, Birth, KEYS};
 use berth_scheduler::leader;
@@ -109,7 +108,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         make_keys: config.make_keys,
         birth: birth(config, joined)?,
         leader: leader::Config::default(),
-        raft: Settings::default(),
+        raft: config.raft().map_err(|why| Failure::usage(format!("server.election_timeout: {why}")))?,
         pace: Pace::default(),
         channels: config.channels.clone(),
         providers: config.providers.clone(),

@@ -25,6 +25,12 @@ impl Span {
     }
 }
 
+impl From<Duration> for Span {
+    fn from(duration: Duration) -> Span {
+        Span(Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
+    }
+}
+
 impl FromStr for Span {
     type Err = berth_spec::NotTyped;
 

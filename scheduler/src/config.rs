@@ -140,3 +140,16 @@ fn distinct(members: &[(MemberId, String)]) -> Result<(), Error> {
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// The directory of the server's keys, in its data directory.
 pub const KEYS: &str = "keys";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// See `docs/adr/0056`.
+    #[test]
+    fn a_deposed_leader_steps_down_well_within_a_node_lease() {
+        let config = leader::Config::default();
+        let latest_contact = berth_raft::config::QUORUM_TIMEOUT_MAX + Duration::from(config.heartbeat);
+        assert!(latest_contact < Duration::from(config.lease));
+    }
+}

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use berth_core::resources::MEMORY;
 use berth_logstore::index;
 use berth_logstore::limits::Limits;
+use berth_raft::config::{ELECTION_TIMEOUTS, Settings};
 use berth_scheduler::config::KEYS;
 use berth_scheduler::task_logs;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,9 @@ pub(crate) struct Server {
     /// How this new server joins a cluster: what `berth operator join-token` has printed. For a cluster without keys, its id, as
     /// printed by `berth operator add`.
     pub(crate) join: Option<String>,
+    /// The time without a leader after which a server starts an election, from 250ms to 3s. It backs off automatically while
+    /// elections fail. Use the same value on all servers.
+    pub(crate) election_timeout: Span,
     /// Lets everyone who reaches the server do everything, and allows addresses that other machines can reach.
     pub(crate) insecure: bool,
     /// Makes keys for a cluster that was begun without any. One of its servers does that.
@@ -74,6 +78,16 @@ impl Server {
     pub(crate) fn encrypts(&self) -> bool {
         let joins = self.join.as_deref().is_none_or(|join| JoinWord::parse(join).is_some());
         self.make_keys || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
+    }
+
+    /// The Raft settings, or why `election_timeout` is invalid.
+    pub(crate) fn raft(&self) -> Result<Settings, String> {
+        let timeout = self.election_timeout;
+        if !ELECTION_TIMEOUTS.contains(&timeout.get()) {
+            let (min, max) = (Span::from(*ELECTION_TIMEOUTS.start()), Span::from(*ELECTION_TIMEOUTS.end()));
+            return Err(format!("{timeout} is out of range; use a value from {min} to {max}"));
+        }
+        Ok(Settings::default().with_election_timeout(timeout.get()))
     }
 
     /// The settings of the log store, or the key that is wrong and why.
@@ -108,6 +122,7 @@ impl Default for Server {
             id: 1,
             members: Vec::new(),
             join: None,
+            election_timeout: Settings::default().election_timeout().into(),
             insecure: false,
             make_keys: false,
             channels: None,
@@ -150,4 +165,21 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
         return Err(format!("this member, {}, is not among them", server.id));
     }
     Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_timeout_is_validated_and_rounded_up_to_ticks() {
+        let ticks = |text: &str| {
+            let server = Server { election_timeout: text.parse().unwrap(), ..Server::default() };
+            server.raft().map(|settings| settings.election_ticks)
+        };
+        assert_eq!(Server::default().raft(), Ok(Settings::default()));
+        assert_eq!([ticks("250ms"), ticks("1010ms"), ticks("3s")], [Ok(5), Ok(21), Ok(60)]);
+        assert_eq!(ticks("4s").unwrap_err(), "4s is out of range; use a value from 250ms to 3s");
+        assert!(ticks("249ms").is_err());
+    }
 }

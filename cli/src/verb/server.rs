@@ -66,6 +66,9 @@ pub(crate) struct Server {
     /// Join a cluster, with what `berth operator join-token server` has printed; in BERTH_SERVER_JOIN others do not see it
     #[arg(long, value_name = "WORD")]
     join: Option<String>,
+    /// The time without a leader before an election, from 250ms to 3s; 500ms by default
+    #[arg(long, value_name = "DURATION")]
+    election_timeout: Option<String>,
     /// Where notices go; the file has secrets, so only this server may read it
     #[arg(long, value_name = "FILE")]
     channels: Option<String>,
@@ -114,6 +117,7 @@ impl Server {
         flag("server.advertise", "--advertise", self.advertise);
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);
+        flag("server.election_timeout", "--election-timeout", self.election_timeout);
         flag("server.channels", "--channels", self.channels);
         flag("server.providers", "--providers", self.providers);
         flag("server.make_keys", "--make-keys", self.make_keys.then(|| "true".to_owned()));

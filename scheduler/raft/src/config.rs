@@ -1,5 +1,16 @@
 //! Settings of the consensus, with measured defaults.
 
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// The longest time for which a leader stays in office without responses from a quorum, whatever the election
+/// timeout and its backoff are. A lease that a leader grants without consulting a quorum must be longer.
+pub const QUORUM_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// The election timeouts that an operator may configure. A shorter one would expire after one lost heartbeat.
+pub const ELECTION_TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(250)..=QUORUM_TIMEOUT_MAX;
+/// Upper bound of the election timeout with backoff, before randomization.
+const ELECTION_BACKOFF_MAX: Duration = Duration::from_secs(10);
+
 /// Timings and limits of the consensus. All members of a cluster should have the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -7,7 +18,7 @@ pub struct Settings {
     pub tick_ms: u64,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// Least number of ticks without a leader before an election. The greatest is one less than twice this.
+    /// The election timeout before backoff. A member waits for a random time from one to two timeouts.
     pub election_ticks: u32,
     /// Bytes of entries in one append message.
     pub message_bytes_max: u64,
@@ -28,11 +39,12 @@ pub struct Settings {
     /// Writes that the disk has not finished. The driver takes nothing more from raft while there are as
     /// many.
     pub writes_max: usize,
-    /// Ticks after which a round of reads fails.
+    /// Ticks after which a round of reads fails, unless the leader's quorum timeout is longer.
     pub read_timeout_ticks: u64,
     /// Ticks that may pass between two chunks of a snapshot that a follower fetches.
     pub snapshot_timeout_ticks: u64,
-    /// Ticks for which a leader's disk may stall before the leader hands leadership over.
+    /// Ticks after which a pending write counts as a stalled disk, unless ten election timeouts are longer. A
+    /// leader then transfers leadership, and a follower stops responding to heartbeats.
     pub disk_stall_ticks: u64,
     /// Entries by which a learner may lag when it becomes a voter.
     pub promotion_lag_max: u64,
@@ -100,15 +112,38 @@ impl Default for SnapshotPolicy {
 }
 
 impl Settings {
+    /// The election timeout before backoff.
+    pub fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.tick_ms) * self.election_ticks
+    }
+
+    /// Sets the election timeout, rounded up to whole ticks. See [`ELECTION_TIMEOUTS`].
+    #[must_use]
+    pub fn with_election_timeout(self, timeout: Duration) -> Self {
+        Self { election_ticks: u32::try_from(self.ticks_in(timeout)).unwrap_or(u32::MAX), ..self }
+    }
+
+    /// Converts a duration to ticks, rounding up.
+    pub(crate) fn ticks_in(&self, duration: Duration) -> u64 {
+        u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).div_ceil(self.tick_ms)
+    }
+
+    /// Upper bound of the election timeout with backoff, in ticks.
+    pub(crate) fn election_ticks_max(&self) -> u64 {
+        self.ticks_in(ELECTION_BACKOFF_MAX).max(self.election_ticks.into())
+    }
+
     /// The configuration of raft-rs, for a member that has applied everything up to `applied`.
     pub(crate) fn raft(&self, member: u64, applied: u64) -> raft::Config {
         raft::Config {
             id: member,
             election_tick: ticks(self.election_ticks),
+            max_election_tick: usize::try_from(2 * self.election_ticks_max()).unwrap_or(usize::MAX),
             heartbeat_tick: ticks(self.heartbeat_ticks),
             applied,
             max_size_per_msg: self.message_bytes_max,
             max_inflight_msgs: ticks(self.inflight_messages_max),
+            // The driver checks the quorum itself. This makes a follower of a live leader ignore candidates.
             check_quorum: true,
             pre_vote: true,
             read_only_option: raft::ReadOnlyOption::Safe,

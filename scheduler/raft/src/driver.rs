@@ -4,10 +4,12 @@
 //! send, batches to write, entries to apply, answers to give. Do this in the given order, and report each
 //! part as a new input when it is done.
 //!
-//! Messages of a batch are sent only after the batch is durable. Entries are applied only once they are
-//! durable here. Changes of the membership are applied only once this member would remember after a crash
+//! Messages of a batch are sent only after the batch is durable; heartbeat responses are not part of a batch.
+//! Entries are applied only once they are durable here.
+//! Changes of the membership are applied only once this member would remember after a crash
 //! that they were committed.
 
+mod election;
 mod input;
 mod members;
 mod output;
@@ -26,10 +28,10 @@ use raft::{RawNode, StateRole};
 
 use crate::config::Settings;
 use crate::entry::EntryId;
+use crate::logger;
 use crate::membership::{MemberId, Membership};
 use crate::snapshots::Manifest;
 use crate::store::Tail;
-use crate::{jitter, logger};
 
 pub use input::{Applied, ChangeRequest, Input};
 pub use output::{
@@ -37,6 +39,7 @@ pub use output::{
 };
 pub use status::{PeerProgress, Role, Status};
 
+use election::Election;
 use members::Members;
 use proposals::Proposals;
 use reads::Reads;
@@ -79,6 +82,7 @@ pub struct Driver<O> {
     /// The term in which this member leads, as of the last turn.
     led: Option<u64>,
     leader_ready: Option<u64>,
+    election: Election,
     proposals: Proposals,
     reads: Reads,
     members: Members,
@@ -120,6 +124,7 @@ impl<O> Driver<O> {
             member,
             seed,
             status: Status::new(Arc::clone(&membership)),
+            election: Election::new(raw.raft.term),
             raw,
             hard_state,
             membership,
@@ -137,7 +142,7 @@ impl<O> Driver<O> {
             out: Output::default(),
             settings,
         };
-        driver.set_jitter();
+        driver.update_election();
         driver.notice_status();
         Ok(driver)
     }
@@ -146,6 +151,7 @@ impl<O> Driver<O> {
     pub fn step(&mut self, input: Input<O>) {
         match input {
             Input::Tick => self.on_tick(),
+            Input::TicksMissed { ticks } => self.on_ticks_missed(ticks),
             Input::Message(message) => self.on_message(message),
             Input::Met { peer, incarnation } => self.on_met(peer, incarnation),
             Input::Unreachable { peer } => self.with_raw(|raw| raw.report_unreachable(peer)),
@@ -210,7 +216,7 @@ impl<O> Driver<O> {
         // Between the arrival of a snapshot and its restoration, raft's applied index lies before its log. An
         // election would read entries that are gone.
         if !self.is_installing() {
-            self.with_raw(RawNode::tick);
+            self.tick_election();
         }
         self.expire_reads();
         self.expire_snapshots();
@@ -230,6 +236,7 @@ impl<O> Driver<O> {
             return;
         }
         self.members.heard(message.from, self.tick);
+        self.note_response(&message);
         match message.get_msg_type() {
             MessageType::MsgSnapshot => self.on_snapshot_message(message),
             MessageType::MsgTimeoutNow if self.is_installing() || !self.may_stand() => {}
@@ -257,25 +264,12 @@ impl<O> Driver<O> {
         Some(self.raw.raft.leader_id).filter(|id| *id != raft::INVALID_ID)
     }
 
-    /// Every use of raft that may change its role goes through here. It replaces the random time-out that
-    /// raft draws itself.
+    /// Every use of raft that may change its role goes through here. It keeps the election timeout
+    /// up to date.
     fn with_raw<T>(&mut self, use_it: impl FnOnce(&mut RawNode<Tail>) -> T) -> T {
         let outcome = use_it(&mut self.raw);
-        self.set_jitter();
+        self.update_election();
         outcome
-    }
-
-    fn set_jitter(&mut self) {
-        let raft = &mut self.raw.raft;
-        let role = match raft.state {
-            StateRole::Follower => 0,
-            StateRole::Candidate => 1,
-            StateRole::Leader => 2,
-            StateRole::PreCandidate => 3,
-        };
-        let base = raft.election_timeout();
-        let ticks = jitter::election_ticks(self.seed, self.member, raft.term, role, base);
-        raft.set_randomized_election_timeout(ticks);
     }
 
     /// When this member stops leading, fails everything that waits for it as the leader.

@@ -1,10 +1,10 @@
 //! Election time-outs that look random but depend only on their inputs, so that a run can be replayed.
 
 /// The ticks that a member waits in this term and role before it campaigns: from `base` to `2 * base - 1`.
-pub(crate) fn election_ticks(seed: u64, member: u64, term: u64, role: u64, base: usize) -> usize {
-    let spread = u64::try_from(base).expect("a tick count fits");
-    let drawn = mix(mix(mix(mix(seed) ^ member) ^ term) ^ role) % spread.max(1);
-    base + usize::try_from(drawn).expect("less than base")
+pub(crate) fn election_ticks(seed: u64, member: u64, term: u64, role: u64, base: u64) -> usize {
+    // A fraction of `base`, so that the result grows steadily with it.
+    let fraction = mix(mix(mix(mix(seed) ^ member) ^ term) ^ role) >> 48;
+    usize::try_from(base + ((base * fraction) >> 16)).expect("a tick count fits")
 }
 
 /// The output function of SplitMix64 (Steele, Lea, Flood 2014).

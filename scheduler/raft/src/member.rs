@@ -28,6 +28,8 @@ pub struct Member<M: StateMachine> {
     pub(super) snapshots: SnapshotStore,
     applier: Applier<M>,
     writes: VecDeque<WriteBatch>,
+    /// The number of batches in the write that has begun.
+    writing: Option<usize>,
     work: VecDeque<Work>,
     job: Option<SnapshotJob<M::View>>,
     fetch: Option<Fetching>,
@@ -70,6 +72,7 @@ impl<M: StateMachine> Member<M> {
             snapshots: opened.snapshots,
             applier: opened.applier,
             writes: VecDeque::new(),
+            writing: None,
             work: VecDeque::new(),
             job: None,
             fetch: None,
@@ -107,9 +110,17 @@ impl<M: StateMachine> Member<M> {
         !self.writes.is_empty()
     }
 
-    /// Writes all waiting batches in one durable transaction.
+    /// Begins a write that takes time. The next [`Member::write`] covers only the batches that wait now. Returns
+    /// whether they need an fsync.
+    pub fn begin_write(&mut self) -> bool {
+        self.writing = Some(self.writes.len());
+        self.writes.iter().any(WriteBatch::writes)
+    }
+
+    /// Writes the waiting batches in one durable transaction.
     pub fn write(&mut self) -> Result<(), Error> {
-        let batches: Vec<_> = self.writes.drain(..).collect();
+        let count = self.writing.take().unwrap_or(self.writes.len());
+        let batches: Vec<_> = self.writes.drain(..count).collect();
         let Some(last) = batches.last() else { return Ok(()) };
         self.log.write(&batches)?;
         self.driver.step(Input::Persisted { number: last.number });

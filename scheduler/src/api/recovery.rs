@@ -26,7 +26,7 @@ const PIECES_MAX: usize = 2;
 const ROWS_MAX: usize = 1_000;
 const TASKS_OF_ROW_MAX: usize = 20;
 /// A client gives up after five seconds.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
+const TRANSFER_WITHIN: Duration = Duration::from_millis(4_500);
 
 #[tonic::async_trait]
 impl Recovery for Api {
@@ -101,7 +101,7 @@ impl Recovery for Api {
         let mut status = log.node().status();
         let leads = async { status.wait_for(|status| status.leader == Some(to)).await.is_ok() };
         if tokio::time::timeout(TRANSFER_WITHIN, leads).await != Ok(true) {
-            return Err(cannot("did not take over in time"));
+            return Err(cannot("has not taken over yet"));
         }
         admitted.note_done(deed("", "transfer leader", &to.to_string(), [])).await;
         Ok(Response::new(v1::TransferLeaderReply {}))

@@ -42,6 +42,8 @@ pub(crate) struct Server {
     pub(crate) data_dir: PathBuf,
     /// The `berth` of its next start.
     pub(crate) program: PathBuf,
+    /// Additional environment variables for its next start.
+    pub(crate) env: Vec<(&'static str, PathBuf)>,
     pub(crate) daemon: Option<Daemon>,
 }
 
@@ -96,6 +98,7 @@ impl Cluster {
             metrics: ports::free(),
             data_dir: dir.path().join(format!("server-{id}")),
             program: programs::program("berth"),
+            env: Vec::new(),
             daemon: None,
         };
         let servers = (1..=servers).map(server).collect();
@@ -187,6 +190,7 @@ impl Cluster {
         command
             .args(["server", "--insecure", "--listen", &server.clients.to_string()])
             .args(flags)
+            .envs(server.env.iter().cloned())
             .stdout(Stdio::null());
         command.arg("--socket").arg(server.data_dir.with_extension("sock"));
         command

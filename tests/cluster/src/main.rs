@@ -60,6 +60,7 @@ mod sdk_examples;
 mod search;
 mod signs;
 mod silence;
+mod slow_disks;
 mod spec_fields;
 mod submissions;
 mod recipes;

@@ -39,6 +39,12 @@ counts! {
     snapshot_installs,
     cuts,
     stalls,
+    /// Periods in which the disks of all servers were slow.
+    slow_disk_periods,
+    /// Leaders that took office while all disks were slow.
+    slow_elections,
+    /// Proposals that succeeded while all disks were slow.
+    slow_commits,
     /// Times that a server was paused.
     pauses,
     /// Agents that stopped without warning.

@@ -15,6 +15,8 @@ pub(crate) enum Fault {
     ServerCrash,
     Cut,
     Stall,
+    /// Every fsync on every server takes long for a while.
+    SlowDisks,
     Pause,
     Transfer,
     AgentCrash,
@@ -24,7 +26,7 @@ pub(crate) enum Fault {
     FactsChange,
 }
 
-pub(crate) const FAULTS: [Fault; 8] = [
+pub(crate) const FAULTS: [Fault; 9] = [
     Fault::ServerCrash,
     Fault::Cut,
     Fault::Stall,
@@ -33,6 +35,7 @@ pub(crate) const FAULTS: [Fault; 8] = [
     Fault::AgentCrash,
     Fault::FactsChange,
     Fault::WrongClock,
+    Fault::SlowDisks,
 ];
 
 /// By how much a clock can be wrong, in milliseconds.
@@ -44,6 +47,9 @@ pub(crate) struct Faults {
     random: Random,
     disk: Random,
     timing: Random,
+    /// Until then all servers' disks are slow.
+    slow_until: u64,
+    slow_fsync_ms: u64,
 }
 
 /// What happens to an agent that died.
@@ -63,6 +69,8 @@ impl Faults {
             random: Random::new(options.seed, "faults"),
             disk: Random::new(options.seed, "disk"),
             timing: Random::new(options.seed, "timing"),
+            slow_until: 0,
+            slow_fsync_ms: 0,
         }
     }
 
@@ -89,6 +97,11 @@ impl Faults {
 
     pub(crate) fn write_time(&mut self, most: u64) -> u64 {
         self.disk.between(1, most)
+    }
+
+    /// The additional duration of an fsync, while the servers' disks are slow.
+    pub(crate) fn slow_fsync_ms(&self, now: u64) -> Option<u64> {
+        (now < self.slow_until).then_some(self.slow_fsync_ms)
     }
 
     /// How long an agent's disk and executors take for one batch of effects. At times a disk does not answer
@@ -136,6 +149,7 @@ impl Faults {
             Fault::ServerCrash => options.server_crash_every,
             Fault::Cut => options.cut_every,
             Fault::Stall => options.stall_every,
+            Fault::SlowDisks => options.slow_disks_every,
             Fault::Pause => options.pause_every,
             Fault::Transfer => options.transfer_every,
             Fault::AgentCrash => options.agent_crash_every,
@@ -196,6 +210,11 @@ impl Simulation {
                 let (server, span) = (self.faults.a_server(), self.faults.disk.between(100, 3_000));
                 self.server(server).stalled_until = self.now + span;
                 self.counts.stalls += 1;
+            }
+            Fault::SlowDisks => {
+                self.faults.slow_until = self.now + self.faults.disk.between(5_000, 15_000);
+                self.faults.slow_fsync_ms = self.faults.disk.between(600, 1_500);
+                self.counts.slow_disk_periods += 1;
             }
             Fault::Pause => self.pause_someone(),
             Fault::Transfer => {
@@ -278,6 +297,7 @@ impl Simulation {
     pub(crate) fn mend(&mut self) {
         self.quiet = true;
         self.network.heal_all();
+        self.faults.slow_until = 0;
         for id in 1..=SERVERS {
             self.on_clock_is_right(id);
             let lies = self.options.disks_lie;

@@ -51,6 +51,8 @@ impl Simulation {
             let view = running.views.latest();
             running.seen = view.applied;
             running.leader = Some(Leader::new(config, CLUSTER, term, view, now));
+            self.leader_since = self.now;
+            self.counts.slow_elections += u64::from(self.faults.slow_fsync_ms(self.now).is_some());
         }
         for connection in left {
             self.say(connection, Down::End);

@@ -32,6 +32,8 @@ pub struct Options {
     pub cut_every: u64,
     /// A server's disk stalls.
     pub stall_every: u64,
+    /// The disks of all servers become slow for a while.
+    pub slow_disks_every: u64,
     /// A server is paused for a while.
     pub pause_every: u64,
     /// Leadership is transferred on request.
@@ -94,6 +96,7 @@ impl Options {
             snapshot_every: random.pick(&[60, 150, 400]),
             log_kept: random.pick(&[10, 40, 100]),
             nodes_rest: random.between(1, 3) == 1,
+            slow_disks_every: random.between(60_000, 240_000),
         }
     }
 
@@ -123,6 +126,13 @@ impl Options {
                 weather,
                 ..self
             },
+            Weather::SlowDisks => Options {
+                slow_disks_every: 3_000,
+                server_crash_every: 40_000,
+                transfer_every: 15_000,
+                weather,
+                ..self
+            },
             Weather::LyingDisks => Options { disks_lie: true, server_crash_every: 3_000, weather, ..self },
         }
     }
@@ -140,6 +150,8 @@ pub enum Weather {
     RestlessSchedules,
     /// Nearly always one server has a wrong wall clock, and leadership changes often.
     WrongClocks,
+    /// Nearly always an fsync takes 0.6 to 1.5 s on all servers.
+    SlowDisks,
     /// The servers' disks confirm syncs that they did not do: a planted bug.
     LyingDisks,
 }
@@ -152,6 +164,7 @@ impl Weather {
             Weather::RestlessAgents,
             Weather::RestlessSchedules,
             Weather::WrongClocks,
+            Weather::SlowDisks,
             Weather::LyingDisks,
         ];
         all.into_iter().find(|weather| weather.name() == name)
@@ -164,6 +177,7 @@ impl Weather {
             Weather::RestlessAgents => "restless-agents",
             Weather::RestlessSchedules => "restless-schedules",
             Weather::WrongClocks => "wrong-clocks",
+            Weather::SlowDisks => "slow-disks",
             Weather::LyingDisks => "lying-disks",
         }
     }

@@ -75,6 +75,7 @@ pub(crate) struct Running {
     pub(crate) requests: u64,
     pub(crate) turning: bool,
     started: u64,
+    last_tick: u64,
     writing: bool,
     applying: bool,
     building: bool,
@@ -152,6 +153,7 @@ impl Server {
             requests: 0,
             turning: false,
             started: now,
+            last_tick: now,
             writing: false,
             applying: false,
             building: false,
@@ -260,10 +262,14 @@ impl Simulation {
     }
 
     pub(crate) fn on_raft_tick(&mut self, id: u64, life: Life) {
-        if self.running(id, life).is_some() {
-            self.agenda.plan(self.now + TICK_MS, Event::RaftTick { server: id, life });
-            self.step(id, life, Input::Tick);
+        let now = self.now;
+        let Some(running) = self.running(id, life) else { return };
+        let elapsed_ticks = (now - std::mem::replace(&mut running.last_tick, now)) / TICK_MS;
+        if elapsed_ticks > 1 {
+            running.member.step(Input::TicksMissed { ticks: elapsed_ticks - 1 });
         }
+        self.agenda.plan(now + TICK_MS, Event::RaftTick { server: id, life });
+        self.step(id, life, Input::Tick);
     }
 
     pub(crate) fn on_lead_tick(&mut self, id: u64, life: Life) {
@@ -372,6 +378,8 @@ impl Simulation {
 
     fn answer(&mut self, id: u64, answer: Answer<Arc<Applied>>) {
         let Answer::Proposal { request, result } = answer else { return };
+        self.counts.slow_commits +=
+            u64::from(result.is_ok() && self.faults.slow_fsync_ms(self.now).is_some());
         let Some(running) = self.server(id).up.as_mut() else { return };
         match running.waiting.remove(&request) {
             Some(Waiting::Leader(term, ticket)) => {
@@ -387,7 +395,8 @@ impl Simulation {
 
     fn plan_work(&mut self, id: u64) {
         let now = self.now;
-        let write = self.faults.write_time(self.options.write_max);
+        let mut write = self.faults.write_time(self.options.write_max);
+        let slow_fsync_ms = self.faults.slow_fsync_ms(now);
         let (apply, build, fetch) = (self.faults.short(2), self.faults.short(40), self.network.delay());
         let server = self.server(id);
         let (life, disk_free) = (server.life, server.stalled_until.max(now));
@@ -396,6 +405,12 @@ impl Simulation {
         let (wants_build, wants_chunk) =
             (running.member.wants_build(), running.member.wants_chunk().is_some());
         let write_now = begins(&mut running.writing, wants_write);
+        if write_now
+            && let Some(delay) = slow_fsync_ms
+            && running.member.begin_write()
+        {
+            write += delay;
+        }
         let apply_now = begins(&mut running.applying, wants_apply);
         let build_now = begins(&mut running.building, wants_build);
         let fetch_now = begins(&mut running.fetching, wants_chunk);

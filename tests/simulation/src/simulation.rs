@@ -23,6 +23,10 @@ pub(crate) const EPOCH: u64 = 1_792_889_970_000;
 const LOOK_MS: u64 = 500;
 /// How long schedules still fire after the faults are mended.
 const SCHEDULES_STOP_AFTER_MS: u64 = 6_000;
+/// The longest time to elect a leader after the faults are mended. It allows for one election timeout at full backoff.
+const ELECTION_MAX_MS: u64 = 22_000;
+/// Time that a new leader has to decide overdue fires.
+const CATCH_UP_MS: u64 = 3_000;
 
 /// A whole cluster, its users, and its faults.
 #[derive(Debug)]
@@ -42,6 +46,8 @@ pub struct Simulation {
     pub(crate) counts: Counts,
     /// When the last wrong clock was set right.
     pub(crate) clock_right_since: Option<u64>,
+    /// When the latest leader took office.
+    pub(crate) leader_since: u64,
     pub(crate) quiet: bool,
     pub(crate) tells_story: bool,
     schedules_stopped: bool,
@@ -68,6 +74,7 @@ impl Simulation {
             trace: Trace::new(),
             counts: Counts::default(),
             clock_right_since: None,
+            leader_since: 0,
             quiet: false,
             tells_story: options.tells_story,
             schedules_stopped: false,
@@ -182,6 +189,13 @@ impl Simulation {
 
     fn on_look(&mut self) {
         if !self.schedules_stopped {
+            let has_leader = self.servers.iter().flat_map(|server| &server.up).any(|up| up.leader.is_some());
+            if !has_leader || self.now < self.leader_since + CATCH_UP_MS {
+                if self.now > self.options.seconds * 1_000 + ELECTION_MAX_MS + CATCH_UP_MS {
+                    return self.fail("no stable leader after the faults were mended".to_owned());
+                }
+                return self.agenda.plan(self.now + LOOK_MS, Event::Look);
+            }
             self.schedules_stopped = true;
             self.every_due_fire_is_decided();
             self.client_stops_schedules();

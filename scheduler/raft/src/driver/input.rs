@@ -10,6 +10,10 @@ use crate::snapshots::Manifest;
 #[derive(Debug)]
 pub enum Input<O> {
     Tick,
+    /// The process was suspended or starved, and this many ticks were skipped.
+    TicksMissed {
+        ticks: u64,
+    },
     /// From a peer whose identity was checked.
     Message(Message),
     /// A peer and this member have told each other their identities. Both will remember this after a crash.

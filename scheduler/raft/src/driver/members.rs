@@ -241,7 +241,7 @@ impl<O> Driver<O> {
     }
 
     pub(super) fn is_live(&self, id: MemberId) -> bool {
-        let lately = u64::from(self.settings.election_ticks) * 2;
+        let lately = self.election_timeout() * 2;
         id == self.member
             || self.members.heard.get(&id).is_some_and(|heard| self.tick.saturating_sub(*heard) <= lately)
     }

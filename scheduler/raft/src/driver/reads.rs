@@ -86,7 +86,7 @@ impl<O> Driver<O> {
     }
 
     pub(super) fn expire_reads(&mut self) {
-        let oldest = self.tick.saturating_sub(self.settings.read_timeout_ticks);
+        let oldest = self.tick.saturating_sub(self.settings.read_timeout_ticks.max(self.quorum_timeout()));
         let mut expired = Vec::new();
         if let Some(round) = self.reads.round.take_if(|round| round.since < oldest) {
             expired.extend(round.requests);

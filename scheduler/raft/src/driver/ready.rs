@@ -17,9 +17,11 @@ const HANDED_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
-    /// Batches that are being written, as (number, tick at which the batch was handed out).
-    pub(super) writes: VecDeque<(u64, u64)>,
+    /// Batches that are being written.
+    pub(super) writes: VecDeque<PendingWrite>,
     persisted: u64,
+    /// Ticks that the latest finished write took, including its wait for earlier ones.
+    last_write_ticks: u64,
     /// The last number that was handed out.
     last_number: u64,
     /// Work that waits until a batch is durable, or until the applier can take it.
@@ -27,6 +29,15 @@ pub(super) struct Pipeline {
     handed: usize,
     pub(super) lag_entries: u64,
     pub(super) lag_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct PendingWrite {
+    number: u64,
+    /// The tick at which the batch was handed out.
+    since: u64,
+    /// False for a batch that only holds messages back until earlier batches are durable.
+    syncs: bool,
 }
 
 #[derive(Debug)]
@@ -40,14 +51,19 @@ impl Pipeline {
         self.writes.len() >= writes_max
     }
 
-    /// The tick at which the oldest unfinished write was handed out.
-    pub(super) fn oldest_write(&self) -> Option<u64> {
-        self.writes.front().map(|(_, tick)| *tick)
+    /// Ticks for which the oldest unfinished write has been pending; 0 if there is none.
+    pub(super) fn oldest_write_age(&self, now: u64) -> u64 {
+        self.writes.front().map_or(0, |write| now - write.since)
     }
 
-    fn push_write(&mut self, number: u64, tick: u64) {
-        self.last_number = number;
-        self.writes.push_back((number, tick));
+    /// An estimate of the ticks that a write takes.
+    pub(super) fn write_latency(&self, now: u64) -> u64 {
+        self.last_write_ticks.max(self.oldest_write_age(now))
+    }
+
+    fn push_write(&mut self, batch: &WriteBatch, tick: u64) {
+        self.last_number = batch.number;
+        self.writes.push_back(PendingWrite { number: batch.number, since: tick, syncs: batch.writes() });
     }
 }
 
@@ -66,6 +82,13 @@ impl<O> Driver<O> {
         // After a step-down, these messages include appends of the former leader.
         let mut after = ready.take_persisted_messages();
         after.retain(is_coherent);
+        if !self.is_disk_stalled() {
+            // A heartbeat response promises nothing about the disk. Behind slow writes it would make the
+            // leader lose its quorum.
+            let is_heartbeat =
+                |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+            messages.extend(after.extract_if(.., is_heartbeat));
+        }
         if !self.may_stand() {
             // Raft's time-outs go on, so that this member votes as usual. Only its own requests for votes are
             // dropped.
@@ -87,7 +110,7 @@ impl<O> Driver<O> {
             batch.hard_state = Some(self.hard_state.clone()).filter(|state| *state != HardState::default());
         }
         self.raw.advance_append_async(ready);
-        self.set_jitter();
+        self.update_election();
 
         for message in &messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -134,7 +157,7 @@ impl<O> Driver<O> {
 
     fn queue_write(&mut self, batch: WriteBatch, must_sync: bool) {
         if must_sync || (!self.pipeline.writes.is_empty() && !batch.messages.is_empty()) {
-            self.pipeline.push_write(batch.number, self.tick);
+            self.pipeline.push_write(&batch, self.tick);
             self.out.writes.push(batch);
         } else if self.pipeline.writes.is_empty() {
             // There is nothing to wait for: at most the commit index has changed, and a member learns that
@@ -160,13 +183,18 @@ impl<O> Driver<O> {
     /// Deletes the log entries up to `upto`, which a snapshot covers, with the next write.
     pub(super) fn queue_compaction(&mut self, upto: EntryId) {
         let number = self.pipeline.last_number;
-        self.pipeline.push_write(number, self.tick);
-        self.out.writes.push(WriteBatch { number, compact: Some(upto), ..WriteBatch::default() });
+        let batch = WriteBatch { number, compact: Some(upto), ..WriteBatch::default() };
+        self.pipeline.push_write(&batch, self.tick);
+        self.out.writes.push(batch);
     }
 
     pub(super) fn on_persisted(&mut self, number: u64) {
-        while self.pipeline.writes.front().is_some_and(|(first, _)| *first <= number) {
-            self.pipeline.writes.pop_front();
+        let mut latency = None;
+        while let Some(write) = self.pipeline.writes.pop_front_if(|write| write.number <= number) {
+            latency = latency.or(write.syncs.then_some(self.tick - write.since));
+        }
+        if let Some(ticks) = latency {
+            self.pipeline.last_write_ticks = ticks;
         }
         self.on_durable(number);
     }

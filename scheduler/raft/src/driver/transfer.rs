@@ -27,11 +27,7 @@ impl<O> Driver<O> {
     /// Hands leadership over when the leader's disk stalls. Such a leader would go on leading, because its
     /// followers commit without it, but nothing that it applies would be durable on its own disk.
     pub(super) fn watch_disk(&mut self) {
-        let stalled = self
-            .pipeline
-            .oldest_write()
-            .is_some_and(|since| self.tick.saturating_sub(since) > self.settings.disk_stall_ticks);
-        if stalled && self.raw.raft.lead_transferee.is_none() {
+        if self.is_disk_stalled() && self.raw.raft.lead_transferee.is_none() {
             tracing::warn!(member = self.member, "the disk has stalled; handing leadership over");
             // Without a successor this member stays the leader, and the next tick tries again.
             let _ = self.transfer(None);

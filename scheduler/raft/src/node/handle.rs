@@ -128,7 +128,7 @@ impl<O: Send + 'static> NodeHandle<O> {
     }
 
     /// Begins to hand leadership to `to`, or to the live voter with the most of the log. Until the transfer
-    /// ends, at most one election time-out later, proposals are refused as busy.
+    /// ends or times out, proposals are refused as busy.
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
         let (reply, answer) = oneshot::channel();
         if self.inbox.offer(NodeInput::Transfer { to, reply }).is_err() {

@@ -98,6 +98,10 @@ impl<O: Send + 'static> Turns<O> {
             }
             let now = Instant::now();
             if now >= next_tick {
+                let missed = (now - next_tick).as_millis() / self.tick.as_millis();
+                if missed > 0 {
+                    self.driver.step(Input::TicksMissed { ticks: u64::try_from(missed).unwrap_or(u64::MAX) });
+                }
                 self.driver.step(Input::Tick);
                 // A process that was stopped for a while makes up for only one tick, not for all. Otherwise
                 // it would call an election before it has read what its peers sent meanwhile.

@@ -35,6 +35,8 @@ pub(crate) struct Cluster {
     links: BTreeMap<(MemberId, MemberId), VecDeque<(u64, Message)>>,
     cut: Option<(MemberId, u64)>,
     pub(crate) now: u64,
+    /// If not 0, each member handles messages and sends its own only once in this period. Its clock keeps ticking.
+    pub(crate) starved_ms: u64,
     random: u64,
     settings: Settings,
     requests: BTreeMap<u64, Vec<u8>>,
@@ -52,6 +54,10 @@ pub(crate) struct Machine {
     snapshots: SimDisk,
     pub(crate) restart_at: u64,
     disk_free_at: u64,
+    /// The fixed duration of an fsync. By default writes are instant, with random pauses between them.
+    fsync_ms: Option<u64>,
+    /// When the write in progress finishes.
+    write_ends_at: Option<u64>,
     lives: u64,
 }
 
@@ -103,6 +109,7 @@ impl Cluster {
             links: BTreeMap::new(),
             cut: None,
             now: 0,
+            starved_ms: 0,
             random: seed,
             settings: settings(),
             requests: BTreeMap::new(),
@@ -140,8 +147,16 @@ impl Cluster {
             self.seed,
         )
         .unwrap();
-        let machine =
-            Machine { member: Some(member), log, snapshots, restart_at: 0, disk_free_at: 0, lives: 1 };
+        let machine = Machine {
+            member: Some(member),
+            log,
+            snapshots,
+            restart_at: 0,
+            disk_free_at: 0,
+            fsync_ms: None,
+            write_ends_at: None,
+            lives: 1,
+        };
         self.machines.insert(id, machine);
     }
 
@@ -190,6 +205,7 @@ impl Cluster {
         machine.log.crash();
         machine.snapshots.crash();
         machine.member = None;
+        machine.write_ends_at = None;
         machine.restart_at = self.now + pause;
         self.links.retain(|(from, to), _| *from != id && *to != id);
     }
@@ -204,6 +220,9 @@ impl Cluster {
         if (self.now + id * STEP_MS).is_multiple_of(50) {
             self.member(id).step(Input::Tick);
         }
+        if self.starved_ms > 0 && (self.now + id * self.starved_ms / 3) % self.starved_ms >= 50 {
+            return;
+        }
         for (from, _) in self.links.keys().copied().filter(|(_, to)| *to == id).collect::<Vec<_>>() {
             while let Some((due, _)) = self.links[&(from, id)].front() {
                 if *due > self.now {
@@ -214,7 +233,9 @@ impl Cluster {
             }
         }
         self.member(id).turn().unwrap();
-        if self.member(id).wants_write() && self.now >= self.machines[&id].disk_free_at {
+        if let Some(fsync_ms) = self.machines[&id].fsync_ms {
+            self.write_slowly(id, fsync_ms);
+        } else if self.member(id).wants_write() && self.now >= self.machines[&id].disk_free_at {
             self.member(id).write().unwrap();
             let stall = if self.draw(200) == 0 { self.draw(400) } else { self.draw(10) };
             self.machines.get_mut(&id).unwrap().disk_free_at = self.now + stall;
@@ -226,6 +247,21 @@ impl Cluster {
         }
         self.fetch(id, weather);
         self.collect(id, weather);
+    }
+
+    pub(crate) fn set_fsync_ms(&mut self, id: MemberId, millis: u64) {
+        self.machines.get_mut(&id).unwrap().fsync_ms = Some(millis);
+    }
+
+    fn write_slowly(&mut self, id: MemberId, fsync_ms: u64) {
+        let machine = self.machines.get_mut(&id).unwrap();
+        let member = machine.member.as_mut().unwrap();
+        if machine.write_ends_at.is_none() && member.wants_write() {
+            machine.write_ends_at = Some(self.now + if member.begin_write() { fsync_ms } else { 0 });
+        }
+        if machine.write_ends_at.take_if(|at| *at <= self.now).is_some() {
+            member.write().unwrap();
+        }
     }
 
     fn restart(&mut self, id: MemberId) {

@@ -1,4 +1,4 @@
-//! `cargo run -p berth-tests --bin sim -- --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]`:
+//! `cargo run -p berth-simulation --bin sim -- --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]`:
 //! simulates that many seeds, beginning with S. With a story, it prints what happened before a seed failed.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 
@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use berth_simulation::{self as sim, Counts, Options, Weather};
 
-const USAGE: &str = "usage: sim --seeds N [--seed S] [--seconds T] [--weather any|restless-agents|restless-schedules|wrong-clocks|lying-disks] [--story 1]";
+const USAGE: &str = "usage: sim --seeds N [--seed S] [--seconds T] [--weather any|restless-agents|restless-schedules|wrong-clocks|slow-disks|lying-disks] [--story 1]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

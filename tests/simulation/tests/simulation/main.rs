@@ -97,6 +97,13 @@ fn a_wrong_wall_clock_neither_fires_early_nor_carries_state_time_away() {
     assert!(counts.wrong_clocks >= 60, "only {} clocks were wrong", counts.wrong_clocks);
 }
 
+#[test]
+fn leaders_are_elected_and_commit_while_all_disks_are_slow() {
+    let counts = weathered(Weather::SlowDisks);
+    assert!(counts.slow_elections >= SEEDS_OF_WEATHER, "only {} elections", counts.slow_elections);
+    assert!(counts.slow_commits >= 50 * SEEDS_OF_WEATHER, "only {} commits", counts.slow_commits);
+}
+
 /// Returns the first violation that a planted bug causes, and the number of seeds that it took.
 fn found(bug: Option<Bug>, weather: Weather) -> Option<(u64, Box<Violation>)> {
     plant(bug);

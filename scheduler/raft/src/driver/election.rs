@@ -1,0 +1,251 @@
+//! Adaptive election timeout, and the leader's timeouts that derive from it (`docs/adr/0056`).
+//!
+//! raft-rs has one fixed timeout. The driver therefore sets the randomized election timeout itself, and runs the
+//! leader's quorum check and the deadline of a leadership transfer in place of raft-rs.
+//!
+//! | timer | length |
+//! |---|---|
+//! | follower of a leader | the configured timeout, doubled for each step of backoff |
+//! | pre-candidate | the configured timeout: a pre-vote disturbs nobody |
+//! | candidate, voter, leadership transfer | like a follower, plus the time to write to the disks |
+//! | quorum check | twice a follower's, at most [`QUORUM_TIMEOUT_MAX`] |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Driver;
+use crate::config::QUORUM_TIMEOUT_MAX;
+use crate::jitter;
+use crate::membership::MemberId;
+
+/// Maximum number of times that the timeout doubles.
+const BACKOFF_MAX: u32 = 4;
+/// The timeout halves after this many configured timeouts without a late heartbeat.
+const STABLE_TIMEOUTS: u64 = 10;
+/// A write is stalled after this many election timeouts, but not before `Settings::disk_stall_ticks`.
+const STALL_TIMEOUTS: u64 = 10;
+/// Time that a leader has to hear from a quorum after its process was suspended.
+const RESUME_GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Election {
+    /// Number of times that the timeout is doubled.
+    backoff: u32,
+    /// Consecutive ticks with a leader and timely heartbeats.
+    stable_ticks: u64,
+    term: u64,
+    phase: Phase,
+    /// Set while this member leads.
+    leading: Option<Leading>,
+}
+
+/// What this member has seen of the current term's leader.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The term began before this process did.
+    #[default]
+    Unknown,
+    /// The term has had no leader yet.
+    Electing,
+    Led,
+    /// The term's leader timed out.
+    LeaderLost,
+}
+
+#[derive(Debug, Default)]
+struct Leading {
+    /// Ticks since each voter last responded in this term.
+    silence: BTreeMap<MemberId, u64>,
+    /// The target of the leadership transfer in progress, and the transfer's age in ticks.
+    transfer: Option<(MemberId, u64)>,
+    /// Whether this leader has begun a transfer, so that losing leadership is no failure.
+    resigned: bool,
+}
+
+impl Election {
+    pub(super) fn new(term: u64) -> Self {
+        Self { term, ..Self::default() }
+    }
+}
+
+impl<O> Driver<O> {
+    /// The current election timeout in ticks, before randomization.
+    pub fn election_timeout(&self) -> u64 {
+        self.with_backoff(self.configured_timeout())
+    }
+
+    /// Ticks without responses from a quorum after which a leader steps down.
+    pub(super) fn quorum_timeout(&self) -> u64 {
+        (2 * self.election_timeout()).min(self.settings.ticks_in(QUORUM_TIMEOUT_MAX))
+    }
+
+    /// Whether a write has been pending for so long that the disk counts as failed, not as slow.
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        let limit = self.settings.disk_stall_ticks.max(STALL_TIMEOUTS * self.election_timeout());
+        self.pipeline.oldest_write_age(self.tick) > limit
+    }
+
+    fn configured_timeout(&self) -> u64 {
+        u64::from(self.settings.election_ticks)
+    }
+
+    fn with_backoff(&self, ticks: u64) -> u64 {
+        (ticks << self.election.backoff).min(self.settings.election_ticks_max())
+    }
+
+    /// The timeout for something that waits for `writes` consecutive writes on different members. This
+    /// member's disk is the estimate for all of them.
+    fn timeout_with_writes(&self, writes: u64) -> u64 {
+        self.with_backoff(self.configured_timeout() + writes * self.pipeline.write_latency(self.tick))
+    }
+
+    /// Advances raft's clock and the timers of this module by one tick.
+    pub(super) fn tick_election(&mut self) {
+        self.update_election();
+        if self.is_leader() {
+            // Keeps raft-rs from checking the quorum and from aborting a transfer.
+            self.raw.raft.election_elapsed = 0;
+            self.check_transfer();
+            self.check_quorum();
+        }
+        self.with_raw(raft::RawNode::tick);
+        self.decay_backoff();
+    }
+
+    /// Notes a peer's response for the quorum check.
+    pub(super) fn note_response(&mut self, message: &Message) {
+        let is_response = matches!(
+            message.get_msg_type(),
+            MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse
+        );
+        if is_response
+            && message.term == self.election.term
+            && let Some(leading) = &mut self.election.leading
+        {
+            leading.silence.insert(message.from, 0);
+        }
+    }
+
+    /// Counts time in which the process did not run against the quorum timeout. Otherwise a deposed leader
+    /// would act for a whole backed-off timeout after it resumes.
+    pub(super) fn on_ticks_missed(&mut self, ticks: u64) {
+        let limit = self.quorum_timeout().saturating_sub(self.settings.ticks_in(RESUME_GRACE));
+        let Some(leading) = &mut self.election.leading else { return };
+        for silence in leading.silence.values_mut() {
+            *silence = silence.saturating_add(ticks).min(limit).max(*silence);
+        }
+    }
+
+    /// Follows raft's changes of term and role, and replaces the random timeout that raft draws itself.
+    pub(super) fn update_election(&mut self) {
+        self.detect_failure();
+        let state = self.raw.raft.state;
+        let timeout = match state {
+            StateRole::PreCandidate => self.configured_timeout(),
+            // The candidate writes its vote, and then the voters write theirs.
+            StateRole::Candidate | StateRole::Follower if self.election.phase == Phase::Electing => {
+                self.timeout_with_writes(2)
+            }
+            StateRole::Candidate | StateRole::Follower | StateRole::Leader => self.election_timeout(),
+        };
+        let role = match state {
+            StateRole::Follower => 0,
+            StateRole::Candidate => 1,
+            StateRole::Leader => 2,
+            StateRole::PreCandidate => 3,
+        };
+        let ticks = jitter::election_ticks(self.seed, self.member, self.term(), role, timeout);
+        self.raw.raft.set_randomized_election_timeout(ticks);
+    }
+
+    /// Backs off when there is evidence that the timeout was too short. A leader that crashes leaves none.
+    fn detect_failure(&mut self) {
+        let (term, has_leader, leads) = (self.term(), self.leader().is_some(), self.is_leader());
+        let election = &mut self.election;
+        let mut failure = None;
+        if leads {
+            election.leading.get_or_insert_default().resigned |= self.raw.raft.lead_transferee.is_some();
+        } else if election.leading.take().is_some_and(|leading| !leading.resigned) {
+            failure = Some("this member lost its leadership");
+        }
+        if term != election.term {
+            if election.phase == Phase::Electing {
+                failure = Some("a term ended without a leader");
+            }
+            (election.term, election.phase) = (term, Phase::Electing);
+        }
+        if has_leader {
+            if election.phase == Phase::LeaderLost {
+                failure = Some("the leader timed out although it was alive");
+            }
+            election.phase = Phase::Led;
+        } else if election.phase == Phase::Led {
+            election.phase = Phase::LeaderLost;
+        }
+        if let Some(cause) = failure {
+            election.backoff = (election.backoff + 1).min(BACKOFF_MAX);
+            election.stable_ticks = 0;
+            let timeout_ms = self.election_timeout() * self.settings.tick_ms;
+            tracing::info!(term, cause, timeout_ms, "backing off the election timeout");
+        }
+    }
+
+    fn decay_backoff(&mut self) {
+        if self.election.backoff == 0 {
+            return;
+        }
+        let silence = if self.is_leader() {
+            self.quorum_silence()
+        } else {
+            u64::try_from(self.raw.raft.election_elapsed).unwrap_or(u64::MAX)
+        };
+        let stable = self.leader().is_some() && silence < self.configured_timeout();
+        self.election.stable_ticks = if stable { self.election.stable_ticks + 1 } else { 0 };
+        if self.election.stable_ticks >= STABLE_TIMEOUTS * self.configured_timeout() {
+            self.election.backoff -= 1;
+            self.election.stable_ticks = 0;
+        }
+    }
+
+    /// Ticks since a quorum, including this leader, last responded.
+    fn quorum_silence(&self) -> u64 {
+        let Some(leading) = &self.election.leading else { return 0 };
+        let silence_of = |id| leading.silence.get(&id).copied().unwrap_or(0);
+        let mut silences: Vec<u64> = self.membership.voters().map(silence_of).collect();
+        silences.sort_unstable();
+        silences.get(silences.len() / 2).copied().unwrap_or(0)
+    }
+
+    fn check_quorum(&mut self) {
+        let Some(leading) = &mut self.election.leading else { return };
+        for peer in self.membership.voters().filter(|id| *id != self.member) {
+            *leading.silence.entry(peer).or_default() += 1;
+        }
+        if self.quorum_silence() >= self.quorum_timeout() {
+            let term = self.term();
+            tracing::warn!(term, "stepping down: no quorum has responded in time");
+            self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
+        }
+    }
+
+    /// Aborts a transfer that takes too long. Aborting early is harmful: the leader would append entries that
+    /// the successor lacks, and the successor would depose it without being able to win.
+    fn check_transfer(&mut self) {
+        // The successor finishes its current write, writes the remaining entries, and then its vote.
+        let timeout = self.timeout_with_writes(3);
+        let Some(leading) = &mut self.election.leading else { return };
+        leading.transfer = self.raw.raft.lead_transferee.map(|target| match leading.transfer {
+            Some((earlier, age)) if earlier == target => (target, age + 1),
+            Some(_) | None => (target, 1),
+        });
+        if leading.transfer.take_if(|(_, age)| *age >= timeout).is_some() {
+            self.raw.raft.abort_leader_transfer();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

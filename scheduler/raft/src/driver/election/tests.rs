@@ -1,0 +1,227 @@
+//! Elections with slow disks and starved processes. All times are virtual milliseconds.
+
+use crate::config::{QUORUM_TIMEOUT_MAX, Settings};
+use crate::driver::{Answer, Input, Role};
+use crate::membership::MemberId;
+use crate::testing::cluster::{Cluster, Weather};
+
+const CALM: Weather = Weather { loss: 0, crash: 0, cut: 0, lies_about_sync: false };
+const SEEDS: std::ops::Range<u64> = 0..6;
+const NEVER: u64 = 1_000_000;
+/// The longest randomized timeout is 950 ms. The rest is for the test network's round trips.
+const FAST_FAILOVER_MS: u64 = 1_150;
+
+/// Runs until the condition holds, and returns the time that it took.
+#[track_caller]
+fn run_until(cluster: &mut Cluster, limit: u64, load: bool, done: impl Fn(&mut Cluster) -> bool) -> u64 {
+    let start = cluster.now;
+    while !done(cluster) {
+        assert!(cluster.now - start < limit, "the condition is still false after {limit} ms");
+        cluster.run(5, &CALM, load);
+    }
+    cluster.now - start
+}
+
+#[track_caller]
+fn elect(cluster: &mut Cluster, limit: u64) -> (MemberId, u64) {
+    run_until(cluster, limit, false, |cluster| cluster.leader().is_some());
+    cluster.leader().unwrap()
+}
+
+/// Crashes the leader, and returns the time until its successor accepts writes.
+fn fail_over(cluster: &mut Cluster) -> u64 {
+    let (leader, _) = cluster.leader().unwrap();
+    cluster.crash(leader, NEVER);
+    let took = run_until(cluster, 30_000, false, |cluster| cluster.leader().is_some());
+    cluster.machines.get_mut(&leader).unwrap().restart_at = 0;
+    took
+}
+
+fn timeouts(cluster: &mut Cluster) -> [u64; 3] {
+    [1, 2, 3].map(|id| cluster.member(id).driver.election_timeout())
+}
+
+fn slow_cluster(seed: u64, members: u64, fsync_ms: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed, members);
+    (1..=members).for_each(|id| cluster.set_fsync_ms(id, fsync_ms));
+    cluster
+}
+
+#[test]
+fn slow_disks_elect_a_leader_that_stays_and_accepts_writes() {
+    for seed in SEEDS {
+        for fsync_ms in [600, 1_500] {
+            let mut cluster = slow_cluster(seed, if seed % 3 == 0 { 5 } else { 3 }, fsync_ms);
+            let leader = elect(&mut cluster, 30_000);
+            cluster.run(10_000, &CALM, true);
+            assert_eq!(cluster.leader(), Some(leader), "seed {seed}, {fsync_ms} ms");
+            assert!(cluster.acked.len() > 200, "seed {seed}, {fsync_ms} ms: {}", cluster.acked.len());
+        }
+    }
+}
+
+#[test]
+fn a_leader_keeps_its_term_and_confirms_reads_when_all_disks_become_slow() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, term) = elect(&mut cluster, 5_000);
+    (1..=3).for_each(|id| cluster.set_fsync_ms(id, 1_500));
+    for request in 0..10 {
+        cluster.member(leader).step(Input::Read { request });
+        cluster.run(1_100, &CALM, true);
+        assert!(matches!(cluster.reads.pop(), Some(Answer::Read { result: Ok(_), .. })));
+    }
+    assert_eq!(cluster.leader(), Some((leader, term)));
+}
+
+#[test]
+fn slow_disks_fail_over_and_lose_nothing() {
+    for seed in SEEDS {
+        let mut cluster = slow_cluster(seed, 3, 1_500);
+        elect(&mut cluster, 30_000);
+        cluster.run(5_000, &CALM, true);
+        fail_over(&mut cluster);
+        (1..=3).for_each(|id| cluster.set_fsync_ms(id, 5));
+        cluster.heal_and_check();
+    }
+}
+
+#[test]
+fn a_fast_candidate_backs_off_until_slow_voters_can_respond() {
+    for seed in SEEDS {
+        let mut cluster = slow_cluster(seed, 3, 1_500);
+        cluster.set_fsync_ms(1, 5);
+        elect(&mut cluster, 30_000);
+    }
+}
+
+#[test]
+fn a_transfer_under_load_reaches_its_target_with_slow_disks() {
+    for seed in SEEDS {
+        let mut cluster = slow_cluster(seed, 3, 1_500);
+        let (leader, term) = elect(&mut cluster, 30_000);
+        cluster.run(4_000, &CALM, true);
+        let target = leader % 3 + 1;
+        cluster.member(leader).step(Input::Transfer { request: 1, to: Some(target) });
+        run_until(&mut cluster, 15_000, true, |cluster| cluster.leader() == Some((target, term + 1)));
+    }
+}
+
+#[test]
+fn a_transfer_to_a_crashed_member_is_aborted() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, term) = elect(&mut cluster, 5_000);
+    let target = leader % 3 + 1;
+    cluster.crash(target, NEVER);
+    cluster.member(leader).step(Input::Transfer { request: 1, to: Some(target) });
+    cluster.run(100, &CALM, false);
+    assert!(cluster.member(leader).status().handing_over);
+    run_until(&mut cluster, 1_000, false, |cluster| !cluster.member(leader).status().handing_over);
+    assert_eq!(cluster.leader(), Some((leader, term)));
+}
+
+#[test]
+fn a_follower_whose_disk_has_stalled_stops_counting_as_live() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, _) = elect(&mut cluster, 5_000);
+    let follower = leader % 3 + 1;
+    cluster.set_fsync_ms(follower, NEVER);
+    cluster.run(3_000, &CALM, true);
+    assert!(cluster.member(leader).driver.is_live(follower));
+    run_until(&mut cluster, 5_000, true, |cluster| !cluster.member(leader).driver.is_live(follower));
+}
+
+/// A cluster whose members have handled messages for only 50 ms of every 1.5 s.
+fn starved_cluster(seed: u64) -> Cluster {
+    let mut cluster = slow_cluster(seed, 3, 5);
+    cluster.starved_ms = 1_500;
+    cluster.run(60_000, &CALM, false);
+    cluster
+}
+
+#[test]
+fn starved_members_accept_writes() {
+    for seed in SEEDS {
+        let mut cluster = starved_cluster(seed);
+        run_until(&mut cluster, 60_000, true, |cluster| cluster.acked.len() > 200);
+    }
+}
+
+#[test]
+fn the_timeout_recovers_and_failover_is_fast_after_a_slow_period() {
+    let configured = u64::from(Settings::default().election_ticks);
+    let mut failovers = Vec::new();
+    for seed in SEEDS {
+        let mut cluster = starved_cluster(seed);
+        assert!(timeouts(&mut cluster).iter().any(|timeout| *timeout > configured), "seed {seed}");
+        cluster.starved_ms = 0;
+        run_until(&mut cluster, 45_000, false, |cluster| {
+            cluster.leader().is_some() && timeouts(cluster) == [configured; 3]
+        });
+        failovers.push(fail_over(&mut cluster));
+
+        // No write follows the slow period, so the last measured latency is still the slow one.
+        let mut cluster = slow_cluster(seed, 3, 1_500);
+        elect(&mut cluster, 30_000);
+        cluster.run(10_000, &CALM, false);
+        (1..=3).for_each(|id| cluster.set_fsync_ms(id, 5));
+        failovers.push(fail_over(&mut cluster));
+    }
+    assert_mostly_fast(&failovers);
+}
+
+#[test]
+fn repeated_leader_crashes_do_not_slow_failover_down() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    elect(&mut cluster, 5_000);
+    let failovers: Vec<u64> = (0..12)
+        .map(|_| {
+            cluster.run(1_500, &CALM, false);
+            fail_over(&mut cluster)
+        })
+        .collect();
+    assert_mostly_fast(&failovers);
+}
+
+/// A split vote needs a second election, with or without backoff.
+#[track_caller]
+fn assert_mostly_fast(failovers: &[u64]) {
+    let slow = failovers.iter().filter(|took| **took > FAST_FAILOVER_MS).count();
+    assert!(slow <= failovers.len() / 4, "{failovers:?}");
+}
+
+#[test]
+fn a_member_without_a_quorum_does_not_keep_backing_off() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, _) = elect(&mut cluster, 5_000);
+    let survivor = leader % 3 + 1;
+    let before = cluster.member(survivor).driver.election_timeout();
+    (1..=3).filter(|id| *id != survivor).for_each(|id| cluster.crash(id, NEVER));
+    cluster.run(30_000, &CALM, false);
+    assert_eq!(cluster.member(survivor).driver.election_timeout(), before);
+}
+
+/// A leader at the highest backoff whose followers have just crashed.
+fn isolated_leader() -> (Cluster, MemberId) {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, _) = elect(&mut cluster, 5_000);
+    cluster.member(leader).driver.election.backoff = super::BACKOFF_MAX;
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.crash(id, NEVER));
+    (cluster, leader)
+}
+
+#[test]
+fn an_isolated_leader_steps_down_in_time_whatever_its_backoff() {
+    let (mut cluster, leader) = isolated_leader();
+    let limit = u64::try_from(QUORUM_TIMEOUT_MAX.as_millis()).unwrap() + 50;
+    let took =
+        run_until(&mut cluster, limit, false, |cluster| cluster.member(leader).status().role != Role::Leader);
+    assert!(took > 2_000, "the quorum timeout backs off, too: {took} ms");
+}
+
+#[test]
+fn an_isolated_leader_that_was_suspended_steps_down_a_second_after_it_resumes() {
+    let (mut cluster, leader) = isolated_leader();
+    cluster.run(100, &CALM, false);
+    cluster.member(leader).step(Input::TicksMissed { ticks: 80 });
+    run_until(&mut cluster, 1_050, false, |cluster| cluster.member(leader).status().role != Role::Leader);
+}
