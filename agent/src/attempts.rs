@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::AttemptHandle;
-use berth_core::job_spec::ExecutorKind;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::command::AttemptUpdate;
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::clock::Boot;
 use crate::journal::State;

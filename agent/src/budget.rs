@@ -9,8 +9,8 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use berth_core::id::AttemptHandle;
-use berth_core::resources::{self, MEMORY};
+use berth_types::id::AttemptHandle;
+use berth_types::resources::{self, MEMORY};
 
 use crate::disk::space::Space;
 

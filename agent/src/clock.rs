@@ -1,7 +1,7 @@
 //! The two clocks of a node. Code that decides never reads a clock: the present instant comes with the input.
 
-pub use berth_core::time::Boot;
-use berth_core::time::Timestamp;
+pub use berth_types::time::Boot;
+use berth_types::time::Timestamp;
 
 /// The present instant by both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,6 +1,6 @@
 //! Which server to dial, and when.
 
-use berth_core::time::Millis;
+use berth_types::time::Millis;
 
 use crate::jitter::Jitter;
 

@@ -60,7 +60,7 @@ pub fn admit(known: &HighestFence, fence: &Fence, registration: Registration) ->
 
 #[cfg(test)]
 mod tests {
-    use berth_core::id::{ClusterId, NodeEpoch};
+    use berth_types::id::{ClusterId, NodeEpoch};
 
     use super::*;
 

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use berth_core::job_spec::ExecutorKind;
-use berth_core::level;
-use berth_core::model::{ExecutorOffer, NodeFacts};
-use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_executors::cgroups::Mounts;
 use berth_executors::executor::Health;
+use berth_types::encoding::level;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::{ExecutorOffer, NodeFacts};
+use berth_types::resources::{CPU, MEMORY, NamedResources};
 
 use crate::disk::reserve::Reserve;
 use crate::disk::space::{FREE_MIN, Space};
@@ -186,7 +186,7 @@ fn read(path: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::model::Isolation;
+    use berth_types::model::Isolation;
 
     use super::*;
 

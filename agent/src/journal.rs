@@ -19,12 +19,12 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::{AttemptHandle, JournalId};
-use berth_core::time::Timestamp;
 use berth_proto::agent as wire;
 use berth_proto::convert::{order, report};
 use berth_shim::record::{self, Record};
+use berth_types::command::AttemptUpdate;
+use berth_types::id::{AttemptHandle, JournalId};
+use berth_types::time::Timestamp;
 use prost::Message;
 
 pub use records::{State, StopCause};

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_proto::agent::log_error::Code;
 use berth_proto::agent::log_frame::Message as Frame;
 use berth_proto::agent::{LogError, LogOpen};
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 use crate::supervisor::Located;

@@ -1,14 +1,14 @@
 //! The messages between agent and leader, as plain values. [`crate::wire`] converts them to and from their
 //! form on the network.
 
-use berth_core::command::AttemptReport;
-use berth_core::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
-use berth_core::model::NodeFacts;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::command::AttemptReport;
+use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
+use berth_types::model::NodeFacts;
+use berth_types::time::{Millis, Timestamp};
 
-pub use berth_core::orders::{Intent, Launch, Order, Program};
 pub use berth_proto::agent::FolderPart;
 pub use berth_proto::agent::refused::Code as RefusalCode;
+pub use berth_types::assignment::{Intent, Launch, Order, Program};
 
 use crate::clock::Boot;
 

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use berth_core::id::AttemptHandle;
-use berth_core::job_spec::ExecutorKind;
 use berth_executors::executor::{self, Executor};
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ExecutorKind;
 
 use crate::disk::Disk;
 use crate::effect::{Answer, Effect};

@@ -1,9 +1,9 @@
 //! Orders for tests.
 
-use berth_core::fixtures;
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
+use berth_types::fixtures;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 
 use crate::message::{Intent, Launch, Order, Program};
 

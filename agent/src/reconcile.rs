@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 
 use crate::attempts::{Attempt, Attempts};
 use crate::clock::Boot;

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use berth_core::command::{AttemptReport, AttemptUpdate};
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_proto::convert::report;
+use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::id::AttemptHandle;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::attempts::Attempts;
 
@@ -69,7 +69,7 @@ pub fn over_bytes(
 
 #[cfg(test)]
 mod tests {
-    use berth_core::job_spec::ExecutorKind;
+    use berth_types::job_spec::ExecutorKind;
 
     use super::*;
     use crate::attempts::Forgotten;

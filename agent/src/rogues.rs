@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::job_spec::ExecutorKind;
-use berth_core::time::Millis;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 

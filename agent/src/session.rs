@@ -5,8 +5,8 @@
 //!    ^___________|___________|__________________|   refused, lost, silent for too long
 //! ```
 
-use berth_core::id::EntryId;
-use berth_core::time::Millis;
+use berth_types::id::EntryId;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 use crate::dialing::Dialing;

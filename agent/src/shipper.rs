@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_proto::agent::{LogParts, ShipmentReceipt};
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 use prost::Message;
 
 use crate::clock::Boot;

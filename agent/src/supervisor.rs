@@ -13,10 +13,10 @@
 
 use std::path::PathBuf;
 
-use berth_core::id::{AttemptHandle, JournalId};
-use berth_core::job_spec::ExecutorKind;
-use berth_core::model::NodeFacts;
-use berth_core::time::Millis;
+use berth_types::id::{AttemptHandle, JournalId};
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::NodeFacts;
+use berth_types::time::Millis;
 
 pub use border::{Config, Figures, Input, Located, Output, Writers};
 pub(crate) use budgeting::DiskUsers;

@@ -1,6 +1,6 @@
 //! Decides whether this node can take work, from the node's own failures.
 
-use berth_core::time::Millis;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 

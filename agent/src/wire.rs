@@ -1,11 +1,11 @@
 //! Converts between the messages on the network and the values in [`crate::message`].
 
-use berth_core::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch};
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
-use berth_core::upload::is_plain;
 use berth_proto::agent as wire;
 use berth_proto::convert::{facts, order, report};
+use berth_types::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch};
+use berth_types::job_spec::upload::is_plain;
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 use crate::message::{

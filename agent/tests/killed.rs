@@ -25,17 +25,17 @@ use berth_agent::performer::{Paths, Performer};
 use berth_agent::retention::Retention;
 use berth_agent::session::SessionId;
 use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
-use berth_core::command::AttemptUpdate;
-use berth_core::fixtures::a_launch;
-use berth_core::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
-use berth_core::job_spec::{ExecutorKind, Handling, STOP_AFTER_MIN};
-use berth_core::model::NodeFacts;
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{Event, Executor, Health, Isolation};
 use berth_executors::policy::Policy;
 use berth_shim::record::{Contact, Record as _};
+use berth_types::command::AttemptUpdate;
+use berth_types::fixtures::a_launch;
+use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
+use berth_types::job_spec::{ExecutorKind, Handling, STOP_AFTER_MIN};
+use berth_types::model::NodeFacts;
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 
 const TASKS: u64 = 50;
 /// The attempt that must end when there is no contact.

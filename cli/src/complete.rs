@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_client::api::{JobView, RunView};
 use berth_client::{Client, Error, RunFilter};
-use berth_core::job_spec::CONNECTIONS;
+use berth_types::job_spec::CONNECTIONS;
 use clap_complete::engine::CompletionCandidate;
 use futures_util::{StreamExt, TryStreamExt};
 

@@ -7,12 +7,12 @@ mod tests;
 
 use std::path::Path;
 
-use berth_core::job_spec::Rights;
-use berth_core::name::Named;
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
 pub(crate) use berth_executors::policy::Policy;
 use berth_scheduler::config::KEYS;
+use berth_types::job_spec::Rights;
+use berth_types::name::Named;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_core::job_spec::STORES;
+use berth_types::job_spec::STORES;
 
 use crate::contexts;
 use crate::exit::Exit;

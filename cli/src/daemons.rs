@@ -16,7 +16,6 @@ use berth_agent::budget;
 use berth_agent::inventory::{Capacity, SharedDir};
 use berth_agent::retention::Retention;
 use berth_client::{JoinedServer, Keys, RequestKey};
-use berth_core::id::ClusterId;
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
 use berth_daemon::open_files;
@@ -31,6 +30,7 @@ use berth_scheduler::rates::Pace;
 use berth_scheduler::server::Server;
 use berth_shim::process::Process;
 use berth_tls::Dialer;
+use berth_types::id::ClusterId;
 use tokio_util::sync::CancellationToken;
 
 use self::executors::Maker;

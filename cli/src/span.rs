@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use berth_core::time::Millis;
+use berth_types::time::Millis;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A span of time in whole milliseconds, written with units.

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_core::fixtures::a_launch;
-use berth_core::id::AttemptHandle;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::{Millis, Timestamp};
+use berth_types::fixtures::a_launch;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::executor::{End, Event, EventSink, Executor, Found, Health, Launch, Program};
 

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use berth_core::id::AttemptHandle;
+use berth_types::id::AttemptHandle;
 
 use crate::executor::Kind;
 

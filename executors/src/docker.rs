@@ -32,10 +32,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 use tokio::sync::{Notify, watch};
 
 use crate::devices::Devices;

@@ -3,12 +3,12 @@
 use std::io::Read;
 use std::path::Path;
 
-use berth_core::model::Progress;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
 use berth_shim::clock;
 use berth_shim::durable::{self, OUTPUT_MAX};
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
+use berth_types::model::Progress;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use crate::executor::End;
 

@@ -18,11 +18,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_shim::nursery::Nursery;
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;

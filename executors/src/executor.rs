@@ -5,23 +5,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use berth_core::id::{AttemptHandle, ClusterId, NodeEpoch};
-use berth_core::model::{Progress, UserIds};
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::{Millis, Timestamp};
 use berth_shim::record::LeashOrder;
+use berth_types::id::{AttemptHandle, ClusterId, NodeEpoch};
+use berth_types::model::{Progress, UserIds};
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::{Millis, Timestamp};
 use nix::unistd::Uid;
 
 use crate::visits::Visits;
 
-/// The kinds of executor a task can ask for.
-pub use berth_core::job_spec::ExecutorKind as Kind;
-/// What can be missing of the isolation of tasks.
-pub use berth_core::model::Isolation;
-/// Ports of the node that lead to an attempt.
-pub use berth_core::model::Published;
 /// What an attempt runs, and what it may use.
-pub use berth_core::orders::{Labels, Limits, Program};
+pub use berth_types::assignment::{Labels, Limits, Program};
+/// The kinds of executor a task can ask for.
+pub use berth_types::job_spec::ExecutorKind as Kind;
+/// What can be missing of the isolation of tasks.
+pub use berth_types::model::Isolation;
+/// Ports of the node that lead to an attempt.
+pub use berth_types::model::Published;
 
 /// An attempt to start. Its directory exists, and its order is on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Launch {
     /// executor has another process do that as well, because the agent may be gone.
     pub contact: PathBuf,
     /// What it runs, and how, as the servers ordered it.
-    pub what: berth_core::orders::Launch,
+    pub what: berth_types::assignment::Launch,
 }
 
 /// The user of tasks whose run has none.
@@ -47,7 +47,7 @@ const NOBODY: u32 = 65_534;
 /// Tasks of one array have the same user, rights and limits. So one of them can use what was made for the one before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Array {
-    run: berth_core::id::RunId,
+    run: berth_types::id::RunId,
     user: u32,
     task: String,
 }

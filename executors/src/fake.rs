@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use crate::executor::{EventSink, Executor, Found, Health, Kind, Launch};
 

@@ -1,7 +1,7 @@
 //! The files that are in a task's working directory when it begins.
 
-use berth_core::orders::{FileSource, LaunchFile};
 use berth_shim::record::{self, FileOrder};
+use berth_types::assignment::{FileSource, LaunchFile};
 
 /// The files in the form in which shims take them.
 pub(crate) fn orders(files: &[LaunchFile]) -> Vec<FileOrder> {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use berth_core::upload::unpack;
+use berth_types::job_spec::upload::unpack;
 
 /// The unpacked folder, beside its parts.
 const FILES: &str = "files";
@@ -53,7 +53,7 @@ pub(crate) fn folder(dir: &Path) -> io::Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::upload::{Bytes, UploadedFile, pack};
+    use berth_types::job_spec::upload::{Bytes, UploadedFile, pack};
 
     use super::*;
 

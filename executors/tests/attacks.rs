@@ -16,13 +16,13 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_core::job_spec::Rights;
-use berth_core::orders::Volume;
-use berth_core::reason::{EndReason, Fault};
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::Policy;
 use berth_shim::log::Stream;
+use berth_types::assignment::Volume;
+use berth_types::job_spec::Rights;
+use berth_types::reason::{EndReason, Fault};
 
 use exec_ground::{Agent, ExecGround};
 
@@ -204,7 +204,7 @@ fn a_task_reaches_nothing_of_another_run() {
     exec_ground::wait_for("the secret", || ground.log_of(&secret, Stream::Stdout).ends_with(b"up\n"));
     let text = run(&ground, &mut agent, B, &attacks::thief(&secret));
     assert!(!text.contains("secret") && !text.contains("order.rec"), "{text}");
-    agent.executor.stop(secret.attempt, berth_core::time::Millis(100));
+    agent.executor.stop(secret.attempt, berth_types::time::Millis(100));
     assert!(matches!(agent.wait_ended(&secret).reason, EndReason::FailedSignal(15)));
 }
 

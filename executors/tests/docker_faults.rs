@@ -18,11 +18,6 @@ use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, SystemTime};
 
-use berth_core::id::{ClusterId, NodeEpoch};
-use berth_core::job_spec::{Container, Network, Port};
-use berth_core::orders::Volume;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Millis;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_EVERY, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Found, Health, Home, Launch, Program};
@@ -35,6 +30,11 @@ use berth_shim::progress::Progress;
 use berth_shim::record::{
     Contact, EXIT_FILE, Error as RecordError, ExitRecord, Fields, LogEnds, LogSizes, Record,
 };
+use berth_types::assignment::Volume;
+use berth_types::id::{ClusterId, NodeEpoch};
+use berth_types::job_spec::{Container, Network, Port};
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Millis;
 use bollard::Docker;
 use bollard::auth::DockerCredentials;
 use bollard::models::RestartPolicyNameEnum;

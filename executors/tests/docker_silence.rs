@@ -11,14 +11,14 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_core::fixtures::a_launch;
-use berth_core::reason::EndReason;
 use berth_executors::contract::Ground;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_EVERY, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Found, Health, Launch, Program};
 use berth_executors::policy::Policy;
 use berth_shim::record::LogSizes;
+use berth_types::fixtures::a_launch;
+use berth_types::reason::EndReason;
 
 use silent_engine::SilentEngine;
 

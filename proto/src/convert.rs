@@ -1,5 +1,5 @@
-//! Checked conversions between the messages and the types of `core`, in both directions. `from_proto` checks
-//! everything that the types of `core` promise. `to_proto` cannot fail.
+//! Checked conversions between the messages and the types of `berth-types`, in both directions. `from_proto` checks
+//! everything that the types of `berth-types` promise. `to_proto` cannot fail.
 
 mod error;
 mod choice;

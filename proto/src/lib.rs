@@ -1,9 +1,9 @@
-//! The messages of Berth's protocols, and checked conversions between them and the types of `core`.
+//! The messages of Berth's protocols, and checked conversions between them and the types of `berth-types`.
 //!
 //! ```text
 //!   .proto files ──> v1, agent, peer (generated)
 //!                          │
-//!                       convert ──> berth_core types
+//!                       convert ──> berth_types
 //! ```
 //!
 //! Everything from outside is checked here, field by field, before the rest of the program sees it. This

@@ -1,6 +1,6 @@
 //! The words for states and reasons, in every output the same.
 
-use berth_core::{job_spec, model};
+use berth_types::{job_spec, model};
 
 use crate::convert::Choice;
 use crate::v1::{

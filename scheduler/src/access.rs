@@ -17,11 +17,11 @@ mod methods;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_core::command::Origin;
-use berth_core::id::{TenantHandle, TokenHash};
-pub use berth_core::model::Role;
-use berth_core::state::State;
+use berth_state::State;
 pub use berth_tls::Who;
+use berth_types::command::Origin;
+use berth_types::id::{TenantHandle, TokenHash};
+pub use berth_types::model::Role;
 
 pub(crate) use grant::check_role;
 pub use grant::{Grant, authorize};

@@ -4,15 +4,15 @@ pub(crate) mod data;
 mod follow;
 mod schedule;
 
-use berth_core::apply::after::mistake_in_after;
-use berth_core::code::Code;
-use berth_core::explain::{self, Misfit, Obstacle};
-use berth_core::id::TenantHandle;
-use berth_core::job_spec::{CONNECTIONS, JobSpec};
-use berth_core::quota::Quota;
-use berth_core::state::State;
+use berth_planner::explain::{self, Misfit, Obstacle};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
+use berth_state::State;
+use berth_state::apply::after::mistake_in_after;
+use berth_state::quota::Quota;
+use berth_types::code::Code;
+use berth_types::id::TenantHandle;
+use berth_types::job_spec::{CONNECTIONS, JobSpec};
 
 use crate::clocks;
 

@@ -37,13 +37,13 @@ mod upgrades;
 mod visits;
 mod watch;
 
-use berth_core::id::{JobHandle, RequestId, TenantHandle};
-use berth_core::model::Reach;
-use berth_core::reply::Reply;
-use berth_core::state::State;
 use berth_proto::convert::status::{detail, of_invalid, to_status};
 use berth_proto::convert::{Error, Fault};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
+use berth_state::State;
+use berth_types::command::reply::Reply;
+use berth_types::id::{JobHandle, RequestId, TenantHandle};
+use berth_types::model::Reach;
 use tonic::Status;
 
 use self::lane::Lane;

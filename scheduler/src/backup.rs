@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::iter;
 
-use berth_core::state::{State, snapshot};
-use berth_core::{level, stored};
 use berth_raft::entry::EntryId;
 use berth_raft::identity::Identity;
 use berth_raft::membership::{MemberId, Membership};
+use berth_state::{State, snapshot};
 use berth_tls::Keys;
+use berth_types::encoding::{level, stored};
 use serde::{Deserialize, Serialize};
 
 const FIRST_LINE: &[u8] = b"berth backup 1\n";

@@ -19,9 +19,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use berth_core::time::Boot;
-use berth_core::time::{Millis, Timestamp};
 use berth_raft::membership::MemberId;
+pub use berth_types::time::Boot;
+use berth_types::time::{Millis, Timestamp};
 
 /// If the wall clock moves by more than this against the boot clock, it was set.
 const JUMP: Millis = Millis(60_000);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use berth_core::time::Timestamp;
 use berth_daemon::tasks::Tasks;
 use berth_raft::membership::MemberId;
+use berth_types::time::Timestamp;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_core::time::Timestamp;
+use berth_types::time::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use berth_core::id::ClusterId;
 use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
+use berth_types::id::ClusterId;
 
 use crate::leader;
 use crate::rates::Pace;

@@ -27,11 +27,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::command::{Command, Delivery, DeliveryResult};
-use berth_core::id::{ClusterId, NoticeHandle};
-use berth_core::model::{News, Notice};
-use berth_core::time::Millis;
 use berth_daemon::tasks::with_causes;
+use berth_types::command::{Command, Delivery, DeliveryResult};
+use berth_types::id::{ClusterId, NoticeHandle};
+use berth_types::model::{News, Notice};
+use berth_types::time::Millis;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};

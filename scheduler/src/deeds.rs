@@ -4,11 +4,11 @@ mod pool;
 
 use std::fmt::Display;
 
-use berth_core::command::{Command, PauseRequest, Submit, TenantInTree, Windows};
-use berth_core::id::RunId;
-use berth_core::model::{Deed, DeedKind, Keep};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
+use berth_state::State;
+use berth_types::command::{Command, PauseRequest, Submit, TenantInTree, Windows};
+use berth_types::id::RunId;
+use berth_types::model::{Deed, DeedKind, Keep};
+use berth_types::time::Timestamp;
 
 /// The most lines of one difference. Each has at most [`LINE_MAX`] characters.
 const LINES_MAX: usize = 40;
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn the_change_of_a_tenant_names_what_was_and_what_is() {
         let state = State::new();
-        let spec = berth_core::command::TenantSpec {
+        let spec = berth_types::command::TenantSpec {
             name: "default".into(),
             weight: 3,
             limit: [("cpu".to_owned(), 4_000)].into(),

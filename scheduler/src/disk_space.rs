@@ -4,7 +4,7 @@
 //! while there is still space to finish the present work, and a leader hands leadership over before its disk
 //! is full.
 
-use berth_core::command::Command;
+use berth_types::command::Command;
 
 /// With this many free bytes a disk never counts as full, however large it is: the log and its snapshots need
 /// far less.
@@ -108,8 +108,8 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::command::Submit;
-    use berth_core::id::RunId;
+    use berth_types::command::Submit;
+    use berth_types::id::RunId;
 
     use super::*;
 

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_core::command::Command;
-use berth_core::id::ClusterId;
-use berth_core::reply::Applied;
-use berth_core::time::Millis;
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_proto::agent;
 use berth_raft::entry::EntryId;
+use berth_types::command::Command;
+use berth_types::command::reply::Applied;
+use berth_types::id::ClusterId;
+use berth_types::time::Millis;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

@@ -27,13 +27,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_core::command::{Command, NodeReport, Registration};
-use berth_core::event::{Event, EventId};
-use berth_core::id::{ClusterId, NodeHandle};
-use berth_core::model::NodeState;
-use berth_core::time::{Millis, Timestamp};
 use berth_proto::agent::{self, refused::Code};
 use berth_raft::entry::EntryId;
+use berth_types::command::event::{Event, EventId};
+use berth_types::command::{Command, NodeReport, Registration};
+use berth_types::id::{ClusterId, NodeHandle};
+use berth_types::model::NodeState;
+use berth_types::time::{Millis, Timestamp};
 use prost::bytes::Bytes;
 
 use crate::publish::{Past, View};

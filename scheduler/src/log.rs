@@ -10,18 +10,18 @@ mod tries;
 
 use std::sync::Arc;
 
-use berth_core::apply::first_answer;
-use berth_core::command::{Command, Envelope, Origin, Submit};
-use berth_core::id::RequestId;
-use berth_core::reply::{Applied, Reply};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::convert::status::{detail, of_refusal};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_raft::driver::{ProposeError, ReadError, Role, Status};
 use berth_raft::entry::EntryId;
 use berth_raft::membership::MemberId;
 use berth_raft::node::{Class, NodeHandle};
+use berth_state::State;
+use berth_state::apply::first_answer;
+use berth_types::command::reply::{Applied, Reply};
+use berth_types::command::{Command, Envelope, Origin, Submit};
+use berth_types::id::RequestId;
+use berth_types::time::Timestamp;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 

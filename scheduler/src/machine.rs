@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use berth_core::apply::apply;
-use berth_core::command::{Command, Envelope};
-use berth_core::reply::Applied;
-use berth_core::state::{State, snapshot};
-use berth_core::{id, level};
 use berth_raft::entry::EntryId;
 use berth_raft::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, TooOld, View};
+use berth_state::apply::apply;
+use berth_state::{State, snapshot};
+use berth_types::command::reply::Applied;
+use berth_types::command::{Command, Envelope};
+use berth_types::encoding::level;
+use berth_types::id;
 
 /// The hash of the state is kept at each multiple of this index, so that members can compare their states.
 pub const HASH_EVERY: u64 = 10_000;
@@ -140,8 +141,8 @@ impl View for StateView {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::command::Origin;
-    use berth_core::time::Timestamp;
+    use berth_types::command::Origin;
+    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::log::Request;

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use berth_core::event::{Event, EventId};
-use berth_core::reply::Applied;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_raft::entry::EntryId;
 use berth_raft::machine::Observer;
 use berth_raft::metrics::Durations;
+use berth_state::State;
+use berth_types::command::event::{Event, EventId};
+use berth_types::command::reply::Applied;
+use berth_types::time::Timestamp;
 use imbl::Vector;
 use tokio::sync::watch;
 
@@ -193,9 +193,9 @@ mod tests {
     use super::*;
 
     fn outcome(index: u64, events: usize) -> (EntryId, Arc<Applied>) {
-        let event = Event::NodeLost(berth_core::id::NodeHandle(0));
+        let event = Event::NodeLost(berth_types::id::NodeHandle(0));
         let applied = Applied {
-            reply: berth_core::reply::Reply::Done,
+            reply: berth_types::command::reply::Reply::Done,
             events: vec![event; events],
             at: Timestamp(index),
         };

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_core::id::TenantHandle;
-use berth_core::state::State;
+use berth_state::State;
+use berth_types::id::TenantHandle;
 
 /// How fast each tenant may submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

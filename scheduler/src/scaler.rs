@@ -16,8 +16,8 @@ mod tests;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use berth_core::command::{Command, ProviderAnswer, ProviderCall, Scale};
-use berth_core::scaling::{self, Idleness};
+use berth_planner::scaling::{self, Idleness};
+use berth_types::command::{Command, ProviderAnswer, ProviderCall, Scale};
 use futures_util::StreamExt as _;
 use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;

@@ -281,7 +281,7 @@ impl Server {
 async fn hand_over(
     stop: CancellationToken,
     member_stop: CancellationToken,
-    handle: NodeHandle<Arc<berth_core::reply::Applied>>,
+    handle: NodeHandle<Arc<berth_types::command::reply::Applied>>,
 ) {
     tokio::select! {
         () = stop.cancelled() => {}

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::{fmt, iter};
 
-use berth_core::id::RunHandle;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
-use berth_core::upload::Bytes;
 use berth_logstore::text;
+use berth_state::State;
 use berth_tls::Keys;
+use berth_types::id::RunHandle;
+use berth_types::job_spec::upload::Bytes;
+use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 

@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_core::command::{Command, Origin, Submit, TenantSpec};
-use berth_core::id::{RequestId, RunId};
-use berth_core::job_spec::JobSpec;
-use berth_core::reply::Reply;
-use berth_core::template::Template;
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{ErrorCode, ErrorDetail, StatusReply, StatusRequest};
 use berth_scheduler::clocks;
 use berth_scheduler::log::Request;
 use berth_scheduler::server::Server;
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Origin, Submit, TenantSpec};
+use berth_types::id::{RequestId, RunId};
+use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::template::Template;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use servers::{DEADLINE, Running, alone_config, leader, start_all, three_configs};

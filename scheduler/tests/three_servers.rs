@@ -11,8 +11,6 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use berth_core::command::{Command, Envelope, TenantSpec};
-use berth_core::id::RequestId;
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
 use berth_proto::v1::ErrorCode;
@@ -22,6 +20,8 @@ use berth_raft::driver::Role;
 use berth_raft::store::{LogStore, WriteBatch};
 use berth_scheduler::machine::HASH_EVERY;
 use berth_scheduler::server::Server;
+use berth_types::command::{Command, Envelope, TenantSpec};
+use berth_types::id::RequestId;
 use redb::backends::FileBackend;
 
 use requests::{a_job, submission, write};

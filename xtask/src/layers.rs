@@ -11,7 +11,7 @@ const APART: [(&str, &[&str]); 4] = [
     ("berth-cli", &["tantivy"]),
     ("berth-web", &["berth-scheduler", "berth-raft"]),
     ("berth-shim", &["tokio"]),
-    ("berth-raft", &["berth-core", "berth-daemon"]),
+    ("berth-raft", &["berth-types", "berth-daemon"]),
 ];
 
 /// Checks each tree as cargo resolves it.

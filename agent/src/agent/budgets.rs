@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_core::model::{Run, Volume};
 use berth_daemon::metrics::{Gauge, Registry};
+use berth_types::model::{Run, Volume};
 use tokio::task::spawn_blocking;
 
 use super::run_dirs::RunDirs;

@@ -9,8 +9,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use berth_core::id::JournalId;
 use berth_shim::record::{Contact, Record};
+use berth_types::id::JournalId;
 
 use crate::clock::Boot;
 

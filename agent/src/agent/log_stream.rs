@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
+use berth_types::id::AttemptHandle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use berth_core::job_spec::ExecutorKind;
 use berth_executors::executor::{Executor, Health};
+use berth_types::job_spec::ExecutorKind;
 
 use super::{AgentHandle, Request};
 use crate::disk::Files;

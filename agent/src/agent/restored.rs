@@ -6,10 +6,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use berth_core::stored;
 use berth_proto::agent::TracesPart;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::bearer::KnownEpoch;
+use berth_types::encoding::stored;
 use tokio::task::spawn_blocking;
 use tonic::metadata::MetadataMap;
 

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
 use berth_executors::secrets::{Missing, SecretSource};
 use berth_proto::agent::SecretsRequest;
 use berth_proto::agent::agents_client::AgentsClient;
+use berth_types::id::AttemptHandle;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tonic::Code;

@@ -2,11 +2,6 @@
 
 use std::pin::Pin;
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::ClusterId;
-use berth_core::model::Usage;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
 use berth_executors::executor::{End, Found, Health, Launch};
 use berth_executors::fake::{FakeExecutor, World};
 use berth_proto::agent as proto;
@@ -14,6 +9,11 @@ use berth_proto::agent::agents_server::{Agents, AgentsServer};
 use berth_proto::convert::order;
 use berth_proto::convert::report::REASON_TEXT_MAX;
 use berth_proto::v1::end_reason::Kind;
+use berth_types::command::AttemptUpdate;
+use berth_types::id::ClusterId;
+use berth_types::model::Usage;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request as Call, Response, Status, Streaming};

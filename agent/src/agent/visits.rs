@@ -6,8 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
-use berth_core::job_spec::ExecutorKind;
 use berth_executors::visits::{Frame, Place, Size, Stream, Talk, VisitOrder, Visits};
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::agent::visit_answer::Message as Answer;
@@ -19,6 +17,8 @@ use berth_proto::v1::{self, exec_input::Message as Typed};
 use berth_proto::v1::{ExecBegun, ExecInput, ExecOutput, FilePart, TerminalSize, Usage};
 use berth_shim::group::LiveUsage;
 use berth_shim::progress::Progress;
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ExecutorKind;
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;

@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
 use berth_shim::{OWN_DIR, TMP_DIR};
+use berth_types::id::AttemptHandle;
 
 /// The most directories that a walk has open, one for each level.
 const DEPTH_MAX: usize = 256;

@@ -1,8 +1,8 @@
 //! The journal's small text files.
 
-use berth_core::id::{ClusterId, JournalId, NodeEpoch};
-use berth_core::time::Timestamp;
 use berth_shim::record::{Error, Fields, Record};
+use berth_types::id::{ClusterId, JournalId, NodeEpoch};
+use berth_types::time::Timestamp;
 
 use crate::clock::Boot;
 use crate::message::HighestFence;

@@ -1,5 +1,5 @@
-use berth_core::id::{ClusterId, NodeEpoch};
-use berth_core::reason::EndReason;
+use berth_types::id::{ClusterId, NodeEpoch};
+use berth_types::reason::EndReason;
 
 use super::*;
 use crate::clock::Boot;
@@ -19,7 +19,7 @@ fn an_end() -> AttemptUpdate {
         started: Some(Timestamp(5)),
         at: Timestamp(6),
         output: vec![0, 10, 13, 255],
-        usage: berth_core::model::Usage::new(1 << 20, 12),
+        usage: berth_types::model::Usage::new(1 << 20, 12),
         fault: Default::default(),
         stopped: false,
         progress: None,

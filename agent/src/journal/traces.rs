@@ -1,11 +1,11 @@
 //! Reads from the journal what the servers of a restored cluster do not know. It changes nothing, so it can run beside the
 //! thread that writes the journal.
 
-use berth_core::command::{AttemptUpdate, Trace};
-use berth_core::id::AttemptHandle;
-use berth_core::model::Usage;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
+use berth_types::command::{AttemptUpdate, Trace};
+use berth_types::id::AttemptHandle;
+use berth_types::model::Usage;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use super::{ATTEMPTS, Error, Kept, StopCause, VOLUMES, failed_read, read_attempt};
 use crate::disk::Disk;

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::io;
 
-use berth_core::id::AttemptHandle;
 use berth_proto::agent::log_open::From;
 use berth_proto::agent::{LogData, LogEnd, LogGap, LogOpen};
 use berth_proto::v1::LogStream;
 use berth_shim::log::{self, Chunk, Reader, Stream};
+use berth_types::id::AttemptHandle;
 
 use super::{Code, DATA_MAX, Frame, IDLE_MAX, failure};
 use crate::clock::Boot;

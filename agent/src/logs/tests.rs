@@ -2,10 +2,10 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::Path;
 
-use berth_core::job_spec::ExecutorKind;
 use berth_proto::agent::log_open::From;
 use berth_proto::agent::{LogEnd, LogGap};
 use berth_proto::v1::LogStream;
+use berth_types::job_spec::ExecutorKind;
 
 use super::*;
 

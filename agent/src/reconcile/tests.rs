@@ -1,7 +1,7 @@
-use berth_core::command::AttemptUpdate;
-use berth_core::id::EntryId;
-use berth_core::job_spec::ExecutorKind;
-use berth_core::time::Timestamp;
+use berth_types::command::AttemptUpdate;
+use berth_types::id::EntryId;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::time::Timestamp;
 
 use super::*;
 use crate::attempts::Forgotten;

@@ -1,7 +1,7 @@
-use berth_core::command::{Command, Envelope, NodeReport, Origin};
-use berth_core::id::{JournalId, NodeEpoch, NodeHandle, RequestId};
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
+use berth_types::command::{Command, Envelope, NodeReport, Origin};
+use berth_types::id::{JournalId, NodeEpoch, NodeHandle, RequestId};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use prost::Message as _;
 
 use super::*;
@@ -36,7 +36,7 @@ fn largest_end(text: &str, output: usize) -> AttemptUpdate {
         started: Some(Timestamp(u64::MAX)),
         at: Timestamp(u64::MAX / 3),
         output: vec![b'x'; output],
-        usage: berth_core::model::Usage::new(u64::MAX, u64::MAX),
+        usage: berth_types::model::Usage::new(u64::MAX, u64::MAX),
         fault: Default::default(),
         stopped: false,
         progress: None,

@@ -4,12 +4,12 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
 use berth_shim::log::{Chunk, LOG_DIR, Reader, Stream};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Record};
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use crate::clock::Boot;
 use crate::supervisor::Located;

@@ -2,11 +2,11 @@
 
 use std::path::{Component, Path};
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::AttemptHandle;
-use berth_core::model::Usage;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Millis;
+use berth_types::command::AttemptUpdate;
+use berth_types::id::AttemptHandle;
+use berth_types::model::Usage;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Millis;
 
 use super::{Output, Supervisor};
 use crate::attempts::{Attempt, Forgotten};

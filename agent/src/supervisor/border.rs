@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use berth_core::id::{AttemptHandle, JournalId};
-use berth_core::job_spec::ExecutorKind;
-use berth_core::model::NodeFacts;
 use berth_executors::executor::Event;
+use berth_types::id::{AttemptHandle, JournalId};
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::NodeFacts;
 
 use crate::clock::Boot;
 use crate::effect::{Answer, Effect};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Millis;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
 
 use super::{Output, Supervisor};
 use crate::clock::Now;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::time::Millis;
 use berth_executors::executor::Home;
+use berth_types::time::Millis;
 
 use super::{Output, Supervisor};
 use crate::clock::Now;

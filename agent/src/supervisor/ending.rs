@@ -1,12 +1,12 @@
 //! Handles the events of executors.
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::AttemptHandle;
-use berth_core::model::Usage;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
 use berth_executors::executor::{End, Event, Published};
 use berth_proto::convert::report;
+use berth_types::command::AttemptUpdate;
+use berth_types::id::AttemptHandle;
+use berth_types::model::Usage;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use super::{Output, Supervisor};
 use crate::clock::{Boot, Now};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::command::AttemptUpdate;
-use berth_core::id::AttemptHandle;
-use berth_core::job_spec::ExecutorKind;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
 use berth_executors::executor::{End, Found, Launch, Published};
+use berth_types::command::AttemptUpdate;
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use super::{Config, Output, Supervisor};
 use crate::attempts::{Attempt, Attempts, Forgotten, has_failed};

@@ -1,15 +1,15 @@
 use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use berth_core::command::{AttemptReport, AttemptUpdate};
-use berth_core::id::{ClusterId, EntryId, NodeEpoch};
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
 use berth_executors::executor::Executor;
 use berth_executors::fake::{FakeExecutor, World};
+use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::id::{ClusterId, EntryId, NodeEpoch};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
-use berth_core::model::NodeFacts;
 use berth_executors::executor::Event;
+use berth_types::model::NodeFacts;
 
 use super::*;
 use crate::disk::{Disk as _, SimulatedDisk};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use berth_core::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
-use berth_core::name::Named;
-use berth_core::resources::{CPU, MEMORY, NamedResources};
+use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
+use berth_types::name::Named;
+use berth_types::resources::{CPU, MEMORY, NamedResources};
 use serde::{Deserialize, Serialize};
 
 use crate::local;

@@ -3,12 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use berth_core::resources::MEMORY;
 use berth_logstore::index;
 use berth_logstore::limits::Limits;
 use berth_raft::config::{ELECTION_TIMEOUTS, Settings};
 use berth_scheduler::config::KEYS;
 use berth_scheduler::task_logs;
+use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
 use crate::joining::JoinWord;

@@ -3,8 +3,6 @@
 use std::thread;
 
 use berth_agent::journal;
-use berth_core::id::JournalId;
-use berth_core::job_spec::ExecutorKind;
 use berth_daemon::open_files;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{self, DockerExecutor, ImageConfig, LeashConfig, VolumeConfig};
@@ -14,6 +12,8 @@ use berth_executors::fake::{FakeExecutor, World};
 use berth_executors::secrets::Secrets;
 use berth_shim::process::Process;
 use berth_shim::record::LogSizes;
+use berth_types::id::JournalId;
+use berth_types::job_spec::ExecutorKind;
 
 use crate::failure::Failure;
 use crate::{config, copier, local};

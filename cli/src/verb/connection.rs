@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_client::Error;
-use berth_core::job_spec::CONNECTIONS;
-use berth_core::name::Named;
 use berth_spec::escape;
 use berth_tls::write_private_file;
+use berth_types::job_spec::CONNECTIONS;
+use berth_types::name::Named;
 use clap::{Subcommand, ValueEnum};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};

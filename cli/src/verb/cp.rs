@@ -6,9 +6,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use berth_client::api;
-use berth_core::orders::line;
 use berth_shim::progress::{Said, Tracker};
 use berth_tls::write_private_file;
+use berth_types::assignment::line;
 use clap::Args;
 use serde_json::Value;
 use tempfile::TempDir;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use berth_client::api::NodeView;
 use berth_client::{Client, Error};
-use berth_core::name::counted;
 use berth_spec::Code;
+use berth_types::name::counted;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};

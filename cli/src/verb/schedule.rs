@@ -1,9 +1,8 @@
 //! `berth schedule preview`
 
 use berth_calendar::{Instant, Mistake, Plan};
-use berth_core::due::Owner;
-use berth_core::job_spec::{Dst, Pattern, When};
-use berth_core::time::Timestamp;
+use berth_types::job_spec::{Dst, Owner, Pattern, When};
+use berth_types::time::Timestamp;
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
 use serde_json::json;

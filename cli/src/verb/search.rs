@@ -1,7 +1,7 @@
 //! `berth search`
 
 use berth_client::api::{FindReply, FindRequest};
-use berth_core::time::Timestamp;
+use berth_types::time::Timestamp;
 use clap::Args;
 
 use crate::exit::Exit;

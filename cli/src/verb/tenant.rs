@@ -2,7 +2,7 @@
 
 mod apply;
 
-use berth_core::metering::DAYS_KEPT;
+use berth_types::model::DAYS_KEPT;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};

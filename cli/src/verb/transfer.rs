@@ -2,10 +2,9 @@
 
 use berth_client::api::TaskView;
 use berth_client::{Client, JobSpec, TaskFilter};
-use berth_core::job_spec::{Count, ProgramSpec, TaskSpec, Trigger};
-use berth_core::name::NAME_MAX;
-use berth_core::name::counted;
-use berth_core::template::Template;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Count, ProgramSpec, TaskSpec, Trigger};
+use berth_types::name::{NAME_MAX, counted};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};

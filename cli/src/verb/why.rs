@@ -2,7 +2,7 @@
 
 use berth_client::api::{RunView, TaskState, TaskView, WaitingStep, WhyReply};
 use berth_client::{Client, TaskFilter};
-use berth_core::name::counted;
+use berth_types::name::counted;
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;

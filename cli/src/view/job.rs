@@ -159,9 +159,9 @@ fn schedule(job: &JobView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::job_spec::{Overlap, Pattern, Schedule, When};
-    use berth_core::time::Millis;
     use berth_proto::convert::job_spec::schedule_to_proto;
+    use berth_types::job_spec::{Overlap, Pattern, Schedule, When};
+    use berth_types::time::Millis;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Jobs that declare data, and what their windows were made from, as text and for Graphviz.
 
 use berth_client::api::{StageView, TraceReply, WindowSpan, WindowView};
-use berth_core::name::counted;
 use berth_spec::escape;
+use berth_types::name::counted;
 
 use crate::table::Table;
 use crate::{units, words};

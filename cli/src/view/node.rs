@@ -1,5 +1,5 @@
 use berth_client::api::{NodeFacts, NodeState, NodeView};
-use berth_core::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
+use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 
 use crate::table::{Table, facts};
 use crate::{units, words};

@@ -2,8 +2,8 @@
 
 use berth_client::Error;
 use berth_client::api::{MemberView, StatusReply};
-use berth_core::time::Millis;
 use berth_spec::escape;
+use berth_types::time::Millis;
 
 use crate::table::Table;
 use crate::{units, words};

@@ -1,6 +1,6 @@
 use berth_client::api::{MachineView, PoolView, Scaling};
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::time::Millis;
+use berth_types::resources::{CPU, MEMORY};
+use berth_types::time::Millis;
 
 use crate::table::{Table, facts};
 use crate::{units, words};

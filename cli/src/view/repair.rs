@@ -1,8 +1,8 @@
 //! Repairs: their plans, their progress and their reports.
 
 use berth_client::api::{RepairView, RepairedJob};
-use berth_core::name::counted;
 use berth_spec::escape;
+use berth_types::name::counted;
 
 use super::lineage::{hidden, named};
 use crate::table::Table;

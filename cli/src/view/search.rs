@@ -1,8 +1,8 @@
 //! What a search has found.
 
 use berth_client::api::{ErrorGroup, FindReply, Hit};
-use berth_core::name::counted;
 use berth_spec::escape;
+use berth_types::name::counted;
 
 use crate::table::Table;
 use crate::{units, words};

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{TenantUsageReply, TenantView};
-use berth_core::resources::NamedResources;
+use berth_types::resources::NamedResources;
 
 use crate::table::{Table, facts};
 use crate::{units, words};

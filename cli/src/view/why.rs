@@ -1,8 +1,8 @@
 //! Why tasks wait, and what a run would do.
 
 use berth_client::api::{PlanReply, QueuedStep, WaitingStep, WhyReply};
-use berth_core::name::counted;
 use berth_spec::escape;
+use berth_types::name::counted;
 
 use crate::table::Table;
 use crate::{units, words};

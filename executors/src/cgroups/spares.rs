@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_core::reason::EndReason;
 use berth_shim::group::Groups;
+use berth_types::reason::EndReason;
 
 use super::{Cgroups, Error, GroupLimits, Mode, make, names_in};
 use crate::executor::{Array, End};

@@ -9,10 +9,10 @@ use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use berth_core::time::{Millis, Timestamp};
 use berth_shim::clock;
 use berth_shim::leashes::DISCONNECTED_FILE;
 use berth_shim::record::{ExitRecord, Fault, Outcome};
+use berth_types::time::{Millis, Timestamp};
 use tokio::select;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -6,10 +6,10 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
-use berth_core::time::{Millis, Timestamp};
 use berth_shim::record::Fault;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use tokio::runtime;
 use tokio::select;

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use berth_core::time::Timestamp;
 use berth_shim::process::Process;
 use berth_shim::record::Outcome;
+use berth_types::time::Timestamp;
 use bollard::models::{ContainerInspectResponse, ContainerState};
 
 /// The state of a container, as the engine reports it.

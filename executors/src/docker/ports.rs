@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
-use berth_core::job_spec::{Network, Port};
+use berth_types::job_spec::{Network, Port};
 use bollard::models::{ContainerCreateBody, PortBinding};
 
 use crate::executor::{Launch, Published};

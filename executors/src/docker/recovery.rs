@@ -23,10 +23,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
 use berth_shim::clock;
 use berth_shim::record::Fault;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use bollard::models::ContainerSummaryStateEnum as State;
 use tokio::time::{Instant, timeout_at};
 
@@ -197,9 +197,9 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use berth_core::fixtures::a_launch;
-    use berth_core::id::AttemptHandle;
     use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
+    use berth_types::fixtures::a_launch;
+    use berth_types::id::AttemptHandle;
 
     use super::*;
     use crate::executor::{Program, Published};

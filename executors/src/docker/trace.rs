@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use berth_core::time::Timestamp;
 use berth_shim::record::{Error, Fields, Record};
+use berth_types::time::Timestamp;
 
 use crate::executor::Published;
 

@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use berth_core::orders::LaunchFile;
-use berth_core::upload::UPLOAD_DIR;
 use berth_shim::secrets::SecretDir;
 use berth_shim::{OWN_DIR, TMP_DIR, WORK_DIR, run_dir};
+use berth_types::assignment::LaunchFile;
+use berth_types::job_spec::upload::UPLOAD_DIR;
 use nix::unistd::{Gid, Uid, chown};
 
 use super::user::User;

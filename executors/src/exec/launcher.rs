@@ -9,11 +9,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use berth_core::reason::EndReason;
 use berth_shim::image::Image;
 use berth_shim::nursery::Born;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{Fault, ORDER_FILE, Record};
+use berth_types::reason::EndReason;
 use nix::poll::{PollFd, PollFlags, poll};
 
 use super::free_shims::Stay;

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
 use berth_shim::clock;
 use berth_shim::group::Groups;
 use berth_shim::process::Process;
 use berth_shim::record::{ExitRecord, Fault, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord, ShimOrder};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -19,11 +19,11 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_core::time::Timestamp;
 use berth_shim::clock;
 use berth_shim::control::Client;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{ExitRecord, Fault, ORDER_FILE, RUN_FILE, RunRecord, ShimOrder};
+use berth_types::time::Timestamp;
 
 use super::request::{Request, WatcherHandle};
 use super::straggler::Straggler;

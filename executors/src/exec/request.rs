@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::SyncSender;
 
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
-use berth_core::time::{Millis, Timestamp};
 use berth_shim::process::Pidfd;
 use berth_shim::record::Fault;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 use nix::sys::eventfd::EventFd;
 
 use super::free_shims::Stay;

@@ -6,9 +6,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_core::id::AttemptHandle;
-use berth_core::time::Timestamp;
 use berth_shim::group::Groups;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Timestamp;
 
 use super::Machine;
 use crate::executor::End;

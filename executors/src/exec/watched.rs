@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_core::time::{Millis, Timestamp};
 use berth_shim::control::{Client, Request};
 use berth_shim::group::Groups;
 use berth_shim::process::Pidfd;
+use berth_types::time::{Millis, Timestamp};
 
 use super::free_shims::Stay;
 use super::recovery;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
 use berth_shim::nursery::Heard;
 use berth_shim::record::Fault;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};

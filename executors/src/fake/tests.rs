@@ -2,10 +2,10 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use berth_core::fixtures::a_launch;
-use berth_core::id::AttemptHandle;
-use berth_core::reason::EndReason;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::fixtures::a_launch;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 
 use super::*;
 use crate::contract::{Ground, Harness, Work};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_core::time::Timestamp;
 use berth_shim::clock;
+use berth_types::time::Timestamp;
 
 use super::world::World;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_core::id::AttemptHandle;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
 use berth_shim::clock;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use crate::executor::{End, Event, EventSink, Found, Launch, Program};
 

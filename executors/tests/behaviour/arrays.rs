@@ -4,14 +4,14 @@
 use std::fs;
 use std::path::Path;
 
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
 use berth_executors::cgroups::{self, Mode};
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{End, Executor, Found, Health, Launch};
 use berth_shim::log::Stream;
 use berth_shim::process::Process;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 

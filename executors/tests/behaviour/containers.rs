@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
 use std::sync::mpsc::sync_channel;
 
-use berth_core::job_spec::Port;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Millis;
 use berth_executors::docker::Config;
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::Policy;
+use berth_types::job_spec::Port;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Millis;
 use nix::unistd::Uid;
 
 use crate::docker_ground::{Agent, DockerGround, heard, wait_for};

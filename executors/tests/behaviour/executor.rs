@@ -4,11 +4,6 @@ use std::fs;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use berth_core::fixtures::a_launch;
-use berth_core::id::AttemptHandle;
-use berth_core::orders;
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
 use berth_executors::cgroups;
 use berth_executors::devices::Devices;
 use berth_executors::exec::{Config, ExecExecutor, IsolationChoice};
@@ -18,6 +13,11 @@ use berth_executors::policy::Policy;
 use berth_shim::group::Groups;
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
+use berth_types::assignment;
+use berth_types::fixtures::a_launch;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 
 use crate::{Case, deeds, root, wait_for};
 
@@ -70,7 +70,7 @@ impl Run {
             dir: self.dir.path().to_owned(),
             boot_id: boot_id().unwrap(),
             contact: Default::default(),
-            what: orders::Launch {
+            what: assignment::Launch {
                 limits: Limits {
                     cpu_milli: Some(500),
                     memory_max: Some(64 << 20),

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use berth_core::reason::EndReason;
 use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::Executor;
 use berth_shim::OUTPUT_FILE;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
+use berth_types::reason::EndReason;
 use nix::mount::{MsFlags, mount};
 
 use crate::exec_ground::{ExecGround, wait_for};

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_core::reason::EndReason;
-use berth_core::time::{Millis, Timestamp};
 use berth_executors::exec::IsolationChoice::{self, Best, Plain};
 use berth_executors::executor::{Event, Executor, Found};
 use berth_shim::clock;
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::{Contact, EXIT_FILE, RUN_FILE, Record, RunRecord};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 use nix::sys::signal::Signal;
 
 use crate::exec_ground::{ExecGround, PATIENCE, has_cgroups, wait_for};

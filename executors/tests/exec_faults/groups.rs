@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use berth_core::time::Millis;
 use berth_executors::cgroups;
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Launch};
+use berth_types::time::Millis;
 
 use crate::exec_ground::{Agent, ExecGround, has_cgroups, wait_for};
 

@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use berth_core::reason::{EndReason, Fault};
 use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::{Event, Executor, Found};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::{
     EXIT_FILE, ExitRecord, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord, ShimOrder,
 };
+use berth_types::reason::{EndReason, Fault};
 
 use crate::exec_ground::{ExecGround, PATIENCE, wait_for};
 

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
-use berth_core::reason::EndReason;
-use berth_core::time::Millis;
 use berth_executors::cgroups::{self, Mounts};
 use berth_executors::exec::IsolationChoice::{self, Best, Plain};
 use berth_executors::executor::{Executor, Found, Health, Launch};
 use berth_shim::process::Process;
 use berth_shim::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record};
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
 use nix::sys::signal::Signal;
 
 use crate::ends::{run_record, signal};

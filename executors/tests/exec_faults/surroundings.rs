@@ -5,13 +5,13 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_core::job_spec::Network;
-use berth_core::orders::{FileSource, LaunchFile};
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Millis;
 use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::Executor;
 use berth_shim::log::Stream;
+use berth_types::assignment::{FileSource, LaunchFile};
+use berth_types::job_spec::Network;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Millis;
 
 use crate::exec_ground::{ExecGround, has_cgroups};
 

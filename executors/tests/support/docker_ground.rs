@@ -11,9 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_core::fixtures::a_launch;
-use berth_core::id::AttemptHandle;
-use berth_core::orders;
 use berth_executors::contract::{Ground, Harness, Work};
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, LeashConfig, SWEEP_EVERY, VolumeConfig};
 use berth_executors::executor::{End, Event, EventSink, Executor, Health, Launch, Limits, Program};
@@ -21,6 +18,9 @@ use berth_executors::policy::Policy;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
+use berth_types::assignment;
+use berth_types::fixtures::a_launch;
+use berth_types::id::AttemptHandle;
 use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
 use bollard::{API_DEFAULT_VERSION, Docker};
 
@@ -112,7 +112,7 @@ impl DockerGround {
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
-            what: orders::Launch {
+            what: assignment::Launch {
                 limits: Limits {
                     cpu_milli: Some(100),
                     memory_max: Some(64 << 20),

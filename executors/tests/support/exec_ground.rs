@@ -9,9 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_core::fixtures::a_launch;
-use berth_core::id::AttemptHandle;
-use berth_core::orders;
 use berth_executors::cgroups::{self, Mode, Mounts};
 use berth_executors::contract::{Ground, Harness, Work};
 use berth_executors::devices::Devices;
@@ -22,6 +19,9 @@ use berth_executors::policy::Policy;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
+use berth_types::assignment;
+use berth_types::fixtures::a_launch;
+use berth_types::id::AttemptHandle;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -120,7 +120,7 @@ impl ExecGround {
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
-            what: orders::Launch { env, ..a_launch(program) },
+            what: assignment::Launch { env, ..a_launch(program) },
         }
     }
 

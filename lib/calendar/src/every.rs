@@ -1,5 +1,5 @@
-use berth_core::code::Code;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::code::Code;
+use berth_types::time::{Millis, Timestamp};
 use jiff::{Span, SpanRelativeTo};
 
 use crate::Mistake;

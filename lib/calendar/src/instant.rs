@@ -1,6 +1,6 @@
 use std::fmt;
 
-use berth_core::time::Timestamp;
+use berth_types::time::Timestamp;
 use jiff::civil::Time;
 
 /// An instant of a schedule.

@@ -1,7 +1,7 @@
 //! Repeating intervals of ISO 8601: `R5/2026-01-31T02:00:00/P1M` has five instants at the ends of months.
 
-use berth_core::code::Code;
-use berth_core::time::Timestamp;
+use berth_types::code::Code;
+use berth_types::time::Timestamp;
 use jiff::Span;
 use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::Pieces;

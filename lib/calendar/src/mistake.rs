@@ -1,4 +1,4 @@
-use berth_core::code::Code;
+use berth_types::code::Code;
 
 /// What is wrong with a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +11,7 @@ pub struct Mistake {
     pub help: Option<String>,
 }
 
-/// The part of a [`berth_core::job_spec::When`] that is wrong.
+/// The part of a [`berth_types::job_spec::When`] that is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     /// The pattern at this position.

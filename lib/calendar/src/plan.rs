@@ -1,7 +1,6 @@
-use berth_core::code::Code;
-use berth_core::due::Owner;
-use berth_core::job_spec::{Pattern, When};
-use berth_core::time::{Millis, Timestamp};
+use berth_types::code::Code;
+use berth_types::job_spec::{Owner, Pattern, When};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::instant::{Instant, Precision};
 use crate::source::Source;

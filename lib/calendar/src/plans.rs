@@ -1,9 +1,8 @@
 use std::collections::HashMap;
 
-use berth_core::due::{Calendar, Owner};
-use berth_core::hash;
-use berth_core::job_spec::{Pattern, When};
-use berth_core::time::{Millis, Timestamp};
+use berth_types::encoding::hash;
+use berth_types::job_spec::{Calendar, Owner, Pattern, When};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::{Plan, unix};
 

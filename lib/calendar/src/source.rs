@@ -1,7 +1,6 @@
-use berth_core::code::Code;
-use berth_core::due::Owner;
-use berth_core::job_spec::{Dst, Pattern};
-use berth_core::time::{Millis, Timestamp};
+use berth_types::code::Code;
+use berth_types::job_spec::{Dst, Owner, Pattern};
+use berth_types::time::{Millis, Timestamp};
 use jiff::civil::{DateTime, date};
 use jiff::tz::TimeZone;
 

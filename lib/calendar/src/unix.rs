@@ -1,8 +1,8 @@
 //! Cron expressions of the Unix dialect. `croner` reads them, and what it lacks or understands in another way
 //! is rewritten before.
 
-use berth_core::due::Owner;
-use berth_core::hash;
+use berth_types::encoding::hash;
+use berth_types::job_spec::Owner;
 use croner::parser::CronParser;
 
 use crate::Mistake;

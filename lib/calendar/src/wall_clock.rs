@@ -9,7 +9,7 @@
 //! From one change of the clocks to the next, a zone has the same distance to UTC. So a pattern is evaluated on
 //! civil time there, and its instants follow from this offset.
 
-use berth_core::time::{Millis, Timestamp};
+use berth_types::time::{Millis, Timestamp};
 use jiff::civil::{DateTime, Time};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp as JiffTimestamp};

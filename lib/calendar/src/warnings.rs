@@ -1,5 +1,5 @@
-use berth_core::code::Code;
-use berth_core::job_spec::{Pattern, When};
+use berth_types::code::Code;
+use berth_types::job_spec::{Pattern, When};
 
 use crate::fields::{self, DAY, WEEKDAY};
 use crate::mistake::quote;

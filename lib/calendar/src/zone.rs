@@ -1,6 +1,6 @@
-use berth_core::code::Code;
-use berth_core::time::Timestamp;
-use berth_core::window::Offset;
+use berth_types::code::Code;
+use berth_types::time::Timestamp;
+use berth_types::time::window::Offset;
 use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 
 use crate::Mistake;

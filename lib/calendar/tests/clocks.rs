@@ -3,9 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use berth_calendar::Plan;
-use berth_core::due::Owner;
-use berth_core::job_spec::{Dst, Pattern, When};
-use berth_core::time::Timestamp;
+use berth_types::job_spec::{Dst, Owner, Pattern, When};
+use berth_types::time::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, ToSpan as _};

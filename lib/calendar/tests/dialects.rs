@@ -3,9 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use berth_calendar::Plan;
-use berth_core::due::Owner;
-use berth_core::job_spec::{Pattern, When};
-use berth_core::time::{Millis, Timestamp};
+use berth_types::job_spec::{Owner, Pattern, When};
+use berth_types::time::{Millis, Timestamp};
 use proptest::prelude::*;
 
 const OWNER: Owner<'_> = Owner { tenant: "acme", job: "nightly" };

@@ -1,12 +1,12 @@
-//! Makes the `JobSpec` of `core` from fields without mistakes.
+//! Makes the `JobSpec` of `berth-types` from fields without mistakes.
 
-use berth_core::job_spec::{
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     After, CatchUp, Cause, Container, Count, EVENTS_PARAM, Events, FakeProgram, GANG_TIMEOUT, Handling,
     JobSpec, Join, Missed, Overlap, Param, Placing, ProgramSpec, Retry, Schedule, Spread, TaskSpec, Wait,
 };
-use berth_core::lineage::PARALLEL_DEFAULT;
-use berth_core::resources::{CPU, MEMORY, NamedResources};
-use berth_core::template::Template;
+use berth_types::model::PARALLEL_DEFAULT;
+use berth_types::resources::{CPU, MEMORY, NamedResources};
 
 use crate::check::Graph;
 use crate::conditions::{Conditional, expand};

@@ -2,8 +2,8 @@
 
 mod settings;
 
-use berth_core::job_spec::{JobKind, JobSpec, Notify, Param, Schedule, TaskSpec, Upon};
-use berth_core::time::Millis;
+use berth_types::job_spec::{JobKind, JobSpec, Notify, Param, Schedule, TaskSpec, Upon};
+use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use self::settings::settings;

@@ -1,8 +1,8 @@
 //! Gives the conditions before and after a task tasks of their own, so that everybody sees what is waited for.
 
-use berth_core::job_spec::{Count, TaskSpec, Trigger, Wait};
-use berth_core::name::NAME_MAX;
-use berth_core::time::Millis;
+use berth_types::job_spec::{Count, TaskSpec, Trigger, Wait};
+use berth_types::name::NAME_MAX;
+use berth_types::time::Millis;
 
 /// A task, and what must hold before it starts and after it has ended.
 pub(crate) struct Conditional {

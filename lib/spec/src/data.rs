@@ -1,7 +1,7 @@
 //! Gathers what a job and its tasks declare to read and write, and lets tasks wait for their inputs.
 
-use berth_core::job_spec::{Condition, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait};
-use berth_core::lineage::address::{folder, overlap};
+use berth_types::job_spec::address::{folder, overlap};
+use berth_types::job_spec::{Condition, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait};
 
 use crate::code::Code;
 use crate::conditions::Conditional;

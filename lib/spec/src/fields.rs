@@ -6,7 +6,7 @@ mod data;
 mod program;
 mod task;
 
-use berth_core::job_spec::CATCH_UP_LIMIT;
+use berth_types::job_spec::CATCH_UP_LIMIT;
 
 use crate::object::{Layout, Object, object};
 use crate::reader::At;

@@ -1,6 +1,6 @@
 //! Tasks that a spec names apart from `tasks`, because they run when all others are over: `on_failure` and `finally`.
 
-use berth_core::job_spec::Trigger;
+use berth_types::job_spec::Trigger;
 
 use crate::fields::{JobFields, TaskFields};
 use crate::reader::{At, Slot};

@@ -62,7 +62,7 @@ pub use crate::suggest::nearest;
 pub use crate::tenants::parse_tenants;
 pub use crate::typed::{NotTyped, parse_amount, parse_span};
 pub use crate::write::{bytes, milli, schedule_fields, to_yaml};
-pub use berth_core::code::{self, Code, NoSuchCode, Severity, catalogue};
+pub use berth_types::code::{self, Code, NoSuchCode, Severity, catalogue};
 
 /// The version of the format that this crate reads.
 pub use crate::shape::document::API_VERSION;

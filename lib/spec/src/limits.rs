@@ -1,4 +1,4 @@
-//! All limits for the text of a spec. `berth_core::job_spec` has the limits that hold for every spec,
+//! All limits for the text of a spec. `berth_types::job_spec` has the limits that hold for every spec,
 //! whatever it was made from.
 
 /// The longest text, in bytes.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use berth_core::job_spec::{JobSpec, TaskSpec};
-use berth_core::name::counted;
-use berth_core::template::Variable;
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{JobSpec, TaskSpec};
+use berth_types::name::counted;
 
 use crate::build;
 use crate::check::check;

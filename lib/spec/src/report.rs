@@ -1,6 +1,6 @@
 //! All mistakes of one text.
 
-use berth_core::name::counted;
+use berth_types::name::counted;
 
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use berth_core::code::{Code, catalogue};
+use berth_types::code::{Code, catalogue};
 use serde_json::Value;
 
 use crate::fields::{JobFields, layouts};

@@ -1,6 +1,6 @@
 //! The types of values that fields can have. Each type can be read from a node, and has a JSON schema.
 
-use berth_core::job_spec::OnDisconnect;
+use berth_types::job_spec::OnDisconnect;
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,7 +1,7 @@
 //! Reads a file with the settings of tenants.
 
-use berth_core::command::TenantInTree;
-use berth_core::resources::NamedResources;
+use berth_types::command::TenantInTree;
+use berth_types::resources::NamedResources;
 use serde_json::{Value, json};
 
 use crate::code::Code;

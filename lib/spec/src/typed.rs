@@ -1,8 +1,8 @@
 //! Amounts and spans of time outside of specs, for example in flags and configuration. The grammar is that of
 //! specs.
 
-use berth_core::resources::MEMORY;
-use berth_core::time::Millis;
+use berth_types::resources::MEMORY;
+use berth_types::time::Millis;
 
 use crate::quote::quote;
 use crate::shape::amount::{memory, thousandths};

@@ -1,6 +1,6 @@
 //! Makes the instants of a schedule from its fields.
 
-use berth_core::job_spec::{Pattern, When};
+use berth_types::job_spec::{Pattern, When};
 
 use crate::fields::{ExceptFields, ScheduleFields};
 use crate::reader::{At, Slot};

@@ -7,14 +7,14 @@ mod value;
 
 use std::fmt::Write;
 
-use berth_core::job_spec::{
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     After, CatchUp, Cause, Container, Count, Deadline, Events, FakeProgram, FileContent, JobKind, JobSpec,
     Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, Rights, TaskFile, TaskSpec, Trigger, Upon,
     VolumeUse,
 };
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::template::Template;
-use berth_core::time::Millis;
+use berth_types::resources::{CPU, MEMORY};
+use berth_types::time::Millis;
 
 use crate::quote::{escape, quoted};
 use crate::shape::document::API_VERSION;

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use berth_core::job_spec::{
+use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     After, CatchUp, Cause, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst,
     FakeProgram, FileContent, Handling, JobKind, JobSpec, Join, Missed, Network, Notify, Occasion,
     OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Remote, Retry, Rights, Schedule,
     TaskFile, TaskSpec, Transfer, Trigger, Upon, VolumeUse, Wait, When,
 };
-use berth_core::template::Template;
-use berth_core::time::{Millis, Timestamp};
-use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
+use berth_types::time::{Millis, Timestamp};
 
 /// SplitMix64 (Steele, Lea, Flood 2014).
 struct Dice(u64);
@@ -244,9 +244,9 @@ fn a_task(dice: &mut Dice, place: u16) -> TaskSpec {
             .unwrap_or_default(),
         files: dice.maybe(|dice| vec![a_file(dice, is_exec)]).unwrap_or_default(),
         one_per_node: dice.at(4) == 0,
-        placing: berth_core::job_spec::Placing {
+        placing: berth_types::job_spec::Placing {
             gang: None,
-            spread: (dice.at(4) == 0).then(|| berth_core::job_spec::Spread {
+            spread: (dice.at(4) == 0).then(|| berth_types::job_spec::Spread {
                 over: "dc".into(),
                 shares: [("a b".into(), 7)].into(),
             }),

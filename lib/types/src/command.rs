@@ -2,19 +2,21 @@
 
 mod data;
 mod envelope;
+pub mod event;
 mod fire;
+pub mod reply;
 mod report;
 mod shares;
 mod scale;
 
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunId, TaskHandle, TokenHash};
+use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
 use crate::model::{Deed, NodeFacts, PoolSpec, Reach, Role, UserIds};
 use crate::time::{Millis, Timestamp};
-use crate::upload::{Bytes, UploadPart};
 
 pub use data::{DataFacts, Emit, RepairRequest, Steer, Windows};
 pub use envelope::{Envelope, Origin};

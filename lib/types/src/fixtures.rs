@@ -1,16 +1,15 @@
 //! Records for the tests of every crate. Each one is complete and plain, so that a test sets only the fields
 //! that it is about.
 
+use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::command::Registration;
-use crate::due::{Calendar, Owner};
 use crate::id::{JournalId, RunId};
 use crate::job_spec::{
-    Container, Count, ExecutorKind, FakeProgram, Handling, JobKind, JobSpec, OnDisconnect, Overlap, Pattern,
-    ProgramSpec, Retry, Rights, Schedule, TaskSpec, Trigger, When,
+    Calendar, Container, Count, ExecutorKind, FakeProgram, Handling, JobKind, JobSpec, OnDisconnect, Overlap,
+    Owner, Pattern, ProgramSpec, Retry, Rights, Schedule, TaskSpec, Trigger, When,
 };
-use crate::model::{ExecutorOffer, NodeFacts};
-use crate::orders::{Labels, Launch, Limits, Program};
-use crate::state::DEFAULT_TENANT;
+use crate::model::{DEFAULT_TENANT, ExecutorOffer, NodeFacts};
+use crate::time::window::{Grid, Offset, Size};
 use crate::time::{Millis, Timestamp};
 
 /// A node with room for four tasks of [`a_task`].
@@ -136,4 +135,15 @@ impl Calendar for PlainCalendar {
             _ => unimplemented!("{when}"),
         }
     }
+}
+
+/// Parses a UTC time in window syntax, such as `2026-03-29T01`.
+pub fn instant(text: &str) -> Timestamp {
+    let minutes = Grid::new(Size::Minute, &[]);
+    minutes.start(minutes.parse(text).expect("a valid time").start)
+}
+
+/// The UTC offsets of Europe/Berlin in 2026.
+pub fn berlin() -> Vec<Offset> {
+    vec![(Timestamp(0), 3600), (instant("2026-03-29T01"), 7200), (instant("2026-10-25T01"), 3600)]
 }

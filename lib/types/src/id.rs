@@ -5,8 +5,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::canonical::{Canonical, canonical};
-use crate::stored::{self, Reader, Stored, Writer};
+use crate::encoding::canonical::{Canonical, canonical};
+use crate::encoding::stored::{self, Reader, Stored, Writer};
 
 macro_rules! handle {
     ($(#[$doc:meta])* $name:ident($int:ty)) => {
@@ -163,7 +163,7 @@ macro_rules! base32_id {
             }
         }
 
-        #[cfg(test)]
+        #[cfg(any(test, feature = "fixtures"))]
         impl stored::sampled::Sampled for $name {
             fn sample(from: &mut stored::sampled::Random) -> Self {
                 $name(u128::sample(from))

@@ -1,6 +1,7 @@
 //! The spec of a job: what a person asks for, checked and complete, with every default filled in. The `spec`
 //! crate reads and writes it as text.
 
+pub mod address;
 mod after;
 mod constraint;
 mod container;
@@ -16,15 +17,17 @@ mod remote;
 mod retry;
 mod rights;
 mod schedule;
+pub mod template;
 mod transfer;
 mod trigger;
+pub mod upload;
 mod volume;
 mod wait;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::{Template, Variable};
 use crate::reason::EndReason;
 use crate::resources::NamedResources;
-use crate::template::{Template, Variable};
 use crate::time::Millis;
 
 pub use after::{AFTER_MAX, After, Join, Upon};
@@ -42,8 +45,8 @@ pub use remote::Remote;
 pub use retry::{CAUSES_MAX, Cause, Retry};
 pub use rights::{CAPABILITIES, Permission, RIGHTS_MAX, Rights};
 pub use schedule::{
-    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, CatchUp, Dst, Missed, Overlap,
-    PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Schedule, When,
+    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Dst, Missed, Overlap,
+    Owner, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Schedule, When,
 };
 pub use transfer::{CONNECTIONS, OPTIONS_MAX, STORES, Transfer};
 pub use trigger::{Ending, Endings, Trigger, Verdict};

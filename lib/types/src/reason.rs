@@ -5,7 +5,7 @@ mod detail;
 
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::RunId;
 use crate::time::Timestamp;
 

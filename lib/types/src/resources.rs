@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::ResourceHandle;
 
 /// The name of the resource cpu, in thousandths of a core.

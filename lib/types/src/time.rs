@@ -1,10 +1,12 @@
-//! Instants and spans of time, in whole milliseconds. `core` never asks a clock: instants arrive with the
+//! Instants and spans of time, in whole milliseconds. This crate never asks a clock: instants arrive with the
 //! command.
+
+pub mod window;
 
 use std::fmt;
 use std::ops::{Add, Sub};
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// An instant, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_core::code::{Code, catalogue};
+use berth_types::code::{Code, catalogue};
 
 /// Where codes are written as text.
 const CATALOGUE: &str = "lib/types/src/code.rs";

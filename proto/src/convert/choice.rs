@@ -1,13 +1,13 @@
-//! Enums that have the same variants in `core` and in the messages.
+//! Enums that have the same variants in `berth-types` and in the messages.
 
-use berth_core::job_spec::{Dst, ExecutorKind, JobKind, Join, Missed, Occasion, Overlap, ParamKind};
-use berth_core::model::{Isolation, MachineState, Role};
-use berth_core::reason::SkipReason;
+use berth_types::job_spec::{Dst, ExecutorKind, JobKind, Join, Missed, Occasion, Overlap, ParamKind};
+use berth_types::model::{Isolation, MachineState, Role};
+use berth_types::reason::SkipReason;
 
 use super::{Error, Fault};
 use crate::v1;
 
-/// An enum of `core` that messages carry as a number.
+/// An enum of `berth-types` that messages carry as a number.
 pub trait Choice: Sized {
     /// # Errors
     /// When the number is unspecified or unknown. The error names `field`.

@@ -1,8 +1,7 @@
 use std::fmt;
 
-use berth_core::code::Code;
-use berth_core::job_spec::SPEC_BYTES_MAX;
-use berth_core::template;
+use berth_types::code::Code;
+use berth_types::job_spec::{SPEC_BYTES_MAX, template};
 
 /// What is wrong with a message, and where in it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

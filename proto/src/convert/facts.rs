@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::job_spec::ExecutorKind;
-use berth_core::model::{ExecutorOffer, Isolation, NodeFacts};
-use berth_core::name::{NAME_MAX, Named};
-use berth_core::resources::NamedResources;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::{ExecutorOffer, Isolation, NodeFacts};
+use berth_types::name::{NAME_MAX, Named};
+use berth_types::resources::NamedResources;
 use prost::Message;
 
 use super::field::{length, name, text};

@@ -1,6 +1,6 @@
 //! Checks of single fields.
 
-use berth_core::name::{NAME_MAX, Named};
+use berth_types::name::{NAME_MAX, Named};
 
 use super::{Error, Fault};
 

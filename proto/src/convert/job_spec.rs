@@ -13,15 +13,14 @@ mod task;
 
 use std::collections::BTreeSet;
 
-use berth_core::job_spec::{
+use berth_types::encoding::{level, stored};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::upload::is_name_of;
+use berth_types::job_spec::{
     CATCH_UP_LIMIT, Deadline, JobKind, JobSpec, OnDisconnect, SPEC_BYTES_MAX, STOP_AFTER_MIN, TASKS_MAX,
 };
-use berth_core::level;
-use berth_core::name::Named;
-use berth_core::stored;
-use berth_core::template::Template;
-use berth_core::time::Millis;
-use berth_core::upload::is_name_of;
+use berth_types::name::Named;
+use berth_types::time::Millis;
 
 use super::field::{name, narrow, within};
 use super::{Choice, Error, Fault, notify};

@@ -1,7 +1,7 @@
 //! Conversions of who is told about jobs.
 
-use berth_core::job_spec::{CHANNELS_MAX, Notify, Occasion};
-use berth_core::name::Named;
+use berth_types::job_spec::{CHANNELS_MAX, Notify, Occasion};
+use berth_types::name::Named;
 
 use super::field::{each, name, within};
 use super::{Choice, Error, Fault};

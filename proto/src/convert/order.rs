@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
-use berth_core::id::{AttemptHandle, RequestId};
-use berth_core::level;
-use berth_core::model::{RunCause, RunOrigin};
-use berth_core::orders::{Intent, Launch, Order};
-use berth_core::stored;
-use berth_core::time::Millis;
+use berth_types::assignment::{Intent, Launch, Order};
+use berth_types::encoding::{level, stored};
+use berth_types::id::{AttemptHandle, RequestId};
+use berth_types::model::{RunCause, RunOrigin};
+use berth_types::time::Millis;
 
 use super::field::required;
 use super::{Error, Fault, reason};
@@ -71,9 +70,9 @@ fn understood(launch: &Launch, level: u32) -> Cow<'_, Launch> {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::fixtures::a_launch;
-    use berth_core::orders::Program;
-    use berth_core::time::Timestamp;
+    use berth_types::assignment::Program;
+    use berth_types::fixtures::a_launch;
+    use berth_types::time::Timestamp;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::job_spec::ExecutorKind::{self, Docker, Exec, Fake, Transfer};
-use berth_core::model::{Packing, PoolSpec, Scaling, Shape};
-use berth_core::name::{NAME_MAX, Named};
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::time::Millis;
+use berth_types::job_spec::ExecutorKind::{self, Docker, Exec, Fake, Transfer};
+use berth_types::model::{Packing, PoolSpec, Scaling, Shape};
+use berth_types::name::{NAME_MAX, Named};
+use berth_types::resources::{CPU, MEMORY};
+use berth_types::time::Millis;
 use prost::Message;
 
 use super::facts::resources_from_proto;

@@ -1,6 +1,6 @@
 //! Conversions of what tasks say of their progress.
 
-use berth_core::model::Progress;
+use berth_types::model::Progress;
 
 use crate::v1;
 

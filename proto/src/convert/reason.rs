@@ -1,6 +1,6 @@
 //! Conversions of reasons: why something ended, was skipped or waits.
 
-use berth_core::reason::{self, EndReason, SkipReason, WaitReason};
+use berth_types::reason::{self, EndReason, SkipReason, WaitReason};
 
 use super::{Choice, Error, Fault};
 use crate::v1;

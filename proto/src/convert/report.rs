@@ -1,11 +1,11 @@
 //! Conversions of the reports that agents send about their attempts.
 
-use berth_core::command::{AttemptReport, AttemptUpdate};
-use berth_core::id::AttemptHandle;
-use berth_core::job_spec::PORTS_MAX;
-use berth_core::model::{OUTPUT_BYTES_MAX, Published, Usage};
-use berth_core::name::Named;
-use berth_core::time::Timestamp;
+use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::PORTS_MAX;
+use berth_types::model::{OUTPUT_BYTES_MAX, Published, Usage};
+use berth_types::name::Named;
+use berth_types::time::Timestamp;
 use prost::bytes::Bytes;
 
 use super::field::{each, length, name, narrow, required, within};
@@ -64,7 +64,7 @@ pub fn update_from_proto(update: Option<Update>) -> Result<AttemptUpdate, Error>
 }
 
 /// Cuts text and output to the size that a report can carry. Without that, a report that no server accepts
-/// would be sent for ever. An output that was cut is still too long for `core`, which says so in the reason
+/// would be sent for ever. An output that was cut is still too long for the server, which says so in the reason
 /// for the task's end.
 pub fn bounded(update: AttemptUpdate) -> AttemptUpdate {
     match update {

@@ -1,7 +1,7 @@
 //! Errors of the public API: a gRPC status whose binary details are an [`ErrorDetail`].
 
-use berth_core::code::Code;
-use berth_core::reply::Refusal;
+use berth_types::code::Code;
+use berth_types::command::reply::Refusal;
 use prost::Message;
 use tonic::{Code as Grpc, Status};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::command::{TenantInTree, TenantSpec};
-use berth_core::model::Terms;
-use berth_core::name::Named;
-use berth_core::resources::{MEMORY, NamedResources};
+use berth_types::command::{TenantInTree, TenantSpec};
+use berth_types::model::Terms;
+use berth_types::name::Named;
+use berth_types::resources::{MEMORY, NamedResources};
 
 use super::facts::resources_from_proto;
 use super::field::{each, name, narrow, required, within};

@@ -1,10 +1,10 @@
 //! Conversions of tokens and their roles.
 
-use berth_core::command::TokenSpec;
-use berth_core::id::TokenHash;
-use berth_core::model::Role;
-use berth_core::name::Named;
-use berth_core::time::Millis;
+use berth_types::command::TokenSpec;
+use berth_types::id::TokenHash;
+use berth_types::model::Role;
+use berth_types::name::Named;
+use berth_types::time::Millis;
 
 use super::field::name;
 use super::{Choice, Error, Fault};

@@ -1,11 +1,11 @@
-use berth_core::code::Code;
-use berth_core::fixtures;
-use berth_core::job_spec::{JobSpec, Overlap, SPEC_BYTES_MAX};
-use berth_core::stored;
-use berth_core::time::Millis;
 use berth_proto::convert::status::of_invalid;
 use berth_proto::convert::{Error, Fault, job_spec};
 use berth_proto::v1;
+use berth_types::code::Code;
+use berth_types::encoding::stored;
+use berth_types::fixtures;
+use berth_types::job_spec::{JobSpec, Overlap, SPEC_BYTES_MAX};
+use berth_types::time::Millis;
 use proptest::prelude::*;
 
 use crate::values;

@@ -1,20 +1,22 @@
 //! Random values of the core's types, each one that the core itself could have made.
 
-use berth_core::command::{AttemptReport, AttemptUpdate};
-use berth_core::id::{AttemptHandle, RunId};
-use berth_core::job_spec::{
+use berth_types::assignment::{
+    FileSource, Intent, Labels, Launch, LaunchFile, Limits, Order, Program, Volume,
+};
+use berth_types::command::reply::Refusal;
+use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::id::{AttemptHandle, RunId};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     CatchUp, Cause, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, ExecutorKind,
     FakeProgram, FileContent, Handling, JobKind, JobSpec, Missed, Network, Notify, Occasion, OnDisconnect,
     Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Remote, Retry, Rights, Schedule, TaskFile,
     TaskSpec, Transfer, Trigger, VolumeUse, Wait, When,
 };
-use berth_core::model::{ExecutorOffer, Isolation, NodeFacts, Progress, Published};
-use berth_core::orders::{FileSource, Intent, Labels, Launch, LaunchFile, Limits, Order, Program, Volume};
-use berth_core::reason::{EndReason, Fault, SkipReason};
-use berth_core::reply::Refusal;
-use berth_core::resources::NamedResources;
-use berth_core::template::Template;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::model::{ExecutorOffer, Isolation, NodeFacts, Progress, Published};
+use berth_types::reason::{EndReason, Fault, SkipReason};
+use berth_types::resources::NamedResources;
+use berth_types::time::{Millis, Timestamp};
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -162,9 +164,9 @@ fn task(place: u16) -> impl Strategy<Value = TaskSpec> {
                 container,
                 files: files(place, in_container),
                 one_per_node: place == 1,
-                placing: berth_core::job_spec::Placing {
+                placing: berth_types::job_spec::Placing {
                     gang: (place == 2).then_some(Millis(90_000)),
-                    spread: (place == 1).then(|| berth_core::job_spec::Spread {
+                    spread: (place == 1).then(|| berth_types::job_spec::Spread {
                         over: "dc".into(),
                         shares: [("a b".into(), 7)].into(),
                     }),
@@ -409,7 +411,7 @@ pub(crate) fn attempt_report() -> impl Strategy<Value = AttemptReport> {
         )
             .prop_map(
                 |(reason, started, at, output, (memory_peak_kib, cpu_ms), (fault, stopped))| {
-                    let usage = berth_core::model::Usage { memory_peak_kib, cpu_ms };
+                    let usage = berth_types::model::Usage { memory_peak_kib, cpu_ms };
                     let progress = (cpu_ms > 5).then(|| Progress {
                         done: at.0,
                         total: started.map(|at| at.0),

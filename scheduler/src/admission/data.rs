@@ -1,15 +1,14 @@
 //! Checks declared data and events by registering the spec in a copy of the state.
 
 use berth_calendar::Plan;
-use berth_core::code::Code;
-use berth_core::command::DataFacts;
-use berth_core::dry_run;
-use berth_core::due::Owner;
-use berth_core::id::StageHandle;
-use berth_core::job_spec::{Input, JobSpec};
-use berth_core::reply::Refusal;
-use berth_core::state::State;
+use berth_planner::dry_run;
 use berth_proto::v1::{FieldViolation, Severity};
+use berth_state::State;
+use berth_types::code::Code;
+use berth_types::command::DataFacts;
+use berth_types::command::reply::Refusal;
+use berth_types::id::StageHandle;
+use berth_types::job_spec::{Input, JobSpec, Owner};
 
 use super::violation;
 

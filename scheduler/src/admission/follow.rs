@@ -1,13 +1,12 @@
 //! What is legal in the jobs that a job follows, and perhaps not meant.
 
 use berth_calendar::Plan;
-use berth_core::code::Code;
-use berth_core::due::Owner;
-use berth_core::id::TenantHandle;
-use berth_core::job_spec::{JobSpec, Join, Upon};
-use berth_core::state::State;
-use berth_core::time::{Millis, Timestamp};
 use berth_proto::v1::{FieldViolation, Severity};
+use berth_state::State;
+use berth_types::code::Code;
+use berth_types::id::TenantHandle;
+use berth_types::job_spec::{JobSpec, Join, Owner, Upon};
+use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
 

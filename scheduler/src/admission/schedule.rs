@@ -1,11 +1,10 @@
 //! Checks the schedule of a spec. The `spec` crate has read the texts of most clients, but not of all.
 
 use berth_calendar::{Mistake, Part, Plan, warnings};
-use berth_core::code::Code;
-use berth_core::due::Owner;
-use berth_core::job_spec::{JobSpec, Pattern, When};
-use berth_core::time::Timestamp;
 use berth_proto::v1::{FieldViolation, Severity};
+use berth_types::code::Code;
+use berth_types::job_spec::{JobSpec, Owner, Pattern, When};
+use berth_types::time::Timestamp;
 
 use super::violation;
 

@@ -1,15 +1,15 @@
 use std::pin::pin;
 
-use berth_core::command::{Command, Trace, Traces};
-use berth_core::id::{AttemptHandle, NodeEpoch};
-use berth_core::model::{NodeTraces, Run, RunState, Volume};
-use berth_core::state::State;
-use berth_core::stored;
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
 use berth_proto::agent::{self, from_agent, log_frame, visit_answer};
 use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
+use berth_state::State;
+use berth_types::command::{Command, Trace, Traces};
+use berth_types::encoding::stored;
+use berth_types::id::{AttemptHandle, NodeEpoch};
+use berth_types::model::{NodeTraces, Run, RunState, Volume};
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,6 +1,6 @@
-use berth_core::model::DeedRecord;
 use berth_proto::v1;
 use berth_proto::v1::audit_server::Audit;
+use berth_types::model::DeedRecord;
 use tonic::{Request, Response, Status};
 
 use super::{Api, invalid, page};

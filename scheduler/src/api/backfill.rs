@@ -4,16 +4,15 @@
 use std::collections::BTreeSet;
 
 use berth_calendar::Plan;
-use berth_core::apply::backfill::INSTANTS_MAX;
-use berth_core::due::Owner;
-use berth_core::id::{JobHandle, RequestId};
-use berth_core::model::{OutcomeKind, RunCause, RunState, Window};
-use berth_core::reason::EndReason;
-use berth_core::reply::Reply;
-use berth_core::state::OUTCOMES_OF_JOB_MAX;
-use berth_core::state::State;
-use berth_core::time::{Millis, Timestamp};
 use berth_proto::v1::{BackfillMode, BackfillRequest};
+use berth_state::apply::backfill::INSTANTS_MAX;
+use berth_state::{OUTCOMES_OF_JOB_MAX, State};
+use berth_types::command::reply::Reply;
+use berth_types::id::{JobHandle, RequestId};
+use berth_types::job_spec::Owner;
+use berth_types::model::{OutcomeKind, RunCause, RunState, Window};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 use tonic::Status;
 
 use super::invalid;

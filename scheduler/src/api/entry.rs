@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
-use berth_core::name::Named;
 use berth_proto::v1::entry_server::Entry;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::ChangeRequest;
 use berth_tls::{Authority, Keys, Who};
+use berth_types::name::Named;
 use tonic::{Request, Response, Status};
 
 use super::gate::Admitted;

@@ -1,9 +1,9 @@
-use berth_core::command::{Command, Emit};
-use berth_core::id::{RequestId, RunId};
-use berth_core::model::Arrival;
-use berth_core::reply::Reply;
 use berth_proto::v1::events_server::Events;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Emit};
+use berth_types::id::{RequestId, RunId};
+use berth_types::model::Arrival;
 use tonic::{Request, Response, Status};
 
 use super::gate::Admitted;

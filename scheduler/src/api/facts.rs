@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_core::command::DataFacts;
-use berth_core::job_spec::{CONNECTIONS, JobSpec, Uri};
-use berth_core::state::State;
-use berth_core::upload::Bytes;
 use berth_proto::v1::ErrorCode;
+use berth_state::State;
+use berth_types::command::DataFacts;
+use berth_types::job_spec::upload::Bytes;
+use berth_types::job_spec::{CONNECTIONS, JobSpec, Uri};
 use tonic::Status;
 
 use super::unknown;

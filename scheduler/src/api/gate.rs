@@ -1,11 +1,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::command::Command;
-use berth_core::id::RequestId;
-use berth_core::model::Deed;
-use berth_core::reply::Reply;
 use berth_proto::v1::ErrorCode;
+use berth_types::command::Command;
+use berth_types::command::reply::Reply;
+use berth_types::id::RequestId;
+use berth_types::model::Deed;
 use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BinaryHeap;
 
-use berth_core::id::{JobHandle, TenantHandle};
-use berth_core::state::State;
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{JobHandle, TenantHandle};
 
 use super::{page, render};
 use crate::access::Scope;

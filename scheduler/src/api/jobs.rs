@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
-use berth_core::command::{BackfillRequest, Command, PauseRequest, Submit};
-use berth_core::id::JobHandle;
-use berth_core::reply::Reply;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
-use berth_core::upload::{Bytes, UploadPart};
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::of_invalid;
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_types::command::reply::Reply;
+use berth_types::command::{BackfillRequest, Command, PauseRequest, Submit};
+use berth_types::id::JobHandle;
+use berth_types::job_spec::upload::{Bytes, UploadPart};
+use berth_types::time::Timestamp;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 

@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
-use berth_core::command::{Command, RepairRequest, Steer, Windows};
-use berth_core::id::{IdPrefix, StageHandle};
-use berth_core::lineage::{Graph, PARALLEL_DEFAULT, RepairPlan, Vertex, subject};
-use berth_core::model::{Reach, Repair, Run};
-use berth_core::reply::{Refusal, Reply};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::convert::status::of_refusal;
 use berth_proto::v1::lineage_server::Lineage;
 use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_state::lineage::{Graph, RepairPlan, Vertex, subject};
+use berth_types::command::reply::{Refusal, Reply};
+use berth_types::command::{Command, RepairRequest, Steer, Windows};
+use berth_types::id::{IdPrefix, StageHandle};
+use berth_types::model::{PARALLEL_DEFAULT, Reach, Repair, Run};
+use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::gate::Admitted;

@@ -3,11 +3,11 @@ mod stored;
 
 use std::time::Duration;
 
-use berth_core::id::{AttemptHandle, RunHandle};
-use berth_core::state::State;
 use berth_proto::agent::{self, log_error, log_frame, log_open};
 use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
+use berth_state::State;
+use berth_types::id::{AttemptHandle, RunHandle};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};

@@ -1,7 +1,7 @@
-use berth_core::command::{Command, DrainRequest};
-use berth_core::time::Millis;
 use berth_proto::v1::nodes_server::Nodes;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::{Command, DrainRequest};
+use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
 use super::{Api, key, page, render, unknown};

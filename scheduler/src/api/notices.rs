@@ -1,10 +1,10 @@
-use berth_core::command::{Command, TRANSITIONS_MAX};
-use berth_core::id::NoticeHandle;
-use berth_core::model::{Notice, NoticeState};
-use berth_core::reply::Reply;
 use berth_proto::convert::notify::check_channel;
 use berth_proto::v1::notices_server::Notices;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, TRANSITIONS_MAX};
+use berth_types::id::NoticeHandle;
+use berth_types::model::{Notice, NoticeState};
 use tonic::{Request, Response, Status};
 
 use super::{Api, invalid, key, malformed, page, render, unexpected, unknown};

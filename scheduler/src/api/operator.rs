@@ -1,16 +1,16 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use berth_core::command::{Command, KeepChange};
-use berth_core::explain::WAITS_FOR_RESUME;
-use berth_core::model::{NodeState, UserIds};
-use berth_core::state::State;
-use berth_core::time::Millis;
+use berth_planner::explain::WAITS_FOR_RESUME;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::operator_server::Operator;
 use berth_proto::v1::{self, AlarmKind, ErrorCode, MemberRole};
 use berth_raft::driver::{self, ChangeError, ChangeRequest};
 use berth_raft::membership::{MemberId, Standing};
+use berth_state::State;
+use berth_types::command::{Command, KeepChange};
+use berth_types::model::{NodeState, UserIds};
+use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
 use super::{Api, Parts, failed, invalid, key, must_lead, unknown};

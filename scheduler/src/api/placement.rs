@@ -1,4 +1,4 @@
-use berth_core::dry_run;
+use berth_planner::dry_run;
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::of_refusal;
 use berth_proto::v1;

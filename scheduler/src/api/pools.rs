@@ -1,9 +1,9 @@
 use std::path::PathBuf;
 
-use berth_core::command::Command;
 use berth_proto::convert::pool;
 use berth_proto::v1::pools_server::Pools;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::Command;
 use tonic::{Request, Response, Status};
 
 use super::{Api, key, malformed, render, unknown};

@@ -1,8 +1,8 @@
 //! Lists the queues of tenants. The order is that of the index which placement reads.
 
-use berth_core::id::StepHandle;
-use berth_core::state::{QueueKey, State};
 use berth_proto::v1;
+use berth_state::{QueueKey, State};
+use berth_types::id::StepHandle;
 use tonic::Status;
 
 use super::{invalid, page, render};

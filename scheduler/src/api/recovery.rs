@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use berth_calendar::Plans;
-use berth_core::command::Command;
-use berth_core::forecast::{self, Stray, ToRun};
-use berth_core::model::{NodeTraces, RestorePhase, Token};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::v1::recovery_server::Recovery;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::TransferError;
+use berth_state::State;
+use berth_state::forecast::{self, Stray, ToRun};
+use berth_types::command::Command;
+use berth_types::model::{NodeTraces, RestorePhase, Token};
+use berth_types::time::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;

@@ -24,8 +24,8 @@ pub(super) use task::task;
 pub(super) use tenant::{tenant, tenant_usage};
 pub(super) use why::{plan, why};
 
-use berth_core::resources::Resources;
-use berth_core::state::State;
+use berth_state::State;
+use berth_types::resources::Resources;
 use std::collections::BTreeMap;
 
 /// The amounts by the names of the resources.

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use berth_core::id::{JobHandle, RunHandle, RunId};
-use berth_core::model::RunState;
-use berth_core::reason::EndReason;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::v1::RunStatus;
+use berth_state::State;
+use berth_types::id::{JobHandle, RunHandle, RunId};
+use berth_types::model::RunState;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
 use super::sees_job;
 use crate::access::Scope;

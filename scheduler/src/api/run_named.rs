@@ -1,8 +1,8 @@
 //! Finds a run by the first digits of its id.
 
-use berth_core::id::IdPrefix;
-use berth_core::state::State;
 use berth_proto::v1::ErrorCode;
+use berth_state::State;
+use berth_types::id::IdPrefix;
 use tonic::Status;
 
 use super::run_list::FoundRun;

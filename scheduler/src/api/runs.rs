@@ -1,12 +1,12 @@
-use berth_core::command::{Command, MarkTask, RetryRun};
-use berth_core::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_core::model::TaskState;
-use berth_core::reason::EndReason;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
+use berth_state::State;
+use berth_types::command::{Command, MarkTask, RetryRun};
+use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::model::TaskState;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
@@ -147,8 +147,9 @@ impl Runs for Api {
         let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(false).await?;
         let selection = Selection::new(&view.state, &request, admitted.scope())?;
-        let after =
-            request.after.map(|id| berth_core::event::EventId { index: id.index, ordinal: id.ordinal });
+        let after = request
+            .after
+            .map(|id| berth_types::command::event::EventId { index: id.index, ordinal: id.ordinal });
         // This member has applied everything that was committed when the request came. So it knows the last
         // event that the watcher has seen, unless that event is from another history.
         let told = watch::stream(admitted.behind.log.views(), selection, after);

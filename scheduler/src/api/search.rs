@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_core::time::Timestamp;
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::index::Question;
@@ -14,6 +13,7 @@ use berth_logstore::search::{Context, Hits};
 use berth_logstore::tally::{LineId, Tally};
 use berth_proto::v1::search_server::Search;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::{Api, Parts, invalid, page, unknown};

@@ -1,9 +1,9 @@
-use berth_core::command::Command;
-use berth_core::job_spec::CONNECTIONS;
-use berth_core::model::Secret;
-use berth_core::state::State;
 use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_types::command::Command;
+use berth_types::job_spec::CONNECTIONS;
+use berth_types::model::Secret;
 use tonic::{Request, Response, Status};
 
 use super::job_list::jobs_of;

@@ -1,9 +1,9 @@
-use berth_core::command::Command;
-use berth_core::metering::{self, DAYS_KEPT};
-use berth_core::model::Files;
 use berth_proto::convert::tenant;
 use berth_proto::v1;
 use berth_proto::v1::tenants_server::Tenants;
+use berth_state::metering;
+use berth_types::command::Command;
+use berth_types::model::{DAYS_KEPT, Files};
 use tonic::{Request, Response, Status};
 
 use super::{Api, invalid, key, malformed, page, queue, render, tenant_named};

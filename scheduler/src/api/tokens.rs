@@ -1,9 +1,9 @@
-use berth_core::command::Command;
-use berth_core::model::Role;
 use berth_proto::convert::Choice;
 use berth_proto::convert::token;
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::Command;
+use berth_types::model::Role;
 use tonic::{Request, Response, Status};
 
 use super::gate::Admitted;

@@ -1,9 +1,9 @@
-use berth_core::command::Command;
-use berth_core::level;
-use berth_core::model::Node;
 use berth_proto::v1::upgrades_server::Upgrades;
 use berth_proto::v1::{self, ErrorCode, MemberRelease};
 use berth_raft::membership::MemberId;
+use berth_types::command::Command;
+use berth_types::encoding::level;
+use berth_types::model::Node;
 use tonic::{Request, Response, Status};
 
 use super::{Api, unknown};

@@ -2,7 +2,6 @@ mod usage;
 
 use std::sync::Arc;
 
-use berth_core::model::Run;
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::visit_answer::Message as Answer;
 use berth_proto::agent::visit_error::Code;
@@ -12,6 +11,7 @@ use berth_proto::v1::exec_input::Message as Typed;
 use berth_proto::v1::exec_output::Message as Written;
 use berth_proto::v1::visits_server::Visits as VisitsApi;
 use berth_proto::v1::{self, ErrorCode, ExecInput, ExecOutput, FilePart};
+use berth_types::model::Run;
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use tokio::sync::{Semaphore, oneshot};

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::event::EventId;
-use berth_core::id::{JobHandle, RunHandle, RunId};
-use berth_core::state::State;
 use berth_proto::v1::{self, watch_runs_reply::Message};
+use berth_state::State;
+use berth_types::command::event::EventId;
+use berth_types::id::{JobHandle, RunHandle, RunId};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -183,11 +183,11 @@ fn id(event: EventId) -> v1::EventId {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::command::{Command, Origin, Submit};
-    use berth_core::fixtures::{a_job, a_task};
-    use berth_core::id::RequestId;
-    use berth_core::time::Timestamp;
     use berth_raft::entry::EntryId;
+    use berth_types::command::{Command, Origin, Submit};
+    use berth_types::fixtures::{a_job, a_task};
+    use berth_types::id::RequestId;
+    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::log::Request;

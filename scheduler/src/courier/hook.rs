@@ -1,7 +1,7 @@
 //! A webhook whose answer counts. It is defined and signed like that of a channel.
 
-use berth_core::time::Timestamp;
 use berth_daemon::tasks::with_causes;
+use berth_types::time::Timestamp;
 use serde_json::Value;
 use toml::Table;
 

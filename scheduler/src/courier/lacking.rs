@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use berth_core::job_spec::JobSpec;
-use berth_core::state::State;
 use berth_daemon::tasks::with_causes;
+use berth_state::State;
+use berth_types::job_spec::JobSpec;
 
 use super::channels::Channels;
 
@@ -104,12 +104,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::sync::Arc;
 
-    use berth_core::apply::apply;
-    use berth_core::command::{Command, Origin, Submit};
-    use berth_core::fixtures::{a_job, a_task};
-    use berth_core::id::EntryId;
-    use berth_core::job_spec::Notify;
-    use berth_core::time::Timestamp;
+    use berth_state::apply::apply;
+    use berth_types::command::{Command, Origin, Submit};
+    use berth_types::fixtures::{a_job, a_task};
+    use berth_types::id::EntryId;
+    use berth_types::job_spec::Notify;
+    use berth_types::time::Timestamp;
 
     use super::*;
     use crate::log::Request;

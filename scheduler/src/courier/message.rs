@@ -1,9 +1,9 @@
 //! What people read: a notice, with the end of the output of the task that failed.
 
-use berth_core::id::ClusterId;
-use berth_core::model::{News, Notice};
-use berth_core::reason::SkipReason;
-use berth_core::time::Timestamp;
+use berth_types::id::ClusterId;
+use berth_types::model::{News, Notice};
+use berth_types::reason::SkipReason;
+use berth_types::time::Timestamp;
 
 use super::witness::Witness;
 

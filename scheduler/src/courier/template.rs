@@ -121,9 +121,9 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::id::{ClusterId, RunId};
-    use berth_core::model::{News, Notice, NoticeState};
-    use berth_core::time::Timestamp;
+    use berth_types::id::{ClusterId, RunId};
+    use berth_types::model::{News, Notice, NoticeState};
+    use berth_types::time::Timestamp;
 
     use super::*;
 

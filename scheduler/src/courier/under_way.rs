@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_core::id::NoticeHandle;
-use berth_core::model::Notice;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
+use berth_state::State;
+use berth_types::id::NoticeHandle;
+use berth_types::model::Notice;
+use berth_types::time::Timestamp;
 
 /// The most notices that are sent at the same time.
 const SENT_MAX: usize = 256;
@@ -51,8 +51,8 @@ impl UnderWay {
 
 #[cfg(test)]
 mod tests {
-    use berth_core::model::{News, NoticeState};
-    use berth_core::state::Tables;
+    use berth_state::Tables;
+    use berth_types::model::{News, NoticeState};
 
     use super::*;
 

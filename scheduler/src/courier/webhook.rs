@@ -1,8 +1,8 @@
 //! A message as the body and headers of an HTTP request: JSON by CloudEvents 1.0, signed by Standard Webhooks.
 
-use berth_core::model::{Failing, News};
-use berth_core::reason::{EndReason, SkipReason};
-use berth_core::time::Timestamp;
+use berth_types::model::{Failing, News};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::Timestamp;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::json;

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use berth_core::id::{AttemptHandle, RunId, TaskHandle};
-use berth_core::job_spec::Count;
-use berth_core::model::{AttemptState, TaskState};
-use berth_core::reason::EndReason;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::agent::{LogOpen, log_frame, log_open};
 use berth_proto::v1::LogStream;
+use berth_state::State;
+use berth_types::id::{AttemptHandle, RunId, TaskHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::{AttemptState, TaskState};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::log_hub::{LogHub, Reading};

@@ -1,8 +1,8 @@
 //! Says how the settings of a pool change.
 
-use berth_core::model::PoolSpec;
-use berth_core::resources;
-use berth_core::state::State;
+use berth_state::State;
+use berth_types::model::PoolSpec;
+use berth_types::resources;
 
 /// A line for each setting that differs from what the state has.
 pub(super) fn difference(state: &State, spec: &PoolSpec) -> Vec<String> {

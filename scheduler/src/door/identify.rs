@@ -1,13 +1,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use berth_core::model::{Role, Token};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::bearer;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail};
+use berth_state::State;
 use berth_tls::Newcomer;
+use berth_types::model::{Role, Token};
+use berth_types::time::Timestamp;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 

@@ -3,12 +3,12 @@
 //! Only the leader does it. So the sum over all servers counts nothing twice, and a server that reads its log again
 //! after a start repeats nothing.
 
-use berth_core::event::{Event, EventId};
-use berth_core::id::{NodeHandle, RunHandle};
-use berth_core::model::RunState;
-use berth_core::reason::EndReason;
-use berth_core::state::State;
 use berth_daemon::metrics::{Counter, Registry};
+use berth_state::State;
+use berth_types::command::event::{Event, EventId};
+use berth_types::id::{NodeHandle, RunHandle};
+use berth_types::model::RunState;
+use berth_types::reason::EndReason;
 
 use crate::publish::View;
 

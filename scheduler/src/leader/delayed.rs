@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
-use berth_core::command::NodeReport;
-use berth_core::time::Millis;
+use berth_types::command::NodeReport;
+use berth_types::time::Millis;
 
 use super::ConnectionId;
 

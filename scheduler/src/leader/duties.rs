@@ -1,14 +1,13 @@
 use berth_calendar::Plans;
-use berth_core::command::{Command, Fire, TRANSITIONS_MAX};
-use berth_core::due;
-use berth_core::event::Event;
-use berth_core::explain::WAITS_FOR_RESUME;
-use berth_core::id::NodeHandle;
-use berth_core::model::{NodeState, Restore};
-use berth_core::placement::Planner;
-use berth_core::state::State;
-use berth_core::time::Millis;
+use berth_planner::explain::WAITS_FOR_RESUME;
+use berth_planner::placement::Planner;
 use berth_raft::entry::EntryId;
+use berth_state::{State, due};
+use berth_types::command::event::Event;
+use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
+use berth_types::id::NodeHandle;
+use berth_types::model::{NodeState, Restore};
+use berth_types::time::Millis;
 
 use super::lease::Leases;
 use super::pass_size::PassSize;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use berth_core::command::{Command, Origin};
-use berth_core::reply::Applied;
-use berth_core::time::Millis;
 use berth_proto::agent::{self, refused, to_agent};
 use berth_raft::driver::{ProposeError, Status};
 use berth_raft::entry::EntryId;
 use berth_raft::membership::MemberId;
+use berth_types::command::reply::Applied;
+use berth_types::command::{Command, Origin};
+use berth_types::time::Millis;
 
 use crate::log::Request;
 use crate::publish::View;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_core::id::AttemptHandle;
-use berth_core::model::Upload;
-use berth_core::upload;
 use berth_proto::agent;
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::upload;
+use berth_types::model::Upload;
 use prost::bytes::Bytes;
 
 use super::{ConnectionId, Leader};

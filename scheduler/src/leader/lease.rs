@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
-use berth_core::id::{NodeEpoch, NodeHandle};
-use berth_core::model::NodeState;
-use berth_core::state::State;
-use berth_core::time::Millis;
+use berth_state::State;
+use berth_types::id::{NodeEpoch, NodeHandle};
+use berth_types::model::NodeState;
+use berth_types::time::Millis;
 
 use super::Config;
 

@@ -1,9 +1,9 @@
-use berth_core::id::AttemptHandle;
-use berth_core::model::{Attempt, AttemptState};
-use berth_core::state::State;
-use berth_core::{level, orders};
 use berth_proto::agent;
 use berth_proto::convert::order;
+use berth_state::{State, assignment};
+use berth_types::encoding::level;
+use berth_types::id::AttemptHandle;
+use berth_types::model::{Attempt, AttemptState};
 
 /// The present order for an attempt; `None` if the attempt has ended.
 pub(super) fn order_for(state: &State, handle: AttemptHandle) -> Option<agent::Order> {
@@ -11,7 +11,7 @@ pub(super) fn order_for(state: &State, handle: AttemptHandle) -> Option<agent::O
     if let AttemptState::Ended { .. } = attempt.state {
         return None;
     }
-    match orders::resolve(state, handle, berth_calendar::day_in) {
+    match assignment::resolve(state, handle, berth_calendar::day_in) {
         Ok(resolved) => Some(order::to_proto(&resolved, level_for(state, attempt))),
         Err(cause) => {
             // This should not happen: placing uses the same function, and ends an attempt that it cannot

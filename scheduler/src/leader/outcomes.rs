@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use berth_core::id::NodeEpoch;
-use berth_core::reply::{Applied, Refusal, Reply};
-use berth_core::time::Millis;
 use berth_proto::agent::{self, refused::Code};
 use berth_raft::entry::EntryId;
+use berth_types::command::reply::{Applied, Refusal, Reply};
+use berth_types::id::NodeEpoch;
+use berth_types::time::Millis;
 
 use super::exchange::{ConnectionId, NotApplied, Ticket};
 use super::session::Step;

@@ -1,5 +1,5 @@
-use berth_core::id::AttemptHandle;
 use berth_proto::agent;
+use berth_types::id::AttemptHandle;
 use prost::Message as _;
 
 /// A message with more than this many bytes of orders is closed. An agent accepts 16 times as much, and one

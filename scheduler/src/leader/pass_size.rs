@@ -1,8 +1,8 @@
 //! How many tasks the next pass may place. A large pass costs less for each task, but nobody else gets a place while its
 //! entry is under way. So the more often new steps come, the less of a pass is left for a backlog.
 
-use berth_core::command::TRANSITIONS_MAX;
-use berth_core::time::Millis;
+use berth_types::command::TRANSITIONS_MAX;
+use berth_types::time::Millis;
 
 /// When no step has opened for this time, a pass is [`LARGE`].
 const CALM_AFTER: Millis = Millis(1_000);

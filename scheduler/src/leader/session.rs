@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::command::{NodeReport, Registration};
-use berth_core::event::Event;
-use berth_core::id::{ClusterId, JournalId, NodeEpoch, NodeHandle};
-use berth_core::model::{Files, NodeState};
-use berth_core::name::Named;
-use berth_core::reply::Refusal;
 use berth_proto::agent::{self, from_agent, refused::Code, to_agent};
 use berth_proto::convert::{facts, report};
+use berth_types::command::event::Event;
+use berth_types::command::reply::Refusal;
+use berth_types::command::{NodeReport, Registration};
+use berth_types::id::{ClusterId, JournalId, NodeEpoch, NodeHandle};
+use berth_types::model::{Files, NodeState};
+use berth_types::name::Named;
 use prost::bytes::Bytes;
 
 use super::order::order_for;

@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
-use berth_core::command::Command;
-use berth_core::id::{NodeEpoch, NodeHandle};
-use berth_core::state::State;
-use berth_core::time::{Millis, Timestamp};
+use berth_state::State;
+use berth_types::command::Command;
+use berth_types::id::{NodeEpoch, NodeHandle};
+use berth_types::time::{Millis, Timestamp};
 
 use super::Now;
 

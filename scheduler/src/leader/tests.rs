@@ -3,17 +3,17 @@
 
 use std::collections::VecDeque;
 
-use berth_core::command::{Origin, Submit};
-use berth_core::fixtures::{self, a_node, a_task};
-use berth_core::id::RequestId;
-use berth_core::job_spec::{Handling, JobSpec, OnDisconnect, Overlap, Schedule, TaskSpec};
-use berth_core::model::{NodeFacts, NodeState};
-use berth_core::reply::Applied;
-use berth_core::time::Timestamp;
 use berth_proto::agent::{from_agent, refused::Code, to_agent};
 use berth_proto::convert::facts;
 use berth_raft::entry::EntryId;
 use berth_raft::machine::StateMachine;
+use berth_types::command::reply::Applied;
+use berth_types::command::{Origin, Submit};
+use berth_types::fixtures::{self, a_node, a_task};
+use berth_types::id::RequestId;
+use berth_types::job_spec::{Handling, JobSpec, OnDisconnect, Overlap, Schedule, TaskSpec};
+use berth_types::model::{NodeFacts, NodeState};
+use berth_types::time::Timestamp;
 
 use super::*;
 use crate::log::Request;
@@ -494,8 +494,12 @@ fn after_a_gap_the_leader_still_knows_what_is_under_way() {
     cluster.skip(100);
     let outputs = cluster.leader.handle(Input::Tick, cluster.now);
     assert!(matches!(&outputs[..], [Output::Propose(..)]), "the node is being declared lost: {outputs:?}");
-    let tenant =
-        berth_core::command::TenantSpec { name: "t".into(), weight: 1, limit: [].into(), notify: Vec::new() };
+    let tenant = berth_types::command::TenantSpec {
+        name: "t".into(),
+        weight: 1,
+        limit: [].into(),
+        notify: Vec::new(),
+    };
     cluster.apply_now(Command::ApplyTenant(tenant));
     let outputs = cluster.leader.handle(cluster.view_after_a_gap(), cluster.now);
     let again = outputs.iter().any(|output| matches!(output, Output::Propose(..)));
@@ -686,7 +690,7 @@ fn an_outage_that_ended_early_delays_nothing_when_the_agent_knows_that_or_never_
 fn the_agent_of_a_removed_node_stays_out_until_it_is_admitted() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
-    let drain = Some(berth_core::command::DrainRequest { stop_after: None });
+    let drain = Some(berth_types::command::DrainRequest { stop_after: None });
     cluster.apply_now(Command::DrainNode { node: "n1".into(), drain });
     cluster.apply_now(Command::RemoveNode { node: "n1".into(), dead: false });
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use berth_core::command::{Command, Envelope};
-use berth_core::level;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, MemberRelease};
 use berth_raft::driver::ProposeError;
+use berth_state::State;
+use berth_types::command::{Command, Envelope};
+use berth_types::encoding::level;
+use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 

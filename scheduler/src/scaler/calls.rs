@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use berth_core::command::ProviderCall;
-use berth_core::resources::NamedResources;
-use berth_core::scaling;
-use berth_core::state::State;
+use berth_planner::scaling;
+use berth_state::State;
+use berth_types::command::ProviderCall;
+use berth_types::resources::NamedResources;
 
 /// The most calls of one kind that one provider gets at a time. So slow starts do not delay the news of a dead machine.
 pub(super) const AT_ONCE: usize = 8;

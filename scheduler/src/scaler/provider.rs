@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_core::command::ProviderAnswer;
-use berth_core::time::Timestamp;
+use berth_types::command::ProviderAnswer;
+use berth_types::time::Timestamp;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

@@ -1,4 +1,4 @@
-use berth_core::time::Timestamp;
+use berth_types::time::Timestamp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

@@ -89,7 +89,7 @@ pub(super) fn routes(
 /// Reports the server as ready while it knows a leader, also to gRPC's own health service.
 fn watch_health(
     tasks: &Tasks,
-    handle: &NodeHandle<Arc<berth_core::reply::Applied>>,
+    handle: &NodeHandle<Arc<berth_types::command::reply::Applied>>,
     health: Health,
     reporter: HealthReporter,
 ) {

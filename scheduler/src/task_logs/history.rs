@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::event::Event;
-use berth_core::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
-use berth_core::job_spec::Count;
-use berth_core::model::{AttemptState, DeedRecord, OutcomeKind};
-use berth_core::reason::EndReason;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_logstore::catalog::{Catalog, Pack};
 use berth_logstore::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source};
 use berth_logstore::pack::Shelf;
+use berth_state::State;
+use berth_types::command::event::Event;
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::{AttemptState, DeedRecord, OutcomeKind};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
 use super::writer::WriterHandle;
 use crate::deeds::{self, Object};

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_daemon::metrics::{Component, Counter};
 use berth_logstore::chunk::{Kind, PIECE_BYTES_MAX, Piece, Source, Weight};
 use berth_logstore::pack::Shelf;
 use berth_proto::agent::{LogPart, LogParts, PartReceipt, Shipment, ShipmentReceipt};
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
+use berth_state::State;
+use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use prost::Message;
 use tokio::sync::{Mutex, Semaphore};

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::command::Origin;
 use berth_proto::v1::logs_client::LogsClient;
 use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::operator_client::OperatorClient;
@@ -12,6 +11,7 @@ use berth_proto::v1::{ErrorCode, TenantSpec};
 use berth_scheduler::access::{Action, Caller, METHODS, Role, Scope};
 use berth_scheduler::door::Peer;
 use berth_scheduler::door::Stranger;
+use berth_types::command::Origin;
 use http::HeaderMap;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;

@@ -30,10 +30,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use berth_core::fixtures::a_node;
-use berth_core::job_spec::JobSpec;
-use berth_core::model::NodeFacts;
-use berth_core::template::Template;
+use berth_types::fixtures::a_node;
+use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::template::Template;
+use berth_types::model::NodeFacts;
 
 use requests::{a_job, submission};
 

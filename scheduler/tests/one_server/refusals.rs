@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::job_spec::{Overlap, Pattern, Schedule, When};
 use berth_proto::convert::status;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::operator_client::OperatorClient;
@@ -11,6 +10,7 @@ use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsReques
 use berth_raft::config::Settings;
 use berth_scheduler::config::Config;
 use berth_scheduler::rates::Pace;
+use berth_types::job_spec::{Overlap, Pattern, Schedule, When};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 

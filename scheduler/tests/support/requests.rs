@@ -2,11 +2,6 @@
 
 #![allow(dead_code, reason = "each test program uses its part of it")]
 
-use berth_core::command::Command;
-use berth_core::fixtures::{self, a_task};
-use berth_core::id::RequestId;
-use berth_core::job_spec::{JobSpec, TaskSpec};
-use berth_core::reply::Reply;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::{ErrorDetail, SubmitRequest};
 use berth_scheduler::access::{Action, Resource, authorize};
@@ -14,6 +9,11 @@ use berth_scheduler::door::Peer;
 use berth_scheduler::door::{Everyone, Identify};
 use berth_scheduler::log::Bounds;
 use berth_scheduler::server::Server;
+use berth_types::command::Command;
+use berth_types::command::reply::Reply;
+use berth_types::fixtures::{self, a_task};
+use berth_types::id::RequestId;
+use berth_types::job_spec::{JobSpec, TaskSpec};
 
 /// A job of the tenant `default` with tasks of these names. The tasks end quickly.
 pub(crate) fn a_job(tasks: &[&str]) -> JobSpec {

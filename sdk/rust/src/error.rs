@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use berth_core::code::Code;
+use berth_types::code::Code;
 
 use crate::key::RequestKey;
 

@@ -5,9 +5,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use berth_core::upload::{self, Bytes, PART_BYTES_MAX, UPLOAD_BYTES_MAX, UPLOAD_DIR, UploadedFile};
 use berth_proto::v1::UploadRequest;
 use berth_proto::v1::jobs_client::JobsClient;
+use berth_types::job_spec::upload::{
+    self, Bytes, PART_BYTES_MAX, UPLOAD_BYTES_MAX, UPLOAD_DIR, UploadedFile,
+};
 
 use crate::client::{Client, call};
 use crate::error::Error;
@@ -50,7 +52,7 @@ impl Folder {
         Ok(Folder { packed: upload::pack(&files) })
     }
 
-    /// The name that the folder gets in the cluster, for [`JobSpec::upload`](berth_core::job_spec::JobSpec::upload).
+    /// The name that the folder gets in the cluster, for [`JobSpec::upload`](berth_types::job_spec::JobSpec::upload).
     pub fn name(&self, tenant: &str) -> String {
         upload::name(tenant, &self.packed)
     }

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use berth_core::reason::EndReason;
 use berth_proto::convert;
 use berth_proto::v1::run_event::{Kind, Now};
 use berth_proto::v1::{RunEvent, RunState, RunView};
+use berth_types::reason::EndReason;
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 
 use crate::client::Client;

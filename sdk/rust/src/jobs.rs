@@ -1,12 +1,12 @@
 //! Submits, stops and reads jobs.
 
-use berth_core::job_spec::JobSpec;
 use berth_proto::convert;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{
     DeleteJobRequest, GetJobRequest, JobView, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest,
     SubmitRequest,
 };
+use berth_types::job_spec::JobSpec;
 
 use crate::client::{Client, call};
 use crate::error::Error;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use berth_core::id::RequestId;
+use berth_types::id::RequestId;
 
 /// Sixteen bytes that identify one request. A second request with the same key gets the answer of the first
 /// one and changes nothing. So a key may be sent as often as needed, but must not be used for another

@@ -110,15 +110,15 @@ pub use validation::{Validation, too_large};
 pub use visits::{Exec, FileDepth, FilePiece, Files, Program, ProgramInput, ProgramOutput, TaskAt};
 pub use watch::{RunWatch, WatchFilter, Watched};
 
-/// The spec of a job, for [`Submit::spec`].
-pub use berth_core::job_spec::JobSpec;
-/// What a caller may do.
-pub use berth_core::model::{NoSuchRole, Role};
-/// Why something ended or waits.
-pub use berth_core::reason::{EndReason, WaitReason};
 /// For [`Config::epoch`].
 pub use berth_proto::bearer::KnownEpoch;
 /// The messages in which servers describe jobs, runs, nodes and tenants.
 pub use berth_proto::v1 as api;
 /// The keys of agents and servers.
 pub use berth_tls::{Keys, OwnKey, Who};
+/// The spec of a job, for [`Submit::spec`].
+pub use berth_types::job_spec::JobSpec;
+/// What a caller may do.
+pub use berth_types::model::{NoSuchRole, Role};
+/// Why something ended or waits.
+pub use berth_types::reason::{EndReason, WaitReason};

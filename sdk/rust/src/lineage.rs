@@ -7,7 +7,7 @@ use crate::client::{Client, call};
 use crate::error::Error;
 use crate::key::RequestKey;
 
-pub use berth_core::command::Steer;
+pub use berth_types::command::Steer;
 
 /// Which windows of a job a repair begins with.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

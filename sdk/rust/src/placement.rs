@@ -1,9 +1,9 @@
 //! Asks what placement decides, and why.
 
-use berth_core::job_spec::JobSpec;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::placement_client::PlacementClient;
 use berth_proto::v1::{PlanReply, PlanRequest, WhyReply, WhyRequest};
+use berth_types::job_spec::JobSpec;
 
 use crate::client::{Client, call};
 use crate::error::Error;

@@ -1,12 +1,12 @@
 //! Reads, cancels and retries runs, and reads their tasks.
 
-use berth_core::job_spec::JobSpec;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::{
     CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest, RetryRunRequest,
     RunStatus, RunView, TaskState, TaskView,
 };
+use berth_types::job_spec::JobSpec;
 
 use crate::client::{Client, call};
 use crate::error::Error;

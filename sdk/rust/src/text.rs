@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use berth_core::job_spec::JobSpec;
+use berth_types::job_spec::JobSpec;
 
 use crate::error::Error;
 

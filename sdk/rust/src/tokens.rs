@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use berth_core::id::TokenHash;
-use berth_core::model::Role;
 use berth_proto::bearer::{self, PREFIX};
 use berth_proto::convert::Choice;
 use berth_proto::v1::tokens_client::TokensClient;
 use berth_proto::v1::{
     CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, TokenView, WhoAmIReply, WhoAmIRequest,
 };
+use berth_types::id::TokenHash;
+use berth_types::model::Role;
 
 use crate::client::{Client, call};
 use crate::error::Error;

@@ -1,9 +1,9 @@
 //! Checks specs without a change to the cluster.
 
-use berth_core::job_spec::JobSpec;
 use berth_proto::convert;
 use berth_proto::v1::ValidateRequest;
 use berth_proto::v1::jobs_client::JobsClient;
+use berth_types::job_spec::JobSpec;
 
 use crate::client::{Client, call};
 use crate::error::{Error, Violation};

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use berth_core::command::{Command, RepairRequest, Submit, Windows};
-use berth_core::fixtures;
-use berth_core::id::{RunId, StageHandle};
-use berth_core::job_spec::{Data, Input, JobSpec, Output, Uri};
-use berth_core::lineage::{Graph, RepairPlan, Tally, subject};
-use berth_core::model::Reach;
-use berth_core::template::Template;
-use berth_core::window;
+use berth_state::lineage::{Graph, RepairPlan, Tally, subject};
+use berth_types::command::{Command, RepairRequest, Submit, Windows};
+use berth_types::fixtures;
+use berth_types::id::{RunId, StageHandle};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Data, Input, JobSpec, Output, Uri};
+use berth_types::model::Reach;
+use berth_types::time::window;
 
 use crate::report::Report;
 use crate::row::Row;

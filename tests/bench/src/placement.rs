@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
-use berth_core::apply::apply;
-use berth_core::command::{Command, Envelope, Origin, Submit, TenantInTree};
-use berth_core::event::Event;
-use berth_core::fixtures::{a_job, a_node, a_task};
-use berth_core::id::{EntryId, RequestId};
-use berth_core::job_spec::{Constraint, Count, JobSpec, TaskSpec};
-use berth_core::level;
-use berth_core::placement::Planner;
-use berth_core::reply::Reply;
-use berth_core::state::State;
+use berth_planner::placement::Planner;
+use berth_state::State;
+use berth_state::apply::apply;
+use berth_types::command::event::Event;
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Envelope, Origin, Submit, TenantInTree};
+use berth_types::encoding::level;
+use berth_types::fixtures::{a_job, a_node, a_task};
+use berth_types::id::{EntryId, RequestId};
+use berth_types::job_spec::{Constraint, Count, JobSpec, TaskSpec};
 
 use crate::report::Report;
 use crate::row::Row;

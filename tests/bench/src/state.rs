@@ -9,8 +9,8 @@ pub(crate) mod resident;
 mod work;
 
 use anyhow::Result;
-use berth_core::model::TaskState;
-use berth_core::state::State;
+use berth_state::State;
+use berth_types::model::TaskState;
 
 use crate::report::Report;
 use crate::row::{Row, short};

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use berth_calendar::Plans;
-use berth_core::command::{Command, Submit, TRANSITIONS_MAX};
-use berth_core::due;
-use berth_core::fixtures;
-use berth_core::job_spec::{JobSpec, Overlap, Pattern, Schedule, When};
-use berth_core::time::Timestamp;
+use berth_state::due;
+use berth_types::command::{Command, Submit, TRANSITIONS_MAX};
+use berth_types::fixtures;
+use berth_types::job_spec::{Calendar, JobSpec, Overlap, Owner, Pattern, Schedule, When};
+use berth_types::time::Timestamp;
 
 use crate::distribution::Distribution;
 use crate::report::Report;
@@ -63,11 +63,11 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let mut spans = Vec::new();
     let when =
         When { timezone: "Europe/Berlin".to_owned(), ..When::new(Pattern::Cron("0 2 * * *".to_owned())) };
-    let owner = due::Owner { tenant: "default", job: "job" };
+    let owner = Owner { tenant: "default", job: "job" };
     let mut after = Timestamp(1_700_000_000_000);
     for _ in 0..10_000 {
         let begun = Instant::now();
-        after = due::Calendar::next_after(&mut plans, &when, owner, after).unwrap_or(after);
+        after = Calendar::next_after(&mut plans, &when, owner, after).unwrap_or(after);
         spans.push(begun.elapsed());
     }
     report.tell("each", &Distribution::of(spans).to_string());
@@ -80,7 +80,10 @@ fn submit(feed: &mut Feed, name: &str, jobs: u32, pattern: &Pattern, bodies: u32
         .map(|body| {
             let mut task = fixtures::a_task("work", &[]);
             task.resources.insert("memory".to_owned(), u64::from(body % 50 + 1) << 20);
-            task.env.push(("BODY".to_owned(), berth_core::template::Template::literal(body.to_string())));
+            task.env.push((
+                "BODY".to_owned(),
+                berth_types::job_spec::template::Template::literal(body.to_string()),
+            ));
             let schedule = Some(Schedule::new(When::new(pattern.clone()), Overlap::Skip));
             JobSpec { schedule, ..fixtures::a_job("", vec![task]) }
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
 use berth_client::{EndReason, JobSpec, Submit};
-use berth_core::job_spec::VolumeUse;
+use berth_types::job_spec::VolumeUse;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::Submit;
-use berth_core::job_spec::JobSpec;
+use berth_types::job_spec::JobSpec;
 
 use crate::cluster::{Cluster, with_cluster};
 use crate::command_line::says;

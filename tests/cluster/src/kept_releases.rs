@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, JobSpec, KeepChange, Submit};
-use berth_core::job_spec::VolumeUse;
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
 use berth_raft::config::Settings;
 use berth_scheduler::config::{Birth, Config};
 use berth_scheduler::server::Server;
+use berth_types::job_spec::VolumeUse;
 use nix::unistd::Uid;
 use tokio::time::timeout;
 

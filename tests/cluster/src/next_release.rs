@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Result, ensure};
-use berth_core::level;
+use berth_types::encoding::level;
 
 use crate::programs;
 use additions::ADDITIONS;
@@ -50,7 +50,7 @@ fn edits() -> Vec<Edit> {
         // Another version and name also keep cargo from replacing the files of the real program.
         ("Cargo.toml", version.clone(), format!("{version}-next")),
         ("cli/Cargo.toml", "name = \"berth\"".to_owned(), format!("name = \"{NAME}\"")),
-        ("lib/types/src/level.rs", known(level::KNOWN), known(LEVEL)),
+        ("lib/types/src/encoding/level.rs", known(level::KNOWN), known(LEVEL)),
     ];
     let added = ADDITIONS.iter().map(|&(file, place, text)| {
         let text = text.replace("NEXT", &LEVEL.to_string());

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::Submit;
-use berth_core::job_spec::{Deadline, Notify};
-use berth_core::time::Millis;
+use berth_types::job_spec::{Deadline, Notify};
+use berth_types::time::Millis;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, with_cluster};

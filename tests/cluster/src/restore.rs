@@ -6,9 +6,9 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::JobSpec;
-use berth_core::fixtures;
-use berth_core::job_spec::{Overlap, VolumeUse};
-use berth_core::time::Millis;
+use berth_types::fixtures;
+use berth_types::job_spec::{Overlap, VolumeUse};
+use berth_types::time::Millis;
 use serde_json::Value;
 
 use crate::cluster::{READY_WITHIN, with_cluster};
@@ -151,8 +151,10 @@ fn a_restored_cluster_has_its_backup_repeats_nothing_and_stops_its_former_server
             spec.tasks[0].volumes = vec![volume]
         })?;
         site.spec("brings", 1, "[ $(cat HERE/word) = $WORD ]", |spec| {
-            spec.tasks[0].env =
-                vec![("WORD".into(), berth_core::template::Template::parse("${secrets.word}").unwrap())];
+            spec.tasks[0].env = vec![(
+                "WORD".into(),
+                berth_types::job_spec::template::Template::parse("${secrets.word}").unwrap(),
+            )];
         })?;
         fs::rename(dir.join("brings.yaml"), site.machines.cluster.directory("folder")?.join("brings.yaml"))?;
         fs::write(dir.join("folder/word"), "open-sesame")?;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
 use berth_client::Submit;
-use berth_core::id::RunId;
+use berth_types::id::RunId;
 
 use crate::cluster::with_cluster;
 use crate::specs;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::size;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, EndReason, RunFilter, Submit};
-use berth_core::fixtures;
-use berth_core::job_spec::Overlap;
-use berth_core::time::Millis;
+use berth_types::fixtures;
+use berth_types::job_spec::Overlap;
+use berth_types::time::Millis;
 
 use crate::cluster::with_cluster;
 use crate::specs;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
 use berth_client::{Client, Config, Submit};
-use berth_core::job_spec::Constraint;
-use berth_core::level::KNOWN;
+use berth_types::encoding::level::KNOWN;
+use berth_types::job_spec::Constraint;
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, with_cluster};

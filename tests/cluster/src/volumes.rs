@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use berth_client::Submit;
-use berth_core::job_spec::VolumeUse;
+use berth_types::job_spec::VolumeUse;
 use nix::unistd::Uid;
 
 use crate::cluster::with_cluster;

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use berth_agent::session::SessionId;
-use berth_core::time::Timestamp;
+use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
 use super::client::Answer;

@@ -12,13 +12,13 @@ use berth_agent::effect::Effect;
 use berth_agent::performer::{Paths, Performer};
 use berth_agent::retention::Retention;
 use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
-use berth_core::id::JournalId;
-use berth_core::job_spec::ExecutorKind;
-use berth_core::model::{ExecutorOffer, NodeFacts};
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::time::Timestamp;
 use berth_executors::executor::{self, Executor as _};
 use berth_executors::fake::{FakeExecutor, World};
+use berth_types::id::JournalId;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::{ExecutorOffer, NodeFacts};
+use berth_types::resources::{CPU, MEMORY};
+use berth_types::time::Timestamp;
 
 use super::agenda::{Event, Life};
 use super::connection::{Up, address};

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_client::round::{GivenUp, Options as Ways, Passed, Round};
-use berth_core::command::{
+use berth_scheduler::log::Request;
+use berth_state::State;
+use berth_types::command::reply::{Refusal, Reply};
+use berth_types::command::{
     Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, TenantSpec,
 };
-use berth_core::id::{RequestId, RunId};
-use berth_core::job_spec::{Pattern, When};
-use berth_core::level;
-use berth_core::model::RunState;
-use berth_core::reply::{Refusal, Reply};
-use berth_core::resources::CPU;
-use berth_core::state::State;
-use berth_core::time::Millis;
-use berth_scheduler::log::Request;
+use berth_types::encoding::level;
+use berth_types::id::{RequestId, RunId};
+use berth_types::job_spec::{Pattern, When};
+use berth_types::model::RunState;
+use berth_types::resources::CPU;
+use berth_types::time::Millis;
 
 use super::agenda::Event;
 use super::agent::AGENTS;

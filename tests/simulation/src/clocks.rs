@@ -1,8 +1,8 @@
 //! The servers' wall clocks. Each server asks its peers for the time, as the production code does. At times
 //! one clock is set wrong.
 
-use berth_core::time::Timestamp;
 use berth_scheduler::clock::{Boot, Reading};
+use berth_types::time::Timestamp;
 
 use super::agenda::{Event, Life};
 use super::network::Site;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use berth_calendar::Plans;
-use berth_core::due::{Calendar, Owner};
-use berth_core::event::Event;
-use berth_core::id::JobHandle;
-use berth_core::model::{Job, OutcomeKind, RunCause, Superseded};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
+use berth_state::State;
+use berth_types::command::event::Event;
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, Owner};
+use berth_types::model::{Job, OutcomeKind, RunCause, Superseded};
+use berth_types::time::Timestamp;
 
 /// What was decided so far.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Fires {
         Ok(())
     }
 
-    fn one_run_an_instant(&mut self, after: &State, run: berth_core::id::RunHandle) -> Result<(), String> {
+    fn one_run_an_instant(&mut self, after: &State, run: berth_types::id::RunHandle) -> Result<(), String> {
         let Some(run) = after.tables().runs.get(run) else { return Ok(()) };
         match run.cause {
             RunCause::Schedule { .. } if !self.runs.insert((run.job, run.nominal)) => {

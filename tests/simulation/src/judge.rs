@@ -1,11 +1,9 @@
 //! Checks what must be true when everything is over.
 
 use berth_calendar::Plans;
-use berth_core::due;
-use berth_core::invariants;
-use berth_core::model::RunState;
-use berth_core::state::{State, snapshot};
-use berth_core::time::Timestamp;
+use berth_state::{State, due, invariants, snapshot};
+use berth_types::model::RunState;
+use berth_types::time::Timestamp;
 
 use super::client::acknowledged_and_absent;
 use super::simulation::{EPOCH, Simulation};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use berth_core::reply::Applied;
-use berth_core::time::Millis;
 use berth_proto::agent;
 use berth_raft::driver::{self, ProposeError};
 use berth_raft::entry::EntryId;
 use berth_scheduler::clock::Doubt;
 use berth_scheduler::leader::{Config, ConnectionId, Input, Leader, Now, Output, elsewhere};
 use berth_scheduler::log::Request;
+use berth_types::command::reply::Applied;
+use berth_types::time::Millis;
 
 use super::agenda::{Event, Life};
 use super::client::Answer;

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::command::{Command, Envelope};
-use berth_core::event::Event;
-use berth_core::invariants;
-use berth_core::reply::{Applied, Refusal, Reply};
-use berth_core::state::State;
-use berth_core::time::{Millis, Timestamp};
 use berth_raft::entry::EntryId;
+use berth_state::{State, invariants};
+use berth_types::command::event::Event;
+use berth_types::command::reply::{Applied, Refusal, Reply};
+use berth_types::command::{Command, Envelope};
+use berth_types::time::{Millis, Timestamp};
 
 use super::counts::Counts;
 use super::fires::Fires;

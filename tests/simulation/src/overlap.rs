@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::id::{AttemptHandle, NodeHandle, TaskHandle};
-use berth_core::job_spec::OnDisconnect;
-use berth_core::state::State;
 use berth_executors::fake::Lived;
+use berth_state::State;
+use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
+use berth_types::job_spec::OnDisconnect;
 
 use super::simulation::{EPOCH, Simulation};
 

@@ -3,9 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use berth_core::id;
-use berth_core::reply::Applied;
-use berth_core::time::Timestamp;
 use berth_raft::config::{Settings, SnapshotPolicy};
 use berth_raft::driver::{Answer, Input, Role};
 use berth_raft::entry::EntryId;
@@ -18,6 +15,9 @@ use berth_raft::sim_disk::{Faults as DiskFaults, SimDisk};
 use berth_scheduler::clock::{self, Boot, Clock, Frame};
 use berth_scheduler::leader::{ConnectionId, Leader, NotApplied, Ticket};
 use berth_scheduler::publish::{Publisher, Views};
+use berth_types::command::reply::Applied;
+use berth_types::id;
+use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
 use super::agenda::{Event, Life};

@@ -1,6 +1,6 @@
 //! The loop that handles one event after the other, until everything is over.
 
-use berth_core::reply::Reply;
+use berth_types::command::reply::Reply;
 
 use super::Report;
 use super::agenda::{Agenda, Event};

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use berth_core::fixtures;
-use berth_core::job_spec::{
+use berth_types::fixtures;
+use berth_types::job_spec::{
     Count, FakeProgram, Handling, JobSpec, OnDisconnect, Overlap, Pattern, ProgramSpec, Retry,
     STOP_AFTER_MIN, Schedule, TaskSpec, Trigger, When,
 };
-use berth_core::resources::CPU;
-use berth_core::time::Millis;
+use berth_types::resources::CPU;
+use berth_types::time::Millis;
 
 use super::random::Random;
 

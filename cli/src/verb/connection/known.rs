@@ -5,7 +5,7 @@ use std::fs::{self};
 use std::io;
 
 use berth_client::api::SecretView;
-use berth_core::job_spec::CONNECTIONS;
+use berth_types::job_spec::CONNECTIONS;
 use serde_json::{Value, json};
 
 use super::Owner;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::name::{NAME_MAX, Named};
+use berth_types::name::{NAME_MAX, Named};
 
 /// Commands that prepare for the one after them.
 const PREPARATIONS: [&str; 6] = ["cd", "test", "[", "export", "set", "sleep"];

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use berth_client::{Client, Error, Folder, JobSpec, Submit, Submitted, Validation};
-use berth_core::job_spec::After;
 use berth_spec::{Diagnostic, Parsed};
+use berth_types::job_spec::After;
 use serde_json::{Value, json};
 
 use super::files::Upload;

@@ -1,7 +1,7 @@
 //! `berth operator doctor`
 
-use berth_core::name::counted;
 use berth_spec::escape;
+use berth_types::name::counted;
 use serde_json::json;
 
 use crate::checkup::finding::{Finding, Severity};

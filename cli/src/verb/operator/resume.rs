@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use berth_client::api::{ForecastReply, RunToRun, StrayJob};
 use berth_client::{Client, Config};
-use berth_core::time::Timestamp;
 use berth_spec::escape;
+use berth_types::time::Timestamp;
 use clap::Args;
 use serde_json::json;
 

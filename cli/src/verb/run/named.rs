@@ -2,7 +2,7 @@
 
 use berth_client::api::RunView;
 use berth_client::{Client, Error, RunFilter};
-use berth_core::id::IdPrefix;
+use berth_types::id::IdPrefix;
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use futures_util::{StreamExt, TryStreamExt};

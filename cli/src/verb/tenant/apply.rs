@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use berth_client::Client;
 use berth_client::api::Notify;
-use berth_core::command::TenantInTree;
-use berth_core::model::Terms;
-use berth_core::resources::{CPU, MEMORY, NamedResources};
 use berth_proto::convert::{self, notify, tenant};
+use berth_types::command::TenantInTree;
+use berth_types::model::Terms;
+use berth_types::resources::{CPU, MEMORY, NamedResources};
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_core::job_spec::Network;
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
-use berth_core::upload::UPLOAD_DIR;
 use berth_shim::record::Fault;
+use berth_types::job_spec::Network;
+use berth_types::job_spec::upload::UPLOAD_DIR;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use bollard::models::{ImageInspect, Mount};
 use tokio::select;
 use tokio::sync::Semaphore;

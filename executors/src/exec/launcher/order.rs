@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use berth_core::job_spec::{CAPABILITIES, Network};
-use berth_core::orders::TRANSFER_DIR;
 use berth_shim::group::Groups;
 use berth_shim::image::Image;
 use berth_shim::record::{SandboxOrder, ShimOrder, VolumeOrder};
 use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR};
+use berth_types::assignment::TRANSFER_DIR;
+use berth_types::job_spec::{CAPABILITIES, Network};
 
 use super::{Error, Launcher};
 use crate::executor::{self, Launch};

@@ -1,5 +1,5 @@
-use berth_core::time::Timestamp;
 use berth_shim::process::Pidfd;
+use berth_types::time::Timestamp;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::process::Command as Program;

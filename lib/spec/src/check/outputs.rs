@@ -1,6 +1,6 @@
 //! An output can be used only by tasks that come after the one that writes it.
 
-use berth_core::template::{Template, Variable};
+use berth_types::job_spec::template::{Template, Variable};
 
 use crate::check::graph::Graph;
 use crate::check::task::called;

@@ -1,7 +1,7 @@
 //! Tasks use only parameters that there are, and defaults are values of their parameter.
 
-use berth_core::job_spec::EVENTS_PARAM;
-use berth_core::template::{Template, Variable};
+use berth_types::job_spec::EVENTS_PARAM;
+use berth_types::job_spec::template::{Template, Variable};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;

@@ -1,8 +1,7 @@
 //! Checks that a schedule names instants, and that its texts can be understood.
 
 use berth_calendar::{Mistake, Part, Plan, warnings};
-use berth_core::due::Owner;
-use berth_core::job_spec::{Missed, Overlap, PATTERNS_MAX};
+use berth_types::job_spec::{Missed, Overlap, Owner, PATTERNS_MAX};
 
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;

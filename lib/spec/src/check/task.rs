@@ -1,7 +1,7 @@
 //! Checks between the fields of one task.
 
-use berth_core::job_spec::{ExecutorKind, GANG_MAX, TaskFile, Trigger};
-use berth_core::template::Variable;
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{ExecutorKind, GANG_MAX, TaskFile, Trigger};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;

@@ -1,6 +1,6 @@
 //! The tables of declared data, and of the events that start a job.
 
-use berth_core::job_spec::BACK_MAX;
+use berth_types::job_spec::BACK_MAX;
 
 use super::DAY;
 use crate::object::object;

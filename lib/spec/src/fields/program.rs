@@ -1,6 +1,6 @@
 //! The tables of programs and containers, and of what they are given.
 
-use berth_core::job_spec::Rights;
+use berth_types::job_spec::Rights;
 
 use super::DAY;
 use crate::object::object;

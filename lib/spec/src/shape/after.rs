@@ -1,6 +1,6 @@
 //! The jobs that a job follows: names, or a table.
 
-use berth_core::job_spec::{Join, Upon};
+use berth_types::job_spec::{Join, Upon};
 use serde_json::{Value, json};
 
 use crate::fields::AfterFields;

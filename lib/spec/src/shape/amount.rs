@@ -1,6 +1,6 @@
 //! Amounts of resources, always exact: memory in bytes, everything else in thousandths.
 
-use berth_core::name::Named;
+use berth_types::name::Named;
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,6 +1,6 @@
 //! What happens to instants that passed while no server was up: a word, or a table.
 
-use berth_core::job_spec::CatchUp;
+use berth_types::job_spec::CatchUp;
 use serde_json::{Value, json};
 
 use crate::fields::CatchUpFields;

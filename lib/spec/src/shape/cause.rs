@@ -1,6 +1,6 @@
 //! Ends of attempts after which a task is tried again, or is not.
 
-use berth_core::job_spec::{CAUSES_MAX, Cause};
+use berth_types::job_spec::{CAUSES_MAX, Cause};
 use serde_json::{Value, json};
 
 use crate::reader::{At, Reader};

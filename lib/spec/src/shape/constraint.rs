@@ -1,6 +1,6 @@
 //! What a node must be or have.
 
-use berth_core::job_spec::{CONSTRAINT_BYTES_MAX, Constraint};
+use berth_types::job_spec::{CONSTRAINT_BYTES_MAX, Constraint};
 use serde_json::{Value, json};
 
 use crate::quote::quote;

@@ -1,7 +1,7 @@
 //! The size of an array: a number, or an output of an earlier task.
 
-use berth_core::job_spec::COUNT_MAX;
-use berth_core::template::{Element, Template, Variable};
+use berth_types::job_spec::COUNT_MAX;
+use berth_types::job_spec::template::{Element, Template, Variable};
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,8 +1,8 @@
 //! Declared data: a URI or a word, or a table that says more.
 
-use berth_core::job_spec::{Input, Output, Uri};
-use berth_core::template::Template;
-use berth_core::window::Size;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Input, Output, Uri};
+use berth_types::time::window::Size;
 use serde_json::{Value, json};
 
 use crate::diagnostic::Diagnostic;

@@ -1,6 +1,6 @@
 //! By when a run should have succeeded.
 
-use berth_core::job_spec::Deadline;
+use berth_types::job_spec::Deadline;
 use serde_json::{Value, json};
 
 use crate::fields::{DeadlineFields, Timeout};

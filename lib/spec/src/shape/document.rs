@@ -1,6 +1,6 @@
 //! The version and the kind of a document.
 
-use berth_core::job_spec::JobKind;
+use berth_types::job_spec::JobKind;
 use serde_json::{Value, json};
 
 use crate::code::Code;

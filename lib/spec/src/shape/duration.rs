@@ -1,7 +1,7 @@
 //! Spans of time with their units: `10s`, `1h30m`, `500ms`.
 
-use berth_core::job_spec::STOP_AFTER_MIN;
-use berth_core::time::Millis;
+use berth_types::job_spec::STOP_AFTER_MIN;
+use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,6 +1,6 @@
 //! Files that a task finds in its working directory.
 
-use berth_core::job_spec::{FILES_MAX, FileContent, TaskFile};
+use berth_types::job_spec::{FILES_MAX, FileContent, TaskFile};
 use serde_json::{Value, json};
 
 use crate::fields::FileFields;

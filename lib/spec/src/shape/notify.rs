@@ -1,6 +1,6 @@
 //! Who is told about a job.
 
-use berth_core::job_spec::{CHANNELS_MAX, Notify};
+use berth_types::job_spec::{CHANNELS_MAX, Notify};
 use serde_json::{Value, json};
 
 use crate::fields::NotifyFields;

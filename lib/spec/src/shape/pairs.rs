@@ -1,6 +1,6 @@
 //! Names with a value each.
 
-use berth_core::template::Template;
+use berth_types::job_spec::template::Template;
 use serde_json::{Value, json};
 
 use crate::quote::quote;

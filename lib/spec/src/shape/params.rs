@@ -1,6 +1,6 @@
 //! The parameters of a job.
 
-use berth_core::job_spec::PARAMS_MAX;
+use berth_types::job_spec::PARAMS_MAX;
 use serde_json::{Value, json};
 
 use crate::fields::ParamFields;

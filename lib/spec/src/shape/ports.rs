@@ -1,6 +1,6 @@
 //! Ports of a container.
 
-use berth_core::job_spec::{PORTS_MAX, Port};
+use berth_types::job_spec::{PORTS_MAX, Port};
 use serde_json::{Value, json};
 
 use crate::reader::Reader;

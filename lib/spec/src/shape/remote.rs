@@ -1,7 +1,7 @@
 //! Jobs that another system runs.
 
-use berth_core::job_spec::Remote;
-use berth_core::template::Template;
+use berth_types::job_spec::Remote;
+use berth_types::job_spec::template::Template;
 use serde_json::Value;
 
 use crate::fields::RemoteFields;

@@ -1,7 +1,7 @@
 //! The values of schedules: periods, instants, expressions and words.
 
-use berth_core::job_spec::PATTERN_BYTES_MAX;
-use berth_core::time::{Millis, Timestamp};
+use berth_types::job_spec::PATTERN_BYTES_MAX;
+use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,6 +1,6 @@
 //! Finds values that look like secrets in plain text.
 
-use berth_core::template::Template;
+use berth_types::job_spec::template::Template;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_core::job_spec::{CONSTRAINT_BYTES_MAX, SHARES_MAX, Spread};
+use berth_types::job_spec::{CONSTRAINT_BYTES_MAX, SHARES_MAX, Spread};
 use serde_json::{Value, json};
 
 use crate::quote::quote;

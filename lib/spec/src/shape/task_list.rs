@@ -1,6 +1,6 @@
 //! The tasks of a job.
 
-use berth_core::job_spec::TASKS_MAX;
+use berth_types::job_spec::TASKS_MAX;
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,6 +1,6 @@
 //! Text with variables.
 
-use berth_core::template::{self, PLAIN_VARIABLES, Template};
+use berth_types::job_spec::template::{self, PLAIN_VARIABLES, Template};
 use serde_json::{Value, json};
 
 use crate::code::Code;

@@ -1,6 +1,6 @@
 //! Names and free text.
 
-use berth_core::name::{NAME_MAX, Named};
+use berth_types::name::{NAME_MAX, Named};
 use serde_json::{Value, json};
 
 use crate::quote::quote;

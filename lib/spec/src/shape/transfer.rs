@@ -1,7 +1,7 @@
 //! Where copies come from and go to, and how they treat what is there.
 
-use berth_core::job_spec::Transfer;
-use berth_core::template::Template;
+use berth_types::job_spec::Transfer;
+use berth_types::job_spec::template::Template;
 use serde_json::Value;
 
 use crate::fields::TransferFields;

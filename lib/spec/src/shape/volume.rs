@@ -1,6 +1,6 @@
 //! Volumes of a task.
 
-use berth_core::job_spec::VolumeUse;
+use berth_types::job_spec::VolumeUse;
 use serde_json::{Value, json};
 
 use crate::fields::VolumeFields;
@@ -35,7 +35,7 @@ impl Shape for VolumeShape {
             let message = format!("{} says not where the task sees the volume", quote(&text));
             return reader.refuse(reader.illegal(node.span, message).help(HOW));
         };
-        if !berth_core::name::Named::Ours.fits(name) {
+        if !berth_types::name::Named::Ours.fits(name) {
             let message = format!("{} is not the name of a volume", quote(name));
             let help = if name.contains('/') {
                 "a task sees directories of its node only where the node's policy names them; a volume is kept by name"
@@ -87,6 +87,6 @@ impl Shape for VolumeList {
     }
 
     fn schema() -> Value {
-        json!({ "type": "array", "items": VolumeShape::schema(), "maxItems": berth_core::job_spec::VOLUMES_MAX })
+        json!({ "type": "array", "items": VolumeShape::schema(), "maxItems": berth_types::job_spec::VOLUMES_MAX })
     }
 }

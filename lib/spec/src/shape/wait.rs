@@ -1,8 +1,8 @@
 //! What tasks wait for.
 
-use berth_core::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, Wait};
-use berth_core::template::Template;
-use berth_core::time::Millis;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, Wait};
+use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::fields::{ConditionFields, WaitFields};

@@ -2,8 +2,8 @@
 
 use std::convert::identity;
 
-use berth_core::job_spec::{Dst, Join, Missed, Network, Occasion, Overlap, ParamKind, Trigger, Upon};
-use berth_core::window::Size;
+use berth_types::job_spec::{Dst, Join, Missed, Network, Occasion, Overlap, ParamKind, Trigger, Upon};
+use berth_types::time::window::Size;
 use serde_json::{Value, json};
 
 use crate::quote::{list, quote};

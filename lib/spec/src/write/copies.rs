@@ -1,8 +1,8 @@
 //! Copies, conditions and jobs elsewhere.
 
-use berth_core::job_spec::{Condition, Remote, Transfer, Wait};
-use berth_core::template::Template;
-use berth_core::time::Millis;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Condition, Remote, Transfer, Wait};
+use berth_types::time::Millis;
 
 use super::{bytes, list, map, quoted, template};
 

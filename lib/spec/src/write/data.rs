@@ -1,6 +1,6 @@
 //! Declared data and events.
 
-use berth_core::job_spec::{Data, Events, Input, JobSpec, Output};
+use berth_types::job_spec::{Data, Events, Input, JobSpec, Output};
 
 use super::value::{list, map, template, texts};
 use crate::quote::quoted;

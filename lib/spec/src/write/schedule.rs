@@ -1,5 +1,5 @@
-use berth_core::job_spec::{CatchUp, Dst, Pattern, Schedule, When};
-use berth_core::time::Millis;
+use berth_types::job_spec::{CatchUp, Dst, Pattern, Schedule, When};
+use berth_types::time::Millis;
 
 use super::{list, map, quoted};
 

@@ -1,6 +1,6 @@
 //! Single values in the form of specs.
 
-use berth_core::template::Template;
+use berth_types::job_spec::template::Template;
 
 use crate::quote::quoted;
 use crate::shape::amount::MEMORY_UNITS;

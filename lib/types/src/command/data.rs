@@ -1,8 +1,8 @@
 //! What people ask about declared data, and what a server has looked up for it.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::model::Reach;
-use crate::window::Offset;
+use crate::time::window::Offset;
 
 /// What the names in declared data stand for. The state machine reads neither time zones nor secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -19,7 +19,7 @@ canonical!(DataFacts { 1: offsets, 2: stores });
 pub struct Windows {
     pub tenant: String,
     pub job: String,
-    /// See [`crate::window::Grid::parse`].
+    /// See [`crate::time::window::Grid::parse`].
     pub text: String,
 }
 

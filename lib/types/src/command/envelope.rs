@@ -1,10 +1,10 @@
 //! What a log entry holds: a command, and what has to be known about it.
 
-use crate::canonical::canonical;
 use crate::command::Command;
+use crate::encoding::canonical::canonical;
+use crate::encoding::stored::{self, Reader, Stored, Writer};
 use crate::id::RequestId;
 use crate::model::Deed;
-use crate::stored::{self, Reader, Stored, Writer};
 use crate::time::Timestamp;
 
 /// The number at the start of each log entry. It rises when an older release could no longer read what

@@ -1,4 +1,4 @@
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::JobHandle;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;

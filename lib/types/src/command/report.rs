@@ -1,6 +1,6 @@
 //! What a node says about its attempts: reports as they happen, and traces after a restore.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, JournalId, NodeEpoch, NodeHandle};
 use crate::model::{Labels, Progress, Published, RunOrigin, Usage};
 use crate::reason::{EndReason, Fault};

@@ -1,6 +1,6 @@
 //! What the leader decides about the machines of pools, and what their providers answer.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// One change of the machines of a pool. It does nothing if the state no longer allows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, StepHandle};
 use crate::job_spec::Notify;
 use crate::model::{PreemptionCause, Reservation, Terms};

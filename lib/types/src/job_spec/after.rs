@@ -1,6 +1,6 @@
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::reason::EndReason;
 
 /// The most jobs that one job follows, and the most that follow one.

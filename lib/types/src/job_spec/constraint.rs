@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The most constraints of one task.
 pub const CONSTRAINTS_MAX: usize = 32;
@@ -100,7 +100,7 @@ impl Constraint {
     }
 
     /// The value of an attribute on a node with this name and these attributes.
-    pub(crate) fn value_of<'a>(
+    pub fn value_of<'a>(
         attribute: &str,
         name: &'a str,
         attributes: &'a BTreeMap<String, String>,
@@ -115,7 +115,7 @@ impl Constraint {
     }
 
     /// As [`Constraint::holds`], for the value of the attribute.
-    pub(crate) fn accepts(&self, found: Option<&str>) -> bool {
+    pub fn accepts(&self, found: Option<&str>) -> bool {
         let order = || Some(by_version(found?, self.values.first()?));
         match self.test {
             Test::Present => found.is_some(),

@@ -1,6 +1,6 @@
 //! How a container differs from what its image says.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The most ports, and the most directories in memory, of one container.
 pub const PORTS_MAX: usize = 32;

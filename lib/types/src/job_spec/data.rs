@@ -5,10 +5,10 @@ use std::fmt;
 
 use super::transfer::connection_of;
 use super::{Condition, ConditionKind, JobSpec, ProgramSpec, STORES, TaskSpec, Transfer};
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::{Template, Variable};
 use crate::name::Named;
-use crate::template::{Template, Variable};
-use crate::window::{Size, format};
+use crate::time::window::{Size, format};
 
 /// The most earlier windows that an input includes.
 pub const BACK_MAX: u32 = 366;

@@ -1,6 +1,6 @@
 //! By when the runs of a job should have succeeded.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::Millis;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use super::{
     Condition, ConditionKind, JobSpec, Overlap, Param, ParamKind, Pattern, ProgramSpec, Schedule, TaskSpec,
     Transfer, Wait, When,
 };
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::Template;
 use crate::name::{NAME_MAX, Named};
-use crate::template::Template;
 use crate::time::Millis;
 
 /// The parameter in which a run gets its arrivals, a line for each.

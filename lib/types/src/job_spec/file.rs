@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::ExecutorKind;
-use crate::canonical::canonical;
-use crate::template::Template;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::Template;
 
 /// The most files of one task.
 pub const FILES_MAX: usize = 64;

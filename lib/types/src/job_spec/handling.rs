@@ -1,6 +1,6 @@
 //! How a node treats an attempt, whatever its program is.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::Millis;
 
 /// What a node has to know while it runs an attempt. It reaches the agent and its executors unchanged. So a

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The most channels that a job or a tenant can name.
 pub const CHANNELS_MAX: usize = 10;

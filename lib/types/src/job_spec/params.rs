@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::canonical::canonical;
-use crate::template::Template;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::Template;
 
 /// The most parameters of a job.
 pub const PARAMS_MAX: usize = 100;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::constraint::{CONSTRAINT_BYTES_MAX, Constraint, Test};
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::Millis;
 
 /// The most tasks of a gang. One entry of the log places them all.

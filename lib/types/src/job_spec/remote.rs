@@ -1,8 +1,8 @@
 //! Jobs that another system runs. A node starts them and looks after them by requests over HTTP.
 
 use super::{Cause, Retry, Transfer};
-use crate::canonical::canonical;
-use crate::template::Template;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::Template;
 
 /// Stands for the name of the job elsewhere, which no other one has.
 const KEY: &str = "{key}";

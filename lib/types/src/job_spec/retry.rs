@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::reason::EndReason;
 use crate::time::Millis;
 

@@ -1,8 +1,8 @@
 //! What tasks may do beyond the usual. Only nodes whose policy allows it take such tasks.
 
 use super::{Constraint, ExecutorKind, Network, TaskSpec, Test};
-use crate::canonical::canonical;
-use crate::level;
+use crate::encoding::canonical::canonical;
+use crate::encoding::level;
 
 /// The most capabilities, and the most devices, of one task.
 pub const RIGHTS_MAX: usize = 64;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::{Millis, Timestamp};
 
 /// The most patterns of a schedule, and the most exceptions.
@@ -33,7 +33,7 @@ pub struct Schedule {
 canonical!(Schedule { 2: overlap, 3: when, 4: max_parallel, 5: catch_up, 6: jitter, 7: count });
 
 /// The instants of a schedule. This is what people write; the leader knows the calendar and the time zones
-/// that make instants of it ([`crate::due::Calendar`]).
+/// that make instants of it ([`Calendar`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct When {
     /// The job starts at the instants of each pattern. An instant of several patterns counts once.
@@ -246,4 +246,20 @@ impl Missed {
             Missed::All => "all",
         }
     }
+}
+
+/// Knows the instants of schedules: patterns, time zones, and the days on which clocks are changed.
+pub trait Calendar {
+    /// True if this release understands the schedule. Another leader decides one that it does not.
+    fn understands(&mut self, when: &When, owner: Owner<'_>) -> bool;
+
+    /// The first instant after `after`. `None` when nothing follows.
+    fn next_after(&mut self, when: &When, owner: Owner<'_>, after: Timestamp) -> Option<Timestamp>;
+}
+
+/// Whose schedule it is. Some patterns spread jobs by their names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Owner<'a> {
+    pub tenant: &'a str,
+    pub job: &'a str,
 }

@@ -1,8 +1,8 @@
 //! Copies between stores.
 
 use super::{Cause, Retry};
-use crate::canonical::canonical;
-use crate::template::{Element, Template, Variable};
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::{Element, Template, Variable};
 use crate::time::Millis;
 
 /// The connections of a tenant are secrets whose names begin with this.

@@ -1,6 +1,6 @@
 //! When a task starts: the rules about how the tasks before it have ended.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// What the tasks before a task must have come to, so that it starts. The words are those of Airflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

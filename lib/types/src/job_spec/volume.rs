@@ -1,6 +1,6 @@
 //! Volumes: directories that outlive the runs that use them.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The most volumes of one task.
 pub const VOLUMES_MAX: usize = 32;

@@ -2,11 +2,11 @@
 
 use super::transfer::{Transfer, connection_of};
 use super::{Cause, Container, Count, Handling, Placing, ProgramSpec, Retry, Rights, TaskSpec, Trigger};
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::template::{Piece, Template};
 use crate::name::Named;
 use crate::reason::EndReason;
 use crate::resources::{CPU, MEMORY, NamedResources};
-use crate::template::{Piece, Template};
 use crate::time::Millis;
 
 /// The most conditions of one task.

@@ -1,9 +1,9 @@
 //! The record of an attempt, and the states that an attempt goes through.
 
-use crate::canonical::{Canonical, canonical};
+use crate::encoding::canonical::{Canonical, canonical};
+use crate::encoding::stored::{Error, Reader, Stored, Writer};
 use crate::id::{AttemptHandle, ClassHandle, NodeHandle, TaskHandle};
 use crate::reason::EndReason;
-use crate::stored::{Error, Reader, Stored, Writer};
 use crate::time::Timestamp;
 
 /// One start of a task on one node.
@@ -71,9 +71,9 @@ impl Stored for Previous {
     }
 }
 
-#[cfg(test)]
-impl crate::stored::sampled::Sampled for Previous {
-    fn sample(from: &mut crate::stored::sampled::Random) -> Previous {
+#[cfg(any(test, feature = "fixtures"))]
+impl crate::encoding::stored::sampled::Sampled for Previous {
+    fn sample(from: &mut crate::encoding::stored::sampled::Random) -> Previous {
         Option::sample(from).into()
     }
 }
@@ -84,7 +84,7 @@ impl From<Option<AttemptHandle>> for Previous {
     }
 }
 
-/// The state of an attempt. The legal moves are in [`crate::transition`].
+/// The state of an attempt. The legal moves are in [`crate::model::transition`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AttemptState {
     /// The node was told to start the attempt.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::JobHandle;
 use crate::time::Timestamp;
 

@@ -1,6 +1,6 @@
 //! What people and programs have done to the cluster, for those who look back.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::Timestamp;
 
 /// What a command does, in words. The leader writes it, because it knows the state before the command.

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, NodeHandle};
 use crate::model::{Attempt, AttemptState, Run, Task, TaskState, Usage};
 use crate::time::{Millis, Timestamp};
@@ -25,7 +25,7 @@ canonical!(DoneTask { 1: attempt, 2: node, 3: ended, 4: ran, 5: memory_peak_kib 
 
 impl DoneTask {
     /// Returns `None` if something would be lost that matters: an earlier attempt, or a failure.
-    pub(crate) fn of(run: &Run, task: &Task, attempt: &Attempt, usage: Usage) -> Option<DoneTask> {
+    pub fn of(run: &Run, task: &Task, attempt: &Attempt, usage: Usage) -> Option<DoneTask> {
         let TaskState::Ended(reason) = &task.state else { return None };
         let AttemptState::Ended { at, .. } = attempt.state else { return None };
         if !reason.is_success() || attempt.number != 1 {

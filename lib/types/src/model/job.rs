@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::canonical::{Digested, canonical, digest};
-use crate::hash;
+use crate::encoding::canonical::{Digested, canonical, digest};
+use crate::encoding::hash;
+use crate::encoding::stored::{Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::{JobSpec, When};
 use crate::model::Failing;
 use crate::reason::SkipReason;
-use crate::stored::{Error, Reader, Stored, Writer};
 use crate::time::Timestamp;
 
 /// A named, versioned spec within a tenant.
@@ -203,9 +203,9 @@ impl Stored for SpecRecord {
     }
 }
 
-#[cfg(test)]
-impl crate::stored::sampled::Sampled for SpecRecord {
-    fn sample(from: &mut crate::stored::sampled::Random) -> SpecRecord {
+#[cfg(any(test, feature = "fixtures"))]
+impl crate::encoding::stored::sampled::Sampled for SpecRecord {
+    fn sample(from: &mut crate::encoding::stored::sampled::Random) -> SpecRecord {
         let mut spec = JobSpec::sample(from);
         for (place, task) in (0u16..).zip(&mut spec.tasks) {
             task.after.retain(|before| *before < place);

@@ -1,6 +1,6 @@
 //! How much is kept of runs that are over.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::time::Millis;
 
 /// What runs that are over keep beside a summary: their steps, tasks, attempts, outputs and parameters. These are

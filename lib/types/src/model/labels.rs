@@ -1,6 +1,6 @@
 //! What a node is told about the task and the run of an attempt.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::RunId;
 use crate::job_spec::Values;
 use crate::model::RunCause;

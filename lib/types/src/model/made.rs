@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, RunId, StageHandle};
 use crate::time::Timestamp;
 
@@ -20,18 +20,18 @@ pub struct Window {
 canonical!(Window { 1: stage, 2: number });
 
 impl Window {
-    pub(crate) const FIRST: Window = Window { stage: StageHandle(0), number: 0 };
-    pub(crate) const LAST: Window = Window { stage: StageHandle(u32::MAX), number: u32::MAX };
+    pub const FIRST: Window = Window { stage: StageHandle(0), number: 0 };
+    pub const LAST: Window = Window { stage: StageHandle(u32::MAX), number: u32::MAX };
 
-    pub(crate) fn range(stage: StageHandle, numbers: Range<u32>) -> Range<Window> {
+    pub fn range(stage: StageHandle, numbers: Range<u32>) -> Range<Window> {
         Window { stage, number: numbers.start }..Window { stage, number: numbers.end }
     }
 
-    pub(crate) fn page(self) -> (StageHandle, u32) {
+    pub fn page(self) -> (StageHandle, u32) {
         (self.stage, self.number / PAGE)
     }
 
-    pub(crate) fn slot(self) -> u8 {
+    pub fn slot(self) -> u8 {
         u8::try_from(self.number % PAGE).expect("a page is small")
     }
 

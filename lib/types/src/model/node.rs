@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canonical::{Digested, canonical};
+use crate::encoding::canonical::{Digested, canonical};
+use crate::encoding::level;
 use crate::id::{JournalId, NodeEpoch};
 use crate::job_spec::ExecutorKind;
-use crate::level;
 use crate::model::NodeTraces;
 use crate::resources::{NamedResources, Resources};
 use crate::time::Timestamp;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::RunId;
 use crate::job_spec::Occasion;
 use crate::reason::{EndReason, SkipReason};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The most bytes that a task can leave in its output file.
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024;
@@ -45,7 +45,7 @@ impl Outputs {
     }
 
     /// The bytes of the lines.
-    pub(crate) fn bytes(&self) -> u32 {
+    pub fn bytes(&self) -> u32 {
         let lines =
             self.0.iter().flat_map(|(key, values)| values.iter().map(|value| key.len() + value.len()));
         u32::try_from(lines.map(|text| text + "=\n".len()).sum::<usize>()).unwrap_or(u32::MAX)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::job_spec::ExecutorKind;
 use crate::model::{ExecutorOffer, NodeFacts};
 use crate::resources::NamedResources;

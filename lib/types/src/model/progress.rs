@@ -1,6 +1,6 @@
 //! How far a task says that it is.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// What an attempt said last of its progress.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,6 +1,6 @@
 //! Ports of nodes that lead to containers.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// A port of a node that leads to a port of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]

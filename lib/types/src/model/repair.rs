@@ -1,6 +1,6 @@
 //! The records of repairs.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{RunId, StageHandle, TenantHandle};
 use crate::time::Timestamp;
 
@@ -93,3 +93,6 @@ impl RebuildState {
         matches!(self, RebuildState::Done | RebuildState::LeftStale)
     }
 }
+
+/// How many runs of a repair are active at the same time, if nobody says.
+pub const PARALLEL_DEFAULT: u32 = 8;

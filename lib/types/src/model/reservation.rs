@@ -1,6 +1,6 @@
 //! Room that is kept for waiting tasks, and the attempts that were stopped to make it.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunId, TenantHandle};
 use crate::time::Timestamp;
 
@@ -19,7 +19,7 @@ canonical!(Reservation { 1: kind, 2: nodes, 3: since, 4: free_at });
 
 impl Reservation {
     /// For how many tasks it is, if `together` tasks of its step are placed at once.
-    pub(crate) fn tasks(&self, together: u32) -> u32 {
+    pub fn tasks(&self, together: u32) -> u32 {
         u32::try_from(self.nodes.len()).unwrap_or(u32::MAX).max(together)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::AttemptHandle;
 use crate::time::Timestamp;
 

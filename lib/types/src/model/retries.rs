@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::TaskHandle;
 use crate::time::Timestamp;
 
@@ -62,12 +62,12 @@ canonical!(EarlierTasks { 1: first, 2: opened });
 
 impl EarlierTasks {
     /// The handles of the tasks with a record.
-    pub(crate) fn handles(&self) -> Range<TaskHandle> {
+    pub fn handles(&self) -> Range<TaskHandle> {
         self.first..TaskHandle(self.first.0 + u64::from(self.opened))
     }
 
     /// Returns the handle of the task with this index, if it has a record.
-    pub(crate) fn task(&self, index: u32) -> Option<TaskHandle> {
+    pub fn task(&self, index: u32) -> Option<TaskHandle> {
         (index < self.opened).then(|| TaskHandle(self.first.0 + u64::from(index)))
     }
 }

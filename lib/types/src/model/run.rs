@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle};
 use crate::job_spec::Values;
 use crate::model::{Making, RunRetries};

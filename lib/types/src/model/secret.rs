@@ -1,8 +1,8 @@
 //! Secrets: values that tasks get and nobody is shown.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
+use crate::job_spec::upload::Bytes;
 use crate::time::Timestamp;
-use crate::upload::Bytes;
 
 /// A secret of a tenant. The servers encrypt its value before it enters the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,4 +20,4 @@ pub struct Secret {
 canonical!(Secret { 1: sealed, 2: version, 3: changed, 4: by, 5: earlier });
 
 /// The most earlier values that are kept.
-pub(crate) const EARLIER_MAX: usize = 4;
+pub const EARLIER_MAX: usize = 4;

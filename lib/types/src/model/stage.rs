@@ -1,9 +1,9 @@
 //! The records of jobs that declare data, and of the links between them.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, StageHandle, TenantHandle};
+use crate::time::window::Size;
 use crate::time::{Millis, Timestamp};
-use crate::window::Size;
 
 /// All windows of a job. It outlives the job. A job of the same name with the same windows continues it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,7 @@ canonical!(Recipe { 1: reads, 2: writes });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {
-    /// The URI in the words of the tenant, as a text of [`crate::window::format`].
+    /// The URI in the words of the tenant, as a text of [`crate::time::window::format`].
     pub uri: String,
     /// The same in words that mean the same for every job.
     pub address: String,

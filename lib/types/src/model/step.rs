@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
 use crate::job_spec::Ending;
 use crate::model::{EarlierTasks, Mark, StepRetries};
@@ -98,7 +98,7 @@ canonical!(enum StepState { 1: Waiting, 2: Open, 3: Succeeded, 4: Failed, 5: Ski
 
 impl Step {
     /// A step that waits for this number of steps before it.
-    pub(crate) fn new(run: RunHandle, position: u16, waits_for: u16) -> Step {
+    pub fn new(run: RunHandle, position: u16, waits_for: u16) -> Step {
         Step {
             run,
             position,
@@ -150,7 +150,7 @@ impl Step {
     }
 
     /// Sets how many failed indexes are still to be made ready, and that none of them is below `from`.
-    pub(crate) fn set_to_retry(&mut self, left: u32, from: u32) {
+    pub fn set_to_retry(&mut self, left: u32, from: u32) {
         let retries = Arc::make_mut(self.retries.get_or_insert_default());
         (retries.left, retries.from) = if left == 0 { (0, 0) } else { (left, from) };
         if *retries == StepRetries::default() {
@@ -164,7 +164,7 @@ impl Step {
     }
 
     /// Replaces the tasks, which were removed, by the newest of the earlier ones.
-    pub(crate) fn take_earlier_tasks(&mut self) {
+    pub fn take_earlier_tasks(&mut self) {
         let earlier = self.retries.as_mut().and_then(|retries| Arc::make_mut(retries).earlier.pop());
         if let Some(earlier) = earlier {
             (self.first_task, self.opened) = (earlier.first, earlier.opened);

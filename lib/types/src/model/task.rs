@@ -1,6 +1,6 @@
 //! The record of a task, and the states that a task goes through.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, StepHandle};
 use crate::reason::EndReason;
 use crate::time::Timestamp;
@@ -23,7 +23,7 @@ pub struct Task {
 
 canonical!(Task { 1: step, 2: index, 3: attempts, 4: blameless, 5: state, 6: latest, 7: lacked });
 
-/// The state of a task. The legal moves are in [`crate::transition`].
+/// The state of a task. The legal moves are in [`crate::model::transition`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskState {
     /// The task waits for a node.

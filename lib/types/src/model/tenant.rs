@@ -1,6 +1,6 @@
 //! The record of a tenant, and the request classes into which placement groups all tasks.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::TenantHandle;
 use crate::job_spec::{Constraint, ExecutorKind, Notify};
 use crate::model::{Node, Terms};
@@ -71,3 +71,6 @@ impl RequestClass {
         self.constraints.iter().find(|constraint| !constraint.holds(&node.name, &node.facts.attributes))
     }
 }
+
+/// The tenant of jobs that name no tenant. Every cluster has it from the start.
+pub const DEFAULT_TENANT: &str = "default";

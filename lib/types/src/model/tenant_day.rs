@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::ResourceHandle;
 
 /// Sums over the full seconds of one day in UTC, for a tenant together with all tenants below it.
@@ -23,3 +23,6 @@ pub struct TenantDay {
 }
 
 canonical!(TenantDay { 1: used, 2: borrowed, 3: owed_s, 4: longest_owed_s, 5: last_owed, 6: preempted });
+
+/// For how many days the records are kept, today included.
+pub const DAYS_KEPT: u64 = 35;

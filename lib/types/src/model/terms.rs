@@ -1,6 +1,6 @@
 //! What a tenant is promised, and what bounds it beside its limit.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::resources::NamedResources;
 
 /// The terms of a tenant. Each one holds for the tenant together with all tenants below it.

@@ -1,6 +1,6 @@
 //! The timers: everything that becomes due at an instant.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use crate::time::Timestamp;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::TenantHandle;
 use crate::time::Timestamp;
 

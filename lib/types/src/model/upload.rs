@@ -1,6 +1,6 @@
 //! Folders that came along with specs.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::JobHandle;
 use crate::time::Timestamp;
 

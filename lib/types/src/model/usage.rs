@@ -1,6 +1,6 @@
 //! What an attempt has used, in a small record.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// What an attempt used, as its node measured it at the end. The record is small, because every attempt that
 /// is over has one.

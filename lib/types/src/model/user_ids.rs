@@ -1,6 +1,6 @@
 //! The user ids of runs.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::id::TenantHandle;
 
 /// The range from which each run gets a user id of its own. Its tasks have it on every node, and so do the run's files.

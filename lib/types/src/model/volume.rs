@@ -1,6 +1,6 @@
 //! Volumes: directories of a tenant that outlive runs.
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 use crate::model::Files;
 use crate::time::Timestamp;
 

@@ -2,7 +2,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::canonical::canonical;
+use crate::encoding::canonical::canonical;
 
 /// The text of a reason: who cancelled, or why something did not start. There are millions of reasons, and
 /// most have no text. So a detail is only as large as a pointer, and all tasks of a cancelled run share one

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::job_spec::{AFTER_MAX, After, Join, Upon};
-use berth_core::name::Named;
+use berth_types::job_spec::{AFTER_MAX, After, Join, Upon};
+use berth_types::name::Named;
 
 use crate::convert::field::{each, length, name, worded};
 use crate::convert::{Choice, Error, Fault};

@@ -1,7 +1,7 @@
 //! Conversions of declared data and of events.
 
-use berth_core::job_spec::{BACK_MAX, Data, Events, Input, Output, Uri};
-use berth_core::window::Size;
+use berth_types::job_spec::{BACK_MAX, Data, Events, Input, Output, Uri};
+use berth_types::time::window::Size;
 
 use super::{span_of, template};
 use crate::convert::Error;

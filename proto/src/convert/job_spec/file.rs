@@ -1,6 +1,6 @@
 //! Conversions of the files that a task gets before it begins.
 
-use berth_core::job_spec::{FILES_MAX, FileContent, TaskFile};
+use berth_types::job_spec::{FILES_MAX, FileContent, TaskFile};
 
 use super::template;
 use crate::convert::field::{each, length, required};

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
-use berth_core::job_spec::{Count, TaskSpec};
-use berth_core::template::{Template, Variable};
+use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{Count, TaskSpec};
 
 use crate::convert::{Error, Fault};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use berth_core::job_spec::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, TaskSpec};
-use berth_core::name::Named;
-use berth_core::template::{Template, Variable};
+use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, TaskSpec};
+use berth_types::name::Named;
 
 use crate::convert::field::{each, length, name, text};
 use crate::convert::{Choice, Error, Fault};

@@ -1,12 +1,12 @@
 //! Conversions of the programs of tasks.
 
-use berth_core::job_spec::{
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     CONDITIONS_MAX, Condition, ConditionKind, Container, FakeProgram, OPTIONS_MAX, PORTS_MAX, Port,
     ProgramSpec, Remote, TaskSpec, Transfer, Wait,
 };
-use berth_core::model::OUTPUT_BYTES_MAX;
-use berth_core::name::Named;
-use berth_core::template::Template;
+use berth_types::model::OUTPUT_BYTES_MAX;
+use berth_types::name::Named;
 
 use super::{span_of, template};
 use crate::convert::field::{each, length, name, narrow, text, within};

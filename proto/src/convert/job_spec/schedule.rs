@@ -1,10 +1,10 @@
 //! Conversions of schedules. The texts of patterns are not read here: `spec` checks them before a client sends
 //! them, and the server again before it takes them.
 
-use berth_core::job_spec::{
+use berth_types::job_spec::{
     CatchUp, Dst, Missed, Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Schedule, When,
 };
-use berth_core::time::{Millis, Timestamp};
+use berth_types::time::{Millis, Timestamp};
 
 use super::SPAN_MS_MAX;
 use crate::convert::field::{each, length, required, text, within};

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 
-use berth_core::job_spec::{
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Cause, Constraint, Container, Count,
     Handling, Network, OnDisconnect, Placing, Retry, Rights, SHARES_MAX, Spread, TASKS_MAX, TaskFile,
     TaskSpec, Trigger, VOLUMES_MAX, VolumeUse,
 };
-use berth_core::name::Named;
-use berth_core::resources::MEMORY;
-use berth_core::template::Template;
-use berth_core::time::Millis;
+use berth_types::name::Named;
+use berth_types::resources::MEMORY;
+use berth_types::time::Millis;
 
 use super::{file, program, span_of, template};
 use crate::convert::facts::resources_from_proto;

@@ -2,15 +2,15 @@
 
 use std::io;
 
-use berth_core::id::{AttemptHandle, RunHandle};
-use berth_core::model::NodeState;
-use berth_core::state::State;
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::stream::Stream;
 use berth_proto::v1::log_chunk::Piece;
 use berth_proto::v1::read_logs_request::From;
 use berth_proto::v1::{self, ErrorCode, LogStream};
+use berth_state::State;
+use berth_types::id::{AttemptHandle, RunHandle};
+use berth_types::model::NodeState;
 use futures_util::{StreamExt, stream};
 use tokio::task::spawn_blocking;
 use tonic::Status;

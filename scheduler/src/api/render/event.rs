@@ -1,7 +1,7 @@
-use berth_core::event::Event;
-use berth_core::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_core::state::State;
 use berth_proto::v1::{self, run_event};
+use berth_state::State;
+use berth_types::command::event::Event;
+use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
 
 use super::{run, run_with_steps, step, summary, task};
 use crate::publish::Past;

@@ -1,13 +1,12 @@
 use berth_calendar::Plan;
-use berth_core::due::Owner;
-use berth_core::id::{JobHandle, RunId};
-use berth_core::job_spec::After;
-use berth_core::model::{OutcomeKind, RunState};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_proto::convert::Choice;
 use berth_proto::convert::job_spec;
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{JobHandle, RunId};
+use berth_types::job_spec::{After, Owner};
+use berth_types::model::{OutcomeKind, RunState};
+use berth_types::time::Timestamp;
 
 use super::found_run;
 use crate::access::Scope;

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use berth_core::id::StageHandle;
-use berth_core::lineage::{ALWAYS, Graph, Vertex};
-use berth_core::model::{Made, Read};
-use berth_core::state::State;
-use berth_core::window::{format, ranges};
 use berth_proto::v1;
+use berth_state::State;
+use berth_state::lineage::{ALWAYS, Graph, Vertex};
+use berth_types::id::StageHandle;
+use berth_types::model::{Made, Read};
+use berth_types::time::window::{format, ranges};
 
 use crate::access::Scope;
 

@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
-use berth_core::id::NodeHandle;
-use berth_core::model::NodeState;
-use berth_core::state::State;
 use berth_proto::convert::facts;
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::NodeHandle;
+use berth_types::model::NodeState;
 
 use super::named;
 

@@ -1,7 +1,7 @@
-use berth_core::id::NoticeHandle;
-use berth_core::model::{Notice, NoticeState};
 use berth_proto::convert::Choice;
 use berth_proto::v1;
+use berth_types::id::NoticeHandle;
+use berth_types::model::{Notice, NoticeState};
 
 /// A message to people, with what became of it.
 pub(in crate::api) fn notice(handle: NoticeHandle, notice: &Notice) -> v1::NoticeView {

@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
-use berth_core::model::{MachineState, Packing, Pool, PoolSpec};
-use berth_core::resources::{self, NamedResources};
-use berth_core::state::State;
 use berth_proto::convert::{self, Choice};
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::model::{MachineState, Packing, Pool, PoolSpec};
+use berth_types::resources::{self, NamedResources};
 
 use super::named;
 

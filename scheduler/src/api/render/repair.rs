@@ -1,13 +1,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use berth_core::command::RepairRequest;
-use berth_core::id::StageHandle;
-use berth_core::lineage::{RepairPlan, Tally};
-use berth_core::model::{RebuildState, Repair, Window};
-use berth_core::state::State;
-use berth_core::window::ranges;
 use berth_proto::v1;
+use berth_state::State;
+use berth_state::lineage::{RepairPlan, Tally};
+use berth_types::command::RepairRequest;
+use berth_types::id::StageHandle;
+use berth_types::model::{RebuildState, Repair, Window};
+use berth_types::time::window::ranges;
 
 use super::lineage::{sees_stage, spans};
 use crate::access::Scope;

@@ -1,11 +1,11 @@
-use berth_core::explain;
-use berth_core::id::{JobHandle, RunHandle, RunId, StepHandle};
-use berth_core::job_spec::{Count, Upon};
-use berth_core::model::{RunCause, RunState, RunSummary, Step, StepState};
-use berth_core::reason::EndReason;
-use berth_core::state::State;
+use berth_planner::explain;
 use berth_proto::convert::reason;
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
+use berth_types::job_spec::{Count, Upon};
+use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
+use berth_types::reason::EndReason;
 
 use super::task::silence;
 use crate::api::run_list::FoundRun;

@@ -1,12 +1,14 @@
-use berth_core::explain::{self, Silence};
-use berth_core::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
-use berth_core::job_spec::Count;
-use berth_core::model::{Attempt, AttemptState, DoneTask, Published, Run, Step, StepState, TaskState, Usage};
-use berth_core::reason::EndReason;
-use berth_core::resources::MEMORY;
-use berth_core::state::State;
+use berth_planner::explain::{self, Silence};
 use berth_proto::convert::{progress, reason};
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::{
+    Attempt, AttemptState, DoneTask, Published, Run, Step, StepState, TaskState, Usage,
+};
+use berth_types::reason::EndReason;
+use berth_types::resources::MEMORY;
 
 /// A task of a step with its attempts; `None` if there is no such task.
 pub(in crate::api) fn task(

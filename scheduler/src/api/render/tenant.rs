@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
-use berth_core::id::{ResourceHandle, TenantHandle};
-use berth_core::model::TenantDay;
-use berth_core::state::State;
 use berth_proto::convert::notify;
 use berth_proto::convert::tenant::terms_to_proto;
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::model::TenantDay;
 
 use super::named;
 use crate::api::job_list::jobs_of;

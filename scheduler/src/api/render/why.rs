@@ -1,13 +1,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_core::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
-use berth_core::model::{Preemption, PreemptionCause};
-use berth_core::quota::Quota;
-use berth_core::resources::Resources;
-use berth_core::state::State;
-use berth_core::{explain, placement, scaling};
+use berth_planner::{explain, placement, scaling};
 use berth_proto::v1;
+use berth_state::State;
+use berth_state::quota::Quota;
+use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::model::{Preemption, PreemptionCause};
+use berth_types::resources::Resources;
 
 use super::named;
 use super::task::node_name;
@@ -106,7 +106,7 @@ fn waiting(
     let keepers = why.keepers.iter().filter_map(|tenant| seen(state, scope, *tenant)).take(HOLDERS_MAX);
     let lending =
         keepers.map(|name| format!("a higher `--lending-limit` of tenant {name}, which keeps room idle"));
-    let lacks_nodes = matches!(reason, berth_core::reason::WaitReason::Placement { .. });
+    let lacks_nodes = matches!(reason, berth_types::reason::WaitReason::Placement { .. });
     Some(v1::WaitingStep {
         ready: step.ready(),
         asks: named(state, state.request_of(step)),

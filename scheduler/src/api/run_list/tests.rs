@@ -1,6 +1,6 @@
-use berth_core::id::{SpecHandle, StepHandle};
-use berth_core::model::{Run, RunCause, RunSummary};
-use berth_core::state::Tables;
+use berth_state::Tables;
+use berth_types::id::{SpecHandle, StepHandle};
+use berth_types::model::{Run, RunCause, RunSummary};
 
 use super::*;
 

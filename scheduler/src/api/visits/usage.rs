@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_core::id::{AttemptHandle, NodeHandle};
-use berth_core::job_spec::Count;
-use berth_core::model::Attempt;
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::state::State;
 use berth_proto::agent::visit_answer::Message as Answer;
 use berth_proto::agent::visit_open::Purpose;
 use berth_proto::agent::{Measure, Measured};
 use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{AttemptHandle, NodeHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::Attempt;
+use berth_types::resources::{CPU, MEMORY};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use berth_core::id::{ClusterId, RunId};
-use berth_core::model::{Failing, News, Notice, NoticeState};
-use berth_core::reason::EndReason;
-use berth_core::time::Timestamp;
+use berth_types::id::{ClusterId, RunId};
+use berth_types::model::{Failing, News, Notice, NoticeState};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 use lettre::transport::smtp::client::Certificate;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;

@@ -1,14 +1,14 @@
 //! Finds whose output a part is. A node can add only to the logs of attempts that were placed on it.
 
-use berth_core::id::{IdPrefix, RunHandle};
-use berth_core::job_spec::Count;
-use berth_core::model::AttemptState;
-use berth_core::reason::EndReason;
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_logstore::chunk::{Kind, Source};
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
+use berth_state::State;
+use berth_types::id::{IdPrefix, RunHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::AttemptState;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
 /// The most runs that are tried for the first digits of an id.
 const RUNS_MAX: usize = 8;

@@ -6,10 +6,10 @@ use anyhow::{Context as _, Result, ensure};
 use berth_agent::clock::Now;
 use berth_client::api::{RunStatus, TenantSpec};
 use berth_client::{Client, JobSpec, RunFilter, Submit, TaskFilter};
-use berth_core::fixtures::{a_job, a_task};
-use berth_core::job_spec::{COUNT_MAX, Count, ProgramSpec, TaskSpec};
-use berth_core::resources::{CPU, MEMORY};
-use berth_core::time::Millis;
+use berth_types::fixtures::{a_job, a_task};
+use berth_types::job_spec::{COUNT_MAX, Count, ProgramSpec, TaskSpec};
+use berth_types::resources::{CPU, MEMORY};
+use berth_types::time::Millis;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 

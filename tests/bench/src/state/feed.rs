@@ -2,16 +2,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_core::command::{Command, Envelope, Origin};
-use berth_core::event::Event;
-use berth_core::id::RequestId;
-use berth_core::reply::{Applied, Reply};
-use berth_core::state::State;
-use berth_core::time::Timestamp;
 use berth_raft::entry::EntryId;
 use berth_raft::machine::{Observer, StateMachine};
 use berth_scheduler::machine::Machine;
 use berth_scheduler::publish::{Publisher, Views};
+use berth_state::State;
+use berth_types::command::event::Event;
+use berth_types::command::reply::{Applied, Reply};
+use berth_types::command::{Command, Envelope, Origin};
+use berth_types::id::RequestId;
+use berth_types::time::Timestamp;
 
 use super::resident;
 use crate::distribution::Distribution;
@@ -132,7 +132,7 @@ impl Feed {
             _ => ("ann", Origin::Client),
         };
         let envelope = Envelope {
-            feature_level: berth_core::level::KNOWN,
+            feature_level: berth_types::encoding::level::KNOWN,
             cluster_epoch: 1,
             term: 1,
             time: self.now,

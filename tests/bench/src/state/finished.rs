@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 
 use anyhow::Result;
-use berth_core::id::{AttemptHandle, NodeHandle, TaskHandle};
-use berth_core::model::DoneTask;
-use berth_core::state::{Tables, snapshot};
+use berth_state::{Tables, snapshot};
+use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
+use berth_types::model::DoneTask;
 
 use super::resident;
 use crate::report::Report;

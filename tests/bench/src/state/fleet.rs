@@ -1,14 +1,14 @@
 use std::sync::Arc;
 
-use berth_core::command::{
+use berth_state::State;
+use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, NodeReport, Placement, Registration, Submit, TenantSpec,
 };
-use berth_core::fixtures;
-use berth_core::id::{JournalId, NodeEpoch, NodeHandle, RequestId, TaskHandle};
-use berth_core::job_spec::{Count, JobSpec, Retry, TaskSpec};
-use berth_core::model::NodeFacts;
-use berth_core::state::State;
-use berth_core::time::Millis;
+use berth_types::fixtures;
+use berth_types::id::{JournalId, NodeEpoch, NodeHandle, RequestId, TaskHandle};
+use berth_types::job_spec::{Count, JobSpec, Retry, TaskSpec};
+use berth_types::model::NodeFacts;
+use berth_types::time::Millis;
 
 use super::{NODES, TASKS_A_JOB};
 

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use berth_core::state::{State, snapshot};
 use berth_raft::applier::SnapshotJob;
 use berth_raft::identity::ClusterId;
 use berth_raft::machine::{StateMachine, View};
 use berth_raft::membership::Membership;
 use berth_raft::snapshots::{Header, Manifest, SnapshotStore};
 use berth_scheduler::machine::Machine;
+use berth_state::{State, snapshot};
 use redb::backends::FileBackend;
 
 use super::feed::{Feed, Measured};

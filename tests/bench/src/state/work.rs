@@ -1,12 +1,12 @@
 //! The work on the tasks. It first brings each third into its state, and then changes tasks for as long as
 //! needed.
 
-use berth_core::command::{AttemptUpdate, Command};
-use berth_core::event::Event;
-use berth_core::id::RequestId;
-use berth_core::model::Timer;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::time::Timestamp;
+use berth_types::command::event::Event;
+use berth_types::command::{AttemptUpdate, Command};
+use berth_types::id::RequestId;
+use berth_types::model::Timer;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Timestamp;
 
 use super::NODES;
 use super::feed::{Feed, Measured};
@@ -125,7 +125,7 @@ fn failed(at: Timestamp) -> AttemptUpdate {
         started: None,
         at,
         output: Vec::new(),
-        usage: berth_core::model::Usage::default(),
+        usage: berth_types::model::Usage::default(),
         fault: Fault::Task,
         stopped: false,
         progress: None,

@@ -23,7 +23,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ("lib/types/src/command.rs", "pub enum Command {^", "Relax,"),
     ("lib/types/src/command.rs", "^});", "999: Relax since NEXT,"),
     (
-        "lib/types/src/apply.rs",
+        "scheduler/state/src/apply.rs",
         "^Command::RaiseLevel",
         "Command::Relax => self.set_stop_after(self.state.tables.header.stop_after_s * 2),",
     ),

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use berth_core::planted::{Bug, plant};
 use berth_simulation::{self as sim, Counts, Options, Violation, Weather};
+use berth_state::injected_bugs::{Bug, plant};
 
 /// Simulated seconds of chaos in each seed.
 const SECONDS: u64 = 60;

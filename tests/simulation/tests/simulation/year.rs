@@ -3,21 +3,20 @@
 use std::sync::Arc;
 
 use berth_calendar::Plans;
-use berth_core::apply::apply;
-use berth_core::command::{
+use berth_simulation::size;
+use berth_state::apply::apply;
+use berth_state::{State, due};
+use berth_types::command::event::Event;
+use berth_types::command::reply::Reply;
+use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, PauseRequest, Placement, Submit,
 };
-use berth_core::due;
-use berth_core::event::Event;
-use berth_core::fixtures;
-use berth_core::id::{AttemptHandle, EntryId, JobHandle, NodeHandle, TaskHandle};
-use berth_core::job_spec::{JobSpec, Overlap, Pattern, Schedule, When};
-use berth_core::model::Usage;
-use berth_core::reason::{EndReason, Fault};
-use berth_core::reply::Reply;
-use berth_core::state::State;
-use berth_core::time::{Millis, Timestamp};
-use berth_simulation::size;
+use berth_types::fixtures;
+use berth_types::id::{AttemptHandle, EntryId, JobHandle, NodeHandle, TaskHandle};
+use berth_types::job_spec::{JobSpec, Overlap, Pattern, Schedule, When};
+use berth_types::model::Usage;
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::{Millis, Timestamp};
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;

@@ -1,6 +1,6 @@
 //! Times, sizes and arrays as `sbatch` reads them.
 
-use berth_core::job_spec::COUNT_MAX;
+use berth_types::job_spec::COUNT_MAX;
 
 /// A limit of time; 0 for none.
 pub(super) fn seconds(text: &str) -> Option<u64> {

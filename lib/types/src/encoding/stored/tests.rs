@@ -1,0 +1,166 @@
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::sampled::{Random, Sampled};
+use super::*;
+use crate::command::reply::Reply;
+use crate::command::{Command, Envelope, NodeReport, Placement};
+use crate::encoding::canonical::canonical;
+use crate::id::{NodeEpoch, NodeHandle, TaskHandle};
+
+/// A record in one release.
+#[derive(Debug, PartialEq)]
+struct Before {
+    name: String,
+    size: u32,
+    kind: Kind,
+}
+
+canonical!(Before { 1: name, 3: size, 4: kind });
+
+/// The same record in a later release.
+#[derive(Debug, PartialEq)]
+struct After {
+    name: String,
+    parts: Vec<u64>,
+    size: u32,
+    kind: Kind,
+    colour: Colour,
+    inner: Inner,
+}
+
+canonical!(After { 1: name, 2: parts, 3: size, 4: kind, 5: colour since 2, 60: inner since 3 });
+
+#[derive(Debug, PartialEq, Clone, Copy)]
+enum Kind {
+    Round,
+    Square,
+}
+
+canonical!(enum Kind { 1: Round, 2: Square });
+
+#[derive(Debug, PartialEq)]
+enum Colour {
+    Plain(Kind2),
+    Mixed { red: u8, green: u8 },
+}
+
+canonical!(enum Colour { 0: Plain(kind), 1: Mixed { 1: red, 2: green since 4 } });
+
+#[derive(Debug, PartialEq)]
+struct Kind2(u8);
+
+canonical!(Kind2(_));
+
+#[derive(Debug, PartialEq)]
+struct Inner {
+    id: u128,
+    weight: Option<u64>,
+}
+
+canonical!(Inner { 1: id, 2: weight });
+
+fn before() -> Before {
+    Before { name: "quay".into(), size: 300, kind: Kind::Square }
+}
+
+fn after() -> After {
+    let Before { name, size, kind } = before();
+    After {
+        name,
+        size,
+        kind,
+        parts: vec![],
+        colour: Colour::Plain(Kind2(0)),
+        inner: Inner { id: 0, weight: None },
+    }
+}
+
+#[test]
+fn the_bytes_are_as_documented() {
+    let bytes = write(&before(), 1);
+    assert_eq!(bytes, [0b1101, 4, b'q', b'u', b'a', b'y', 0xac, 0x02, 2]);
+    assert_eq!(write(&vec![Some(Kind::Round), None], 1), [2, 1, 1, 0]);
+    assert_eq!(write(&Inner { id: 0, weight: None }, 1), [0], "a default is a zero");
+}
+
+#[test]
+fn a_later_release_reads_what_an_earlier_one_wrote() {
+    assert_eq!(read(&write(&before(), 1)), Ok(after()));
+}
+
+#[test]
+fn what_a_later_release_added_is_refused_with_its_name() {
+    let later = After { colour: Colour::Mixed { red: 1, green: 0 }, ..after() };
+    let error = read::<Before>(&write(&later, 2)).unwrap_err();
+    assert_eq!(error, Error::Unknown { of: "Before", number: 5 });
+    assert_eq!(read::<Kind>(&[3]), Err(Error::Unknown { of: "Kind", number: 3 }));
+    // The field is absent, and its type has no default.
+    assert_eq!(read::<Before>(&[0]), Err(Error::Unknown { of: "Kind", number: 0 }));
+}
+
+#[test]
+fn fields_of_a_later_feature_level_are_left_out_and_can_be_asked_for() {
+    assert_eq!(level_of(&after()), 0, "defaults need nothing");
+    let coloured = || After { colour: Colour::Mixed { red: 7, green: 8 }, ..after() };
+    assert_eq!(level_of(&coloured()), 4);
+    assert_eq!(read::<Before>(&write(&coloured(), 1)), Ok(before()));
+    assert_eq!(
+        read(&write(&coloured(), 2)),
+        Ok(After { colour: Colour::Mixed { red: 7, green: 0 }, ..after() })
+    );
+    assert_eq!(read(&write(&coloured(), 4)), Ok(coloured()));
+}
+
+#[test]
+fn a_length_that_lies_makes_no_room() {
+    let length = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
+    assert_eq!(read::<Vec<u64>>(&length), Err(Error::Cut));
+    assert_eq!(read::<String>(&length), Err(Error::Cut));
+    assert_eq!(read::<u64>(&length), Ok(u64::MAX));
+    assert_eq!(read::<u64>(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]), Err(Error::Range));
+}
+
+#[test]
+fn a_full_placement_pass_stays_far_below_the_limit_of_an_entry() {
+    let place = |task: u32| Placement {
+        task: TaskHandle(5_000_000 + u64::from(task)),
+        node: NodeHandle(task % 200),
+        epoch: NodeEpoch(4_000_000 + u64::from(task % 200)),
+    };
+    let bytes = write(&Command::Place((0..4096).map(place).collect()), 1);
+    assert!(bytes.len() < 12 * 4096, "{} bytes", bytes.len());
+}
+
+proptest! {
+    #[test]
+    fn every_command_and_every_answer_survives(seed in any::<u64>()) {
+        let random = &mut Random(seed);
+        let envelope = Envelope { feature_level: u32::MAX, ..Envelope::sample(random) };
+        prop_assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
+        let reply = Reply::sample(random);
+        prop_assert_eq!(read(&write(&reply, u32::MAX)), Ok(reply));
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused_and_never_a_panic(bytes in vec(any::<u8>(), 0..200)) {
+        let _ = Envelope::decode(&bytes);
+        let _ = read::<Command>(&bytes);
+        let _ = read::<NodeReport>(&bytes);
+        let _ = read::<Reply>(&bytes);
+    }
+
+    #[test]
+    fn damaged_bytes_are_read_or_refused_and_never_a_panic(
+        seed in any::<u64>(),
+        place in any::<prop::sample::Index>(),
+        byte in any::<u8>(),
+    ) {
+        let envelope = Envelope { feature_level: u32::MAX, ..Envelope::sample(&mut Random(seed)) };
+        let mut bytes = envelope.encode();
+        let place = place.index(bytes.len());
+        prop_assert!(Envelope::decode(&bytes[..place]).is_err(), "cut short");
+        bytes[place] = byte;
+        let _ = Envelope::decode(&bytes);
+    }
+}

@@ -1,0 +1,308 @@
+//! Text with variables: `${run.id}`, `${tasks.split.outputs.parts[index]}`. A spec keeps its templates
+//! parsed. They are rendered when an attempt is sent to its node.
+
+use std::fmt;
+
+use crate::encoding::canonical::canonical;
+use crate::name::is_secret_name;
+use crate::time::window::format;
+
+/// Text with variables, parsed. `$${` stands for a literal `${`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Template(Vec<Piece>);
+
+canonical!(Template(_));
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Piece {
+    /// Text that stays as it is.
+    Text(String),
+    Variable(Variable),
+}
+
+canonical!(enum Piece { 1: Text(text), 2: Variable(variable) });
+
+/// The variables that a template can name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Variable {
+    /// `tenant`: the tenant's name.
+    Tenant,
+    /// `job.name`
+    JobName,
+    /// `run.id`
+    RunId,
+    /// `run.dir`: a directory of the run, shared by its tasks.
+    RunDir,
+    /// `run.nominal`: the instant for which the run was scheduled, RFC 3339 in UTC.
+    RunNominal,
+    /// `run.date`: the day of this instant in the time zone of the schedule, or in UTC if it names none.
+    RunDate,
+    /// `window.start`: the first instant of the run's window, RFC 3339 in UTC.
+    WindowStart,
+    /// `window.end`: the first instant after it.
+    WindowEnd,
+    /// `window:%Y/%m/%d`: its beginning in this format.
+    Window(String),
+    /// `task.name`
+    TaskName,
+    /// `task.index`: from 0.
+    TaskIndex,
+    /// `task.count`: the size of the task's array.
+    TaskCount,
+    /// `task.value`: that of the values of `count` which has the task's own index.
+    TaskValue,
+    /// `attempt`: from 1.
+    Attempt,
+    /// `node.name`
+    NodeName,
+    /// `params.NAME`: a parameter of the job.
+    Param(String),
+    /// `secrets.NAME`: a secret of the tenant. Only the node that runs the task learns its value.
+    Secret(String),
+    /// `tasks.NAME.outputs.KEY`, or one element of it with `[N]` or `[index]`.
+    Output { task: String, key: String, element: Element },
+}
+
+canonical!(enum Variable {
+    1: Tenant,
+    2: JobName,
+    3: RunId,
+    4: RunDir,
+    5: RunNominal,
+    6: TaskName,
+    7: TaskIndex,
+    8: TaskCount,
+    9: Attempt,
+    10: NodeName,
+    11: Output { 1: task, 2: key, 3: element },
+    12: Param(name),
+    13: RunDate,
+    14: Secret(name),
+    15: TaskValue,
+    40: WindowStart since 3,
+    41: WindowEnd since 3,
+    42: Window(format) since 3,
+});
+
+/// Which part of an output a template takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Element {
+    /// All values, separated by single spaces.
+    All,
+    /// The value at this position, from 0.
+    At(u32),
+    /// The value at the position that is the task's own index.
+    OwnIndex,
+}
+
+canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex });
+
+/// The variables without arguments, in the order in which messages list them.
+pub const PLAIN_VARIABLES: [(&str, Variable); 14] = [
+    ("tenant", Variable::Tenant),
+    ("job.name", Variable::JobName),
+    ("run.id", Variable::RunId),
+    ("run.dir", Variable::RunDir),
+    ("run.nominal", Variable::RunNominal),
+    ("run.date", Variable::RunDate),
+    ("task.name", Variable::TaskName),
+    ("task.index", Variable::TaskIndex),
+    ("task.count", Variable::TaskCount),
+    ("task.value", Variable::TaskValue),
+    ("attempt", Variable::Attempt),
+    ("node.name", Variable::NodeName),
+    ("window.start", Variable::WindowStart),
+    ("window.end", Variable::WindowEnd),
+];
+
+/// What is wrong with a template, and where in the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// `${` without `}`; `at` is the byte offset of the `$`.
+    #[error("`${{` has no closing `}}`")]
+    Unclosed { at: usize },
+    /// The variable does not exist; `at` is the byte offset of its name.
+    #[error("undefined variable `{name}`")]
+    Undefined { at: usize, name: String },
+}
+
+impl Template {
+    /// Parses text with `${...}`.
+    pub fn parse(text: &str) -> Result<Template, Error> {
+        let mut pieces = Vec::new();
+        let mut plain = String::new();
+        let mut at = 0;
+        while let Some(found) = text[at..].find('$') {
+            let dollar = at + found;
+            plain.push_str(&text[at..dollar]);
+            if text[dollar..].starts_with("$${") {
+                plain.push_str("${");
+                at = dollar + 3;
+            } else if text[dollar..].starts_with("${") {
+                let start = dollar + 2;
+                let length = text[start..].find('}').ok_or(Error::Unclosed { at: dollar })?;
+                let name = &text[start..start + length];
+                let variable = Variable::parse(name)
+                    .ok_or_else(|| Error::Undefined { at: start, name: name.to_owned() })?;
+                if !plain.is_empty() {
+                    pieces.push(Piece::Text(std::mem::take(&mut plain)));
+                }
+                pieces.push(Piece::Variable(variable));
+                at = start + length + 1;
+            } else {
+                plain.push('$');
+                at = dollar + 1;
+            }
+        }
+        plain.push_str(&text[at..]);
+        if !plain.is_empty() {
+            pieces.push(Piece::Text(plain));
+        }
+        Ok(Template(pieces))
+    }
+
+    /// A template without variables.
+    pub fn literal(text: impl Into<String>) -> Template {
+        Template(vec![Piece::Text(text.into())])
+    }
+
+    /// The bytes of text outside the variables.
+    pub fn plain_len(&self) -> usize {
+        let plain = |piece: &Piece| match piece {
+            Piece::Text(text) => text.len(),
+            Piece::Variable(_) => 0,
+        };
+        self.0.iter().map(plain).sum()
+    }
+
+    pub(crate) fn pieces(&self) -> &[Piece] {
+        &self.0
+    }
+
+    pub fn variables(&self) -> impl Iterator<Item = &Variable> {
+        self.0.iter().filter_map(|piece| match piece {
+            Piece::Variable(variable) => Some(variable),
+            Piece::Text(_) => None,
+        })
+    }
+
+    /// Replaces every variable by what `value` returns for it. Stops at the first error.
+    pub fn render<E>(&self, mut value: impl FnMut(&Variable) -> Result<String, E>) -> Result<String, E> {
+        let mut text = String::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Text(plain) => text.push_str(plain),
+                Piece::Variable(variable) => text.push_str(&value(variable)?),
+            }
+        }
+        Ok(text)
+    }
+}
+
+impl Piece {
+    /// The text, if it is no variable.
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Piece::Text(text) => Some(text),
+            Piece::Variable(_) => None,
+        }
+    }
+}
+
+impl Variable {
+    pub fn is_of_window(&self) -> bool {
+        matches!(self, Variable::Window(_) | Variable::WindowStart | Variable::WindowEnd)
+    }
+
+    fn parse(name: &str) -> Option<Variable> {
+        if let Some((_, variable)) = PLAIN_VARIABLES.iter().find(|(known, _)| *known == name) {
+            return Some(variable.clone());
+        }
+        let word = |text: &str| {
+            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
+        };
+        if let Some(text) = name.strip_prefix("window:") {
+            return format::is_legal(text).then(|| Variable::Window(text.to_owned()));
+        }
+        if let Some(secret) = name.strip_prefix("secrets.") {
+            return is_secret_name(secret).then(|| Variable::Secret(secret.to_owned()));
+        }
+        if let Some(param) = name.strip_prefix("params.") {
+            return word(param).then(|| Variable::Param(param.to_owned()));
+        }
+        let (task, key) = name.strip_prefix("tasks.")?.split_once(".outputs.")?;
+        let (key, element) = match key.strip_suffix(']').and_then(|key| key.split_once('[')) {
+            Some((key, "index")) => (key, Element::OwnIndex),
+            Some((key, place)) => (key, Element::At(place.parse().ok()?)),
+            None => (key, Element::All),
+        };
+        (word(task) && word(key)).then(|| Variable::Output {
+            task: task.to_owned(),
+            key: key.to_owned(),
+            element,
+        })
+    }
+}
+
+impl fmt::Display for Template {
+    /// Writes the text from which the same template is parsed again.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for piece in &self.0 {
+            match piece {
+                Piece::Text(plain) => f.write_str(&plain.replace("${", "$${"))?,
+                Piece::Variable(variable) => write!(f, "${{{variable}}}")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Variable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Variable::Output { task, key, element: Element::All } => write!(f, "tasks.{task}.outputs.{key}"),
+            Variable::Output { task, key, element: Element::At(place) } => {
+                write!(f, "tasks.{task}.outputs.{key}[{place}]")
+            }
+            Variable::Output { task, key, .. } => write!(f, "tasks.{task}.outputs.{key}[index]"),
+            Variable::Window(format) => write!(f, "window:{format}"),
+            Variable::Param(name) => write!(f, "params.{name}"),
+            Variable::Secret(name) => write!(f, "secrets.{name}"),
+            plain => {
+                let named = PLAIN_VARIABLES.iter().find(|(_, known)| known == plain);
+                f.write_str(named.expect("every plain variable is listed").0)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_template_reads_back_from_its_text() {
+        for text in [
+            "",
+            "plain $HOME $",
+            "a${run.id}b${tasks.split.outputs.parts[index]}",
+            "$${run.id}",
+            "${tasks.a.outputs.b[3]}",
+            "x${secrets.db/password}",
+        ] {
+            assert_eq!(Template::parse(text).unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn an_undefined_variable_is_named_with_its_place() {
+        assert_eq!(Template::parse("x ${run.di}"), Err(Error::Undefined { at: 4, name: "run.di".into() }));
+        assert_eq!(Template::parse("x ${run.id"), Err(Error::Unclosed { at: 2 }));
+    }
+
+    #[test]
+    fn rendering_replaces_variables_and_keeps_escapes_as_text() {
+        let template = Template::parse("$${x} ${task.index}").unwrap();
+        assert_eq!(template.render(|_| Ok::<_, ()>("4".into())), Ok("${x} 4".into()));
+    }
+}

@@ -1,0 +1,16 @@
+//! Berth's scheduling decisions, as pure functions of the state.
+//!
+//! ```text
+//!   State ──> placement ──> Place and Reserve commands
+//!         ──> scaling   ──> Scale commands
+//!         ──> dry_run   ──> the predicted outcome of a submission
+//!         ──> explain   ──> why a task is pending
+//! ```
+//!
+//! The planner never changes the replicated state. The leader proposes its commands, and `berth-state` validates each one
+//! again when it is applied. Like the state machine, it does no I/O, reads no clock and never iterates in hash order.
+
+pub mod dry_run;
+pub mod explain;
+pub mod placement;
+pub mod scaling;

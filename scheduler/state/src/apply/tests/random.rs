@@ -1,0 +1,438 @@
+//! Random commands. Every state and every step keeps the invariants, and the same commands give the same
+//! state.
+
+use berth_types::command::reply::{Refusal, Reply};
+use berth_types::command::{
+    AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
+    KeepChange, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetryRun, TenantSpec,
+};
+use berth_types::fixtures::{a_job, a_node, a_task};
+use berth_types::id::{
+    AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, RequestId, RunHandle,
+    TaskHandle,
+};
+use berth_types::job_spec::{
+    Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Retry, Schedule, TaskSpec, Trigger,
+};
+use berth_types::model::{Keep, NodeState};
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::Millis;
+use proptest::prelude::*;
+
+use crate::state::Ceilings;
+use crate::testing::{Cluster, every, submit};
+
+#[derive(Debug, Clone)]
+pub(super) enum Step {
+    Pass(u64),
+    Tenant { name: u8, cpu: Option<u64> },
+    Submit { tenant: u8, job: u8, shape: u8, start: bool, key: u8 },
+    Stop { tenant: u8, job: u8 },
+    Pause { tenant: u8, job: u8, pause: Option<Option<u64>> },
+    Delete { tenant: u8, job: u8 },
+    Cancel(u8),
+    Retry { run: u8, from: Option<u8>, current: bool },
+    Mark { run: u8, task: u8, succeeded: bool },
+    Register { node: u8, journal: u8 },
+    Lose { node: u8, stale: bool },
+    Drain { node: u8, drain: Option<Option<u64>> },
+    Remove { node: u8, dead: bool },
+    Admit(u8),
+    GiveUp { node: u8, silent_for: u64 },
+    Hold(Option<u64>),
+    StopAfter(u32),
+    Keep { succeeded: u64, bytes: u64 },
+    Deliver { notice: u8, delivered: bool },
+    RetryNotices { from: u8 },
+    TestChannel,
+    Place(Vec<(u16, u8)>),
+    Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
+    Fire { job: u8, behind: u64, skip: bool },
+    Advance,
+}
+
+pub(super) fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        2 => (1u64..100_000).prop_map(Step::Pass),
+        1 => (0u8..3, prop::option::of(500u64..5000)).prop_map(|(name, cpu)| Step::Tenant { name, cpu }),
+        4 => (0u8..4, 0u8..4, any::<u8>(), any::<bool>(), any::<u8>())
+            .prop_map(|(tenant, job, shape, start, key)| Step::Submit { tenant, job, shape, start, key }),
+        1 => (0u8..4, 0u8..4).prop_map(|(tenant, job)| Step::Stop { tenant, job }),
+        1 => (0u8..4, 0u8..4, prop::option::of(prop::option::of(0u64..20_000)))
+            .prop_map(|(tenant, job, pause)| Step::Pause { tenant, job, pause }),
+        1 => (0u8..4, 0u8..4).prop_map(|(tenant, job)| Step::Delete { tenant, job }),
+        1 => any::<u8>().prop_map(Step::Cancel),
+        2 => (any::<u8>(), prop::option::of(0u8..5), any::<bool>())
+            .prop_map(|(run, from, current)| Step::Retry { run, from, current }),
+        2 => (any::<u8>(), 0u8..5, any::<bool>())
+            .prop_map(|(run, task, succeeded)| Step::Mark { run, task, succeeded }),
+        2 => (0u8..4, 0u8..2).prop_map(|(node, journal)| Step::Register { node, journal }),
+        1 => (0u8..4, any::<bool>()).prop_map(|(node, stale)| Step::Lose { node, stale }),
+        1 => (0u8..4, prop::option::of(prop::option::of(0u64..5000)))
+            .prop_map(|(node, drain)| Step::Drain { node, drain }),
+        1 => (0u8..4, any::<bool>()).prop_map(|(node, dead)| Step::Remove { node, dead }),
+        1 => (0u8..4).prop_map(Step::Admit),
+        1 => (0u8..4, 0u64..40_000).prop_map(|(node, silent_for)| Step::GiveUp { node, silent_for }),
+        1 => prop::option::of(0u64..100_000).prop_map(Step::Hold),
+        1 => (0u32..30).prop_map(Step::StopAfter),
+        1 => (0u64..200_000, 0u64..5_000).prop_map(|(succeeded, bytes)| Step::Keep { succeeded, bytes }),
+        1 => (any::<u8>(), any::<bool>()).prop_map(|(notice, delivered)| Step::Deliver { notice, delivered }),
+        1 => any::<u8>().prop_map(|from| Step::RetryNotices { from }),
+        1 => Just(Step::TestChannel),
+        6 => prop::collection::vec((any::<u16>(), 0u8..4), 1..8).prop_map(Step::Place),
+        8 => (any::<u16>(), any::<u8>(), prop::bool::weighted(0.1), prop_oneof![8 => Just(1u8), 2 => 0u8..4])
+            .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
+        2 => (0u8..8, 0u64..3, any::<bool>()).prop_map(|(job, behind, skip)| Step::Fire { job, behind, skip }),
+        3 => Just(Step::Advance),
+    ]
+}
+
+fn tenant_name(tenant: u8) -> String {
+    ["default", "t0", "t1", "t2"][usize::from(tenant) % 4].to_owned()
+}
+
+fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
+    let retry = Retry { max_attempts: 1 + u32::from(shape % 3), initial: Millis(1000), ..Retry::default() };
+    let first = TaskSpec {
+        count: if shape & 4 == 0 { Count::Single } else { Count::Fixed(u32::from(shape % 5) + 1) },
+        retry,
+        ..a_task("a", &[])
+    };
+    let listed = Count::LengthOf { task: 0, key: "k".into() };
+    let second = TaskSpec {
+        count: if shape & 8 == 0 { Count::Single } else { listed },
+        env: match shape & 16 {
+            0 => vec![],
+            _ => vec![("D".into(), berth_types::job_spec::template::Template::parse("${run.dir}").unwrap())],
+        },
+        on_disconnect: match shape % 4 {
+            0 => None,
+            1 => Some(OnDisconnect::KeepRunning),
+            2 => Some(OnDisconnect::Replace),
+            _ => Some(OnDisconnect::StopAfter(Millis(7000))),
+        },
+        ..a_task("b", &[0])
+    };
+    let trigger = Trigger::ALL[usize::from(shape) % Trigger::ALL.len()];
+    let third = TaskSpec { trigger, ..a_task("c", &[0, 1]) };
+    let mut spec = a_job(&format!("j{job}"), vec![first, second, third, a_task("d", &[])]);
+    spec.timeout = shape.is_multiple_of(7).then_some(Millis(9000));
+    spec.queue_timeout = shape.is_multiple_of(11).then_some(Millis(6000));
+    spec.tenant = tenant_name(tenant);
+    spec.priority = shape % 101;
+    spec.deadline = (shape & 2 != 0).then_some(Deadline { after: Millis(9000), cancel: shape & 1 != 0 });
+    spec.notify = Some(vec![Notify::always("ops")]);
+    if shape & 32 != 0 {
+        let overlap =
+            [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther]
+                [usize::from(shape) % 5];
+        let jitter = Millis(if shape & 64 == 0 { 0 } else { 5000 });
+        spec.schedule = every(Millis(7000), overlap).map(|schedule| Schedule {
+            jitter,
+            max_parallel: 1 + u32::from(shape % 2),
+            ..schedule
+        });
+    }
+    spec
+}
+
+pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
+    let node_name = |node: &u8| format!("n{node}");
+    let command = match step {
+        Step::Pass(span) => {
+            cluster.pass(Millis(*span));
+            return None;
+        }
+        Step::Tenant { name, cpu } => Command::ApplyTenant(TenantSpec {
+            name: format!("t{name}"),
+            weight: 1,
+            limit: cpu.map(|cpu| ("cpu".to_owned(), cpu)).into_iter().collect(),
+            notify: vec![Notify::always("ops")],
+        }),
+        Step::Submit { tenant, job, shape, start, key } => {
+            let key = RequestId(u128::from(*key));
+            let command = submit(spec(*tenant, *job, *shape), start.then_some(key));
+            return Some(cluster.apply(Some(key), command).reply);
+        }
+        Step::Stop { tenant, job } => {
+            Command::StopJob { tenant: tenant_name(*tenant), job: format!("j{job}") }
+        }
+        Step::Pause { tenant, job, pause } => Command::PauseJob {
+            tenant: tenant_name(*tenant),
+            job: format!("j{job}"),
+            pause: pause.map(|until| PauseRequest {
+                note: String::new(),
+                until: until.map(|span| cluster.now + Millis(span)),
+            }),
+        },
+        Step::Delete { tenant, job } => {
+            Command::DeleteJob { tenant: tenant_name(*tenant), job: format!("j{job}") }
+        }
+        Step::Cancel(pick) => {
+            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            Command::CancelRun { run: *runs.get(usize::from(*pick) % runs.len().max(1))? }
+        }
+        Step::Retry { run, from, current } => {
+            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
+            let from = from.iter().map(|task| ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned());
+            Command::RetryRun(RetryRun {
+                run,
+                from: from.collect(),
+                current: *current,
+                downstream: *current,
+                repair: None,
+            })
+        }
+        Step::Mark { run, task, succeeded } => {
+            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
+            let task = ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned();
+            Command::MarkTask(MarkTask { run, task, succeeded: *succeeded, note: String::new() })
+        }
+        Step::Register { node, journal } => Command::RegisterNode(Registration {
+            journal: JournalId(u128::from(*node) * 2 + u128::from(*journal)),
+            ..a_node(&node_name(node))
+        }),
+        Step::Lose { node, stale } => {
+            let node = cluster.state.node_named(&node_name(node)).unwrap_or(NodeHandle(99));
+            let epoch = cluster.state.tables().nodes.get(node).map_or(0, |node| node.epoch.0);
+            Command::LoseNode { node, epoch: NodeEpoch(epoch - u64::from(*stale && epoch > 0)) }
+        }
+        Step::Drain { node, drain } => Command::DrainNode {
+            node: node_name(node),
+            drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis) }),
+        },
+        Step::Remove { node, dead } => Command::RemoveNode { node: node_name(node), dead: *dead },
+        Step::Admit(node) => Command::AdmitNode { node: node_name(node) },
+        Step::GiveUp { node, silent_for } => {
+            let silent =
+                cluster.state.tables().nodes.iter().filter(|(_, node)| node.silent_since().is_some());
+            let (node, epoch) = silent.map(|(handle, node)| (handle, node.epoch)).nth(usize::from(*node))?;
+            Command::GiveUp { node, epoch, silent_for: Millis(*silent_for) }
+        }
+        Step::Hold(span) => Command::Hold { span: span.map(Millis) },
+        Step::StopAfter(seconds) => Command::SetStopAfter { seconds: *seconds },
+        Step::Keep { succeeded, bytes } => Command::SetKeep(KeepChange {
+            succeeded: Some(Millis(*succeeded)),
+            failed: None,
+            bytes: Some(*bytes),
+        }),
+        Step::Deliver { notice, delivered } => {
+            let result = match delivered {
+                true => DeliveryResult::Delivered,
+                false => DeliveryResult::Failed { why: "500".into(), wait: Millis(0) },
+            };
+            Command::NoteDeliveries(vec![Delivery { notice: NoticeHandle((*notice).into()), result }])
+        }
+        Step::RetryNotices { from } => {
+            Command::RetryNotices((u64::from(*from)..).take(3).map(NoticeHandle).collect())
+        }
+        Step::TestChannel => Command::TestChannel { channel: "ops".into(), tenant: String::new() },
+        Step::Place(picks) => {
+            Command::Place(picks.iter().filter_map(|(task, node)| placement(cluster, *task, *node)).collect())
+        }
+        Step::Report { attempt, what, stale, ahead } => {
+            return reported(cluster, report(cluster, *attempt, *what, *stale, *ahead)?);
+        }
+        Step::Fire { job, behind, skip } => Command::Fire(vec![a_fire(cluster, *job, *behind, *skip)?]),
+        Step::Advance => Command::Advance,
+    };
+    Some(cluster.ask(command))
+}
+
+/// Places a task of the queue, or one with any number, on any node.
+pub(super) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placement> {
+    let queue: Vec<_> = cluster.state.index().queue.iter().collect();
+    let node = cluster.state.node_named(&format!("n{node}")).unwrap_or(NodeHandle(77));
+    let epoch = cluster.state.tables().nodes.get(node).map(|node| node.epoch).unwrap_or_default();
+    let task = match queue.get(usize::from(pick) % (queue.len() + 1)) {
+        Some(key) => {
+            let step = cluster.state.step(key.step);
+            let again = cluster.state.index().ready_tasks_of(step).next();
+            again.unwrap_or_else(|| step.task(step.opened))
+        }
+        None => TaskHandle(u64::from(pick)),
+    };
+    Some(Placement { task, node, epoch })
+}
+
+/// Sends a report. It must be accepted exactly if it is of the node's registration, and if no report is
+/// missing before it.
+fn reported(cluster: &mut Cluster, report: NodeReport) -> Option<Reply> {
+    let node = cluster.state.node(report.node);
+    let (known, ready) = (node.reported, node.state == NodeState::Ready && node.epoch == report.epoch);
+    let (handle, sequence) = (report.node, report.reports[0].sequence);
+    let reply = cluster.ask(Command::Report(report));
+    let expected = match sequence {
+        _ if !ready => Reply::Refused(Refusal::StaleEpoch),
+        sequence if sequence > known + 1 => Reply::Refused(Refusal::ReportMissing { expected: known + 1 }),
+        sequence => Reply::Reported { up_to: known.max(sequence) },
+    };
+    assert_eq!(reply, expected);
+    let refused = matches!(reply, Reply::Refused(_));
+    assert_eq!(cluster.state.node(handle).reported, if refused { known } else { known.max(sequence) });
+    Some(reply)
+}
+
+/// Makes a report about some attempt. Its number is `ahead` of the last one that was accepted.
+fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Option<NodeReport> {
+    let attempts: Vec<AttemptHandle> =
+        cluster.state.tables().attempts.iter().map(|(handle, _)| handle).collect();
+    let live: Vec<_> = attempts.iter().filter(|&&a| cluster.state.attempt(a).is_live()).copied().collect();
+    let from = if live.is_empty() || what > 250 { attempts } else { live };
+    let attempt = *from.get(usize::from(pick) % from.len().max(1))?;
+    let node = cluster.state.attempt(attempt).node;
+    let record = cluster.state.tables().nodes.get(node)?;
+    let (epoch, journal) = (NodeEpoch(record.epoch.0 + u64::from(stale)), record.journal);
+    let sequence = record.reported + u64::from(ahead);
+    let at = cluster.now;
+    let reason = match what % 6 {
+        0 => EndReason::FailedExit(1),
+        1 => EndReason::OomKilled,
+        2 => EndReason::NodeLost,
+        _ => EndReason::Succeeded,
+    };
+    let output = if what & 64 == 0 { b"k=1\nk=2\n".to_vec() } else { vec![] };
+    let update = match what & 128 {
+        0 => AttemptUpdate::Started { at, ports: Vec::new() },
+        _ => AttemptUpdate::Ended {
+            reason,
+            started: Some(at),
+            at,
+            output,
+            usage: berth_types::model::Usage::new(at.0, 7),
+            fault: [Fault::Task, Fault::Task, Fault::Node, Fault::Lacking][usize::from(pick) % 4],
+            stopped: pick.is_multiple_of(5),
+            progress: pick
+                .is_multiple_of(3)
+                .then(|| berth_types::model::Progress { done: at.0, ..Default::default() }),
+        },
+    };
+    let reports = vec![AttemptReport { sequence, attempt, update }];
+    Some(NodeReport { node, epoch, journal, reports })
+}
+
+fn a_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire> {
+    let jobs: Vec<JobHandle> = cluster.state.tables().jobs.iter().map(|(handle, _)| handle).collect();
+    let job = *jobs.get(usize::from(job) % jobs.len().max(1))?;
+    let cursor = cluster.state.job(job).cursor?;
+    let nominal = cluster.state.job(job).next_fire().unwrap_or(cursor.last + Millis(behind + 1));
+    Some(Fire {
+        job,
+        generation: cursor.generation,
+        expected: cursor.last - Millis(behind / 2),
+        decisions: vec![FireDecision {
+            nominal,
+            skip: skip.then_some(berth_types::reason::SkipReason::CatchUp),
+            count: 1,
+        }],
+        next: Some(nominal + Millis(7000)),
+    })
+}
+
+/// Lets everything end: nodes come back, ready tasks are placed, and live attempts succeed.
+pub(super) fn settle(cluster: &mut Cluster) {
+    for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
+        let limit = [("cpu".to_owned(), limit)].into();
+        cluster.ask(Command::ApplyTenant(TenantSpec {
+            name: name.into(),
+            weight: 1,
+            limit,
+            notify: Vec::new(),
+        }));
+    }
+    for node in 0..4u8 {
+        let name = format!("n{node}");
+        let journal = JournalId(100 + u128::from(node));
+        cluster.ask(Command::RegisterNode(Registration { journal, ..a_node(&name) }));
+        // The machines that had these names before are dead.
+        cluster.ask(Command::RemoveNode { node: name.clone(), dead: true });
+        cluster.ask(Command::DrainNode { node: name, drain: None });
+    }
+    for _ in 0..500 {
+        if cluster.state.index().active_runs.is_empty() {
+            return;
+        }
+        cluster.pass(Millis(10_000));
+        cluster.advance_all();
+        for node in 0..4 {
+            for _ in 0..4 {
+                let placement = placement(cluster, 0, node);
+                cluster.ask(Command::Place(placement.into_iter().collect()));
+            }
+        }
+        let live: Vec<_> = cluster.state.index().live_attempts().collect();
+        for attempt in live {
+            cluster.end(attempt, EndReason::Succeeded);
+        }
+    }
+    let stuck: Vec<RunHandle> = cluster.state.index().active_runs.iter().map(|(_, run)| *run).collect();
+    panic!("runs that do not end: {stuck:?}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn random_commands_keep_the_invariants_and_everything_can_still_end(
+        steps in prop::collection::vec(step(), 1..120)
+    ) {
+        let mut cluster = Cluster::new();
+        let mut twin = Cluster::new();
+        for step in &steps {
+            let reply = perform(&mut cluster, step);
+            prop_assert_eq!(reply, perform(&mut twin, step));
+        }
+        prop_assert_eq!(cluster.state.hash(), twin.state.hash());
+        settle(&mut cluster);
+    }
+
+    /// With little room in an entry and few records, most work is left over for a timer. A member that is
+    /// restored between any two commands goes on exactly like one that was not.
+    #[test]
+    fn with_tiny_limits_a_member_that_is_restored_at_any_time_goes_on_as_the_others(
+        steps in prop::collection::vec(tiny_step(), 1..120)
+    ) {
+        let mut cluster = Cluster::new();
+        cluster.state.ceilings = TINY;
+        let mut twin = Cluster::new();
+        twin.state.ceilings = TINY;
+        for step in &steps {
+            let reply = perform(&mut cluster, step);
+            prop_assert_eq!(reply, perform(&mut twin, step));
+            prop_assert_eq!(cluster.state.hash(), twin.state.hash());
+            twin.restore();
+        }
+        settle(&mut cluster);
+        cluster.pass(Keep::DEFAULT.failed);
+        cluster.advance_all();
+        prop_assert!(cluster.state.tables().runs.is_empty());
+        prop_assert!(cluster.state.tables().summaries.len() <= TINY.summaries);
+    }
+}
+
+const TINY: Ceilings = Ceilings {
+    transitions: 3,
+    records: 60,
+    summaries_of_job: 2,
+    summaries: 3,
+    outcomes_of_job: 2,
+    requests: 2,
+    notices: 3,
+    deeds: 2,
+    ..Ceilings::PRODUCT
+};
+
+/// Any step, and now and then one so long that runs collapse.
+fn tiny_step() -> impl Strategy<Value = Step> {
+    let long = (Keep::DEFAULT.failed.0 - 10_000..Keep::DEFAULT.failed.0 + 10_000).prop_map(Step::Pass);
+    prop_oneof![
+        20 => step(),
+        5 => Just(Step::Advance),
+        3 => any::<u8>().prop_map(Step::Cancel),
+        3 => (any::<u8>(), prop::option::of(0u8..4))
+            .prop_map(|(run, from)| Step::Retry { run, from, current: false }),
+        2 => long,
+    ]
+}

@@ -1,0 +1,38 @@
+//! Berth's replicated state machine, as a pure library.
+//!
+//! ```text
+//!   Command + log entry ──> apply ──> Reply + Events
+//!                             │
+//!                             v
+//!                           State (replicated tables + derived index)
+//!                             │
+//!                             v
+//!        queries: due, assignment, inbox, lineage, metering, quota, forecast
+//! ```
+//!
+//! [`apply`] maps `(state, command)` to `(state, reply, events)`, and [`invariants`] lists what must hold afterwards.
+//! The crate does no I/O, reads no clock, uses no randomness and never iterates in hash order, so every member computes
+//! the same state. `clippy.toml` enforces that. Placement and scaling decisions are in `berth-planner`.
+
+mod state;
+pub mod table;
+
+pub mod apply;
+pub mod invariants;
+
+pub mod assignment;
+pub mod due;
+pub mod forecast;
+pub mod inbox;
+pub mod lineage;
+pub mod metering;
+pub mod quota;
+
+pub mod injected_bugs;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+pub use state::{
+    Account, Balance, Details, History, Index, Ledger, OUTCOMES_OF_JOB_MAX, OnNode, Party, QueueKey, State,
+    Tables, Tie, snapshot,
+};

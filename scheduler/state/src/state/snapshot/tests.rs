@@ -1,0 +1,93 @@
+use std::num::NonZeroU32;
+
+use berth_types::encoding::stored::sampled::Random;
+use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
+use berth_types::model::{DoneTask, Task, TaskState};
+use berth_types::time::Timestamp;
+use proptest::prelude::*;
+
+use super::*;
+
+fn chunks(tables: &Tables) -> Vec<Vec<u8>> {
+    encode(tables).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_state_reads_back_with_the_same_hash_and_the_same_bytes(seed in any::<u64>()) {
+        let before = Tables::sample(&mut Random(seed));
+        let bytes = chunks(&before);
+        let after = decode(&bytes).unwrap();
+        prop_assert_eq!(after.hash(), before.hash());
+        // The bytes hold everything. The hash leaves out the contents of specs.
+        prop_assert_eq!(chunks(&after), bytes);
+    }
+
+    #[test]
+    fn a_damaged_snapshot_is_refused(
+        seed in any::<u64>(),
+        place in any::<prop::sample::Index>(),
+        bit in 0u8..8,
+    ) {
+        let before = Tables::sample(&mut Random(seed));
+        let mut bytes = chunks(&before).concat();
+        let place = place.index(bytes.len());
+        prop_assert!(decode([&bytes[..place]]).is_err());
+        bytes[place] ^= 1 << bit;
+        // Some numbers can be written in more than one way.
+        if let Ok(after) = decode([&bytes]) {
+            prop_assert_eq!(after.hash(), before.hash());
+        }
+    }
+}
+
+#[test]
+fn a_new_state_reads_back() {
+    let bytes = chunks(&Tables::new());
+    assert_eq!(bytes.len(), 1);
+    assert_eq!(decode(&bytes).unwrap().hash(), Tables::new().hash());
+    assert!(decode(Vec::<Vec<u8>>::new()).is_err(), "nothing at all is no snapshot");
+}
+
+#[test]
+fn a_finished_task_of_an_array_takes_at_most_32_bytes() {
+    let mut tables = Tables::new();
+    let without = chunks(&tables).concat().len();
+    for number in 0..10_000 {
+        let done = DoneTask {
+            attempt: AttemptHandle(5_000_000_000 + number),
+            node: NodeHandle(2_000),
+            ended: NonZeroU32::new(40_000_000).unwrap(),
+            ran: 7_200_000,
+            memory_peak_kib: 60 << 20,
+        };
+        tables.done_tasks.insert(TaskHandle(5_000_000_000 + number), done);
+    }
+    let a_task = (chunks(&tables).concat().len() - without).div_ceil(10_000);
+    assert!(a_task <= 32, "{a_task}");
+}
+
+#[test]
+fn chunks_are_bounded_and_none_may_be_missing_or_come_twice() {
+    let mut tables = Tables::new();
+    for number in 0..200_000u64 {
+        let task = Task {
+            step: StepHandle(number / 1000),
+            index: 0,
+            attempts: 1,
+            blameless: 0,
+            lacked: 0,
+            state: TaskState::Backoff { until: Timestamp(number) },
+            latest: AttemptHandle(number),
+        };
+        tables.tasks.insert(TaskHandle(number), task);
+    }
+    let bytes = chunks(&tables);
+    assert!(bytes.len() > 2);
+    assert!(bytes.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
+    assert_eq!(decode(&bytes).unwrap().hash(), tables.hash());
+    assert!(decode([&bytes[..1], &bytes[2..]].concat()).is_err());
+    assert!(decode([&bytes[..2], &bytes[1..]].concat()).is_err());
+}

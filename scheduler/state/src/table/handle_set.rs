@@ -1,0 +1,119 @@
+use std::marker::PhantomData;
+use std::ops::Range;
+
+use super::Handle;
+use super::slab::Slab;
+
+const BITS: u64 = u64::BITS as u64;
+
+/// A set of handles with one bit for each, in the same copy-on-write storage as the records. For a million
+/// tasks that come and go at random, it needs a hundredth of the memory of an ordered set, and a change
+/// copies less.
+#[derive(Debug, Clone)]
+pub struct HandleSet<K> {
+    words: Slab<u64>,
+    key: PhantomData<K>,
+}
+
+impl<K> Default for HandleSet<K> {
+    fn default() -> Self {
+        HandleSet { words: Slab::default(), key: PhantomData }
+    }
+}
+
+impl<K: Handle> HandleSet<K> {
+    pub fn insert(&mut self, handle: K) {
+        let (word, bit) = place(handle);
+        let before = self.words.get(word).copied().unwrap_or_default();
+        if before & bit == 0 {
+            self.words.insert(word, before | bit);
+        }
+    }
+
+    pub fn remove(&mut self, handle: K) {
+        let (word, bit) = place(handle);
+        let before = self.words.get(word).copied().unwrap_or_default();
+        if before & bit == 0 {
+            return;
+        }
+        match before & !bit {
+            0 => drop(self.words.remove(word)),
+            left => drop(self.words.insert(word, left)),
+        }
+    }
+
+    /// Returns the handles in a range, in order. Looks at one word for each 64 handles of the range.
+    pub fn range(&self, handles: Range<K>) -> impl Iterator<Item = K> + '_ {
+        let Range { start, end } = handles;
+        let (start, end): (u64, u64) = (start.into(), end.into());
+        (start / BITS..end.div_ceil(BITS))
+            .flat_map(move |at| {
+                let word = self.words.get(at).copied().unwrap_or_default();
+                bits(word).map(move |bit| at * BITS + bit).filter(move |number| (start..end).contains(number))
+            })
+            .map(K::from_number)
+    }
+
+    /// Returns all handles in order.
+    pub fn iter(&self) -> impl Iterator<Item = K> + '_ {
+        self.words.iter().flat_map(|(at, word)| bits(*word).map(move |bit| K::from_number(at * BITS + bit)))
+    }
+}
+
+impl<K: Handle> PartialEq for HandleSet<K> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Handle> Eq for HandleSet<K> {}
+
+fn place<K: Handle>(handle: K) -> (u64, u64) {
+    let number: u64 = handle.into();
+    (number / BITS, 1 << (number % BITS))
+}
+
+/// Returns the positions of the bits that are set, lowest first.
+fn bits(mut word: u64) -> impl Iterator<Item = u64> {
+    std::iter::from_fn(move || {
+        let bit = (word != 0).then(|| u64::from(word.trailing_zeros()))?;
+        word &= word - 1;
+        Some(bit)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use berth_types::id::TaskHandle;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_set_of_handles_behaves_like_an_ordered_set(
+            steps in prop::collection::vec((0u64..3_000, prop::bool::ANY), 1..300),
+            start in 0u64..3_000,
+            length in 0u64..500,
+        ) {
+            let (mut set, mut model) = (HandleSet::default(), BTreeSet::new());
+            for (number, insert) in steps {
+                let handle = TaskHandle(number);
+                if insert {
+                    set.insert(handle);
+                    model.insert(handle);
+                } else {
+                    set.remove(handle);
+                    model.remove(&handle);
+                }
+                prop_assert_eq!(set.iter().any(|found| found == handle), insert);
+            }
+            let range = TaskHandle(start)..TaskHandle(start + length);
+            prop_assert!(set.range(range.clone()).eq(model.range(range).copied()));
+            prop_assert!(set.iter().eq(model.iter().copied()));
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Test harness: applies commands to a state and checks the invariants after each one.
+
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+pub mod lake;
+
+use std::sync::Arc;
+
+use berth_types::command::reply::{Applied, Reply};
+use berth_types::command::{
+    AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, Placement, Submit,
+};
+use berth_types::fixtures::{self, PlainCalendar, a_node};
+use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
+use berth_types::job_spec::{JobSpec, Overlap, Schedule};
+use berth_types::model::{Deed, DeedKind, RunState};
+use berth_types::reason::{EndReason, Fault};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::apply::apply;
+use crate::{State, due, invariants};
+
+#[derive(Debug)]
+pub struct Cluster {
+    pub state: State,
+    pub index: u64,
+    pub now: Timestamp,
+}
+
+impl Default for Cluster {
+    fn default() -> Cluster {
+        Cluster::new()
+    }
+}
+
+impl Cluster {
+    pub fn new() -> Cluster {
+        Cluster { state: State::new(), index: 0, now: Timestamp(1_000_000) }
+    }
+
+    pub fn ask(&mut self, command: Command) -> Reply {
+        self.apply(None, command).reply
+    }
+
+    pub fn apply(&mut self, request: Option<RequestId>, command: Command) -> Applied {
+        self.apply_as("ann", request, command)
+    }
+
+    pub fn apply_as(&mut self, actor: &str, request: Option<RequestId>, command: Command) -> Applied {
+        self.index += 1;
+        let at = usize::try_from(self.index % 3).unwrap();
+        let envelope = Envelope {
+            feature_level: 1,
+            cluster_epoch: self.state.tables().header.cluster_epoch,
+            term: 1,
+            time: self.now,
+            request,
+            actor: actor.into(),
+            origin: Origin::Client,
+            command,
+            from: String::new(),
+            deed: Some(Deed { kind: [DeedKind::Rule, DeedKind::Work, DeedKind::Run][at], ..Deed::default() }),
+        };
+        let before = self.state.clone();
+        let applied = apply(&mut self.state, EntryId { term: 1, index: self.index }, envelope);
+        invariants::check(&self.state).unwrap();
+        invariants::check_step(&before, &self.state).unwrap();
+        applied
+    }
+
+    pub fn pass(&mut self, span: Millis) {
+        self.now = self.now + span;
+    }
+
+    pub fn advance(&mut self) {
+        self.ask(Command::Advance);
+    }
+
+    pub fn node(&mut self, name: &str) -> NodeHandle {
+        match self.ask(Command::RegisterNode(a_node(name))) {
+            Reply::Registered { node, .. } => node,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Advances until nothing is due.
+    pub fn advance_all(&mut self) {
+        for _ in 0..10_000 {
+            if !due::advance_needed(&self.state, self.now) {
+                return;
+            }
+            self.advance();
+        }
+        panic!("what is due does not end: {:?}", self.state.tables().timers.iter().next());
+    }
+
+    /// Decides the instants that are due, as the leader does.
+    pub fn fire_all(&mut self) {
+        loop {
+            let fires = due::fires(&self.state, &mut PlainCalendar, self.now, usize::MAX);
+            if fires.is_empty() {
+                return;
+            }
+            self.ask(Command::Fire(fires));
+        }
+    }
+
+    /// Writes the state to a snapshot, and reads it again.
+    pub fn restore(&mut self) {
+        let ceilings = self.state.ceilings;
+        self.state = State::from_tables(self.state.tables().clone());
+        self.state.ceilings = ceilings;
+    }
+
+    /// Registers and starts a job. Returns the run.
+    pub fn run(&mut self, spec: JobSpec) -> RunHandle {
+        let key = RequestId(u128::from(self.index) + 1);
+        match self.ask(submit(spec, Some(key))) {
+            Reply::Submitted { run: Some(id), .. } => self.state.run_with_id(id).unwrap(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn step(&self, run: RunHandle, place: u16) -> StepHandle {
+        self.state.run(run).step(place)
+    }
+
+    pub fn task(&self, run: RunHandle, place: u16, index: u32) -> TaskHandle {
+        self.state.step(self.step(run, place)).task(index)
+    }
+
+    pub fn place(&mut self, task: TaskHandle, node: NodeHandle) -> Option<AttemptHandle> {
+        let epoch = self.state.tables().nodes.get(node).map(|node| node.epoch).unwrap_or_default();
+        match self.ask(Command::Place(vec![Placement { task, node, epoch }])) {
+            Reply::Placed { refused } if refused.is_empty() => Some(self.state.task(task).latest),
+            Reply::Placed { .. } => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Reports about an attempt as its node does, with the next number.
+    pub fn report(&mut self, attempt: AttemptHandle, update: AttemptUpdate) -> Reply {
+        let node = self.state.attempt(attempt).node;
+        let sequence = self.state.node(node).reported + 1;
+        self.report_all(node, vec![AttemptReport { sequence, attempt, update }])
+    }
+
+    /// Sends reports of a node under its last registration.
+    pub fn report_all(&mut self, node: NodeHandle, reports: Vec<AttemptReport>) -> Reply {
+        let record = self.state.node(node);
+        let (epoch, journal) = (record.epoch, record.journal);
+        self.ask(Command::Report(NodeReport { node, epoch, journal, reports }))
+    }
+
+    pub fn end(&mut self, attempt: AttemptHandle, reason: EndReason) {
+        self.end_with_output(attempt, reason, "");
+    }
+
+    pub fn end_with_output(&mut self, attempt: AttemptHandle, reason: EndReason, output: &str) {
+        let at = self.now;
+        self.report(
+            attempt,
+            AttemptUpdate::Ended {
+                reason,
+                started: Some(at),
+                at,
+                output: output.into(),
+                usage: berth_types::model::Usage::default(),
+                fault: Fault::Task,
+                stopped: false,
+                progress: None,
+            },
+        );
+    }
+
+    pub fn end_of(&self, run: RunHandle) -> Option<EndReason> {
+        match &self.state.run(run).state {
+            RunState::Ended { reason, .. } => Some(reason.clone()),
+            RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => None,
+        }
+    }
+}
+
+pub fn submit(spec: JobSpec, start: Option<RequestId>) -> Command {
+    Command::Submit(Submit {
+        tenant: spec.tenant.clone(),
+        job: spec.name.clone(),
+        spec: Some(Arc::new(spec)),
+        start,
+        ..Submit::default()
+    })
+}
+
+pub fn every(period: Millis, overlap: Overlap) -> Option<Schedule> {
+    Some(fixtures::every(period, overlap))
+}
+
+impl Cluster {
+    /// True while an attempt was not asked to stop.
+    pub fn may_be_stopped(&self, attempt: AttemptHandle) -> bool {
+        use berth_types::model::AttemptState;
+        matches!(self.state.attempt(attempt).state, AttemptState::Starting | AttemptState::Running)
+    }
+}

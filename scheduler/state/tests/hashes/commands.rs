@@ -1,0 +1,166 @@
+use std::sync::Arc;
+
+use berth_types::command::{
+    AttemptReport, AttemptUpdate, BackfillRequest, Command, Delivery, DeliveryResult, DrainRequest, Fire,
+    FireDecision, KeepChange, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetryRun, Submit,
+    TenantSpec,
+};
+use berth_types::id::{AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NoticeHandle, TaskHandle};
+use berth_types::model::UserIds;
+use berth_types::reason::{EndReason, Fault, SkipReason};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::records::{KEY, RUN_ID, a_usage, facts};
+use crate::{Hashes, specs};
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    let [tenant, job, node] = ["acme", "orders", "n1"].map(str::to_owned);
+    let limit = [("cpu".into(), 3), ("memory".into(), 4)].into();
+    let spec = Some(Arc::new(specs::a_job()));
+    let drain = DrainRequest { stop_after: Some(Millis(5)) };
+    let commands = [
+        (
+            "apply-tenant",
+            Command::ApplyTenant(TenantSpec { name: tenant.clone(), weight: 2, limit, notify: Vec::new() }),
+        ),
+        (
+            "submit",
+            Command::Submit(Submit {
+                tenant: tenant.clone(),
+                job: job.clone(),
+                spec,
+                start: Some(KEY),
+                ..Submit::default()
+            }),
+        ),
+        ("pause-job", Command::PauseJob { tenant: tenant.clone(), job: job.clone(), pause: Some(a_pause()) }),
+        (
+            "backfill",
+            Command::Backfill(BackfillRequest {
+                tenant: tenant.clone(),
+                job: job.clone(),
+                instants: vec![Timestamp(1)],
+                max_parallel: 2,
+                alone: false,
+            }),
+        ),
+        ("cancel-backfill", Command::CancelBackfill { tenant: tenant.clone(), job: job.clone(), id: 3 }),
+        ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),
+        ("stop-job", Command::StopJob { tenant, job }),
+        ("cancel-run", Command::CancelRun { run: RUN_ID }),
+        (
+            "register-node",
+            Command::RegisterNode(Registration { name: node.clone(), journal: JournalId(7), facts: facts() }),
+        ),
+        ("lose-node", Command::LoseNode { node: NodeHandle(1), epoch: NodeEpoch(2) }),
+        ("drain-node", Command::DrainNode { node: node.clone(), drain: Some(drain) }),
+        ("drain-node back", Command::DrainNode { node: node.clone(), drain: None }),
+        ("remove-node", Command::RemoveNode { node: node.clone(), dead: false }),
+        ("remove-node dead", Command::RemoveNode { node: node.clone(), dead: true }),
+        ("place", Command::Place(vec![placement(1), placement(4)])),
+        ("report", Command::Report(a_report())),
+        ("fire", Command::Fire(vec![a_fire()])),
+        ("advance", Command::Advance),
+        ("check-hash", Command::CheckHash { index: 1, hash: 1 << 100 }),
+        (
+            "give-up",
+            Command::GiveUp { node: NodeHandle(1), epoch: NodeEpoch(2), silent_for: Millis(610_000) },
+        ),
+        ("admit-node", Command::AdmitNode { node }),
+        ("hold", Command::Hold { span: Some(Millis(7_200_000)) }),
+        ("apply-tenant notify", Command::ApplyTenant(tenant_that_tells())),
+        ("note-deliveries", Command::NoteDeliveries(deliveries())),
+        ("retry-notices", Command::RetryNotices(vec![NoticeHandle(1), NoticeHandle(2)])),
+        ("test-channel", Command::TestChannel { channel: "ops".into(), tenant: "acme".into() }),
+        (
+            "set-keep",
+            Command::SetKeep(KeepChange {
+                succeeded: Some(Millis(1)),
+                failed: Some(Millis(2)),
+                bytes: Some(3),
+            }),
+        ),
+        ("raise-level", Command::RaiseLevel(2)),
+        ("set-user-ids", Command::SetUserIds(UserIds { first: 70_000, count: 10_000 })),
+        ("set-stop-after", Command::SetStopAfter { seconds: 60 }),
+        (
+            "retry-run",
+            Command::RetryRun(RetryRun {
+                run: RUN_ID,
+                from: vec!["load".into()],
+                current: true,
+                downstream: false,
+                repair: None,
+            }),
+        ),
+        (
+            "mark-task",
+            Command::MarkTask(MarkTask {
+                run: RUN_ID,
+                task: "load".into(),
+                succeeded: true,
+                note: "ok".into(),
+            }),
+        ),
+    ];
+    for (name, command) in commands {
+        hashes.add(&format!("command {name}"), &command);
+    }
+}
+
+fn a_pause() -> PauseRequest {
+    PauseRequest { note: "why".into(), until: Some(Timestamp(9)) }
+}
+
+fn tenant_that_tells() -> TenantSpec {
+    TenantSpec { name: "acme".into(), weight: 2, limit: [].into(), notify: specs::notify() }
+}
+
+fn deliveries() -> Vec<Delivery> {
+    let failed = DeliveryResult::Failed { why: "500".into(), wait: Millis(5) };
+    let results = [DeliveryResult::Delivered, failed];
+    (1..).map(NoticeHandle).zip(results).map(|(notice, result)| Delivery { notice, result }).collect()
+}
+
+fn placement(number: u64) -> Placement {
+    Placement { task: TaskHandle(number), node: NodeHandle(2), epoch: NodeEpoch(3) }
+}
+
+fn a_report() -> NodeReport {
+    let ended = AttemptUpdate::Ended {
+        reason: EndReason::FailedExit(1),
+        started: Some(Timestamp(2)),
+        at: Timestamp(3),
+        output: b"parts=1\n".to_vec(),
+        usage: a_usage(),
+        fault: Fault::Lacking,
+        stopped: true,
+        progress: None,
+    };
+    NodeReport {
+        node: NodeHandle(1),
+        epoch: NodeEpoch(2),
+        journal: JournalId(3),
+        reports: vec![
+            AttemptReport {
+                sequence: 4,
+                attempt: AttemptHandle(5),
+                update: AttemptUpdate::Started { at: Timestamp(6), ports: Vec::new() },
+            },
+            AttemptReport { sequence: 5, attempt: AttemptHandle(6), update: ended },
+        ],
+    }
+}
+
+fn a_fire() -> Fire {
+    Fire {
+        job: JobHandle(1),
+        generation: 2,
+        expected: Timestamp(3),
+        decisions: vec![
+            FireDecision { nominal: Timestamp(4), skip: None, count: 1 },
+            FireDecision { nominal: Timestamp(5), skip: Some(SkipReason::Overlap), count: 2 },
+        ],
+        next: Some(Timestamp(6)),
+    }
+}

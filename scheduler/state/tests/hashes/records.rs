@@ -1,0 +1,478 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_state::Tables;
+use berth_types::command::reply::{Refusal, Reply};
+use berth_types::id::{
+    AttemptHandle, ClassHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, RequestId, ResourceHandle,
+    RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle,
+};
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::{
+    Attempt, AttemptState, Counters, Cursor, Drain, EarlierTasks, ExecutorOffer, Files, Header, Hold,
+    Isolation, Job, Keep, Node, NodeFacts, NodeState, Outcome, OutcomeKind, Outputs, Pause, Previous,
+    Removed, RequestClass, RequestRecord, Run, RunCause, RunRetries, RunState, RunSummary, SpecRecord, Step,
+    StepRetries, StepState, Stopping, Task, TaskState, Tenant, Timer, Trouble, Usage,
+};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::resources::Resources;
+use berth_types::time::{Millis, Timestamp};
+
+use crate::{Hashes, specs};
+
+pub(crate) const RUN_ID: RunId = RunId(0x1234_5678_9abc_def0_1122_3344_5566_7788);
+pub(crate) const KEY: RequestId = RequestId(0x0fed_cba9_8765_4321_8877_6655_4433_2211);
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    add_work(hashes);
+    add_cluster(hashes);
+    add_reasons(hashes);
+    add_replies(hashes);
+    add_tables(hashes);
+}
+
+fn add_work(hashes: &mut Hashes) {
+    hashes.add("spec", &a_spec());
+    hashes.add("job", &a_job());
+    hashes.add("cursor", &a_cursor());
+    hashes.add("outcome", &an_outcome());
+    let kinds = [OutcomeKind::Run(RUN_ID), OutcomeKind::Skipped(SkipReason::Full)];
+    hashes.add_all("outcome-kind", &kinds);
+    hashes.add("run", &a_run());
+    hashes.add("run repeated", &Run { retries: Some(Arc::new(run_retries())), ..a_run() });
+    hashes.add_all(
+        "cause",
+        &[
+            RunCause::Manual(KEY),
+            RunCause::Schedule { generation: 3 },
+            RunCause::After,
+            RunCause::Backfill { id: 4 },
+        ],
+    );
+    let ended = RunState::Ended { reason: EndReason::TimedOut, at: Timestamp(9) };
+    hashes.add_all(
+        "run-state",
+        &[RunState::Active, RunState::Cancelling { by: "ann".into(), timed_out: false }, ended],
+    );
+    hashes.add_all("files", &[Files::Node(NodeHandle(4)), Files::Shared("nfs".into())]);
+    hashes.add("summary", &a_summary());
+    hashes.add("step", &a_step());
+    hashes.add("step lacking-everywhere", &Step { lacking_everywhere: true, ..a_step() });
+    hashes.add("step done", &Step { done: 3, ..a_step() });
+    hashes.add("step attempts", &Step { attempts: 3, ..a_step() });
+    hashes.add("step repeated", &Step { retries: Some(Arc::new(step_retries())), ..a_step() });
+    let states =
+        [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
+    hashes.add_all("step-state", &states);
+    hashes.add("task", &a_task());
+    hashes.add("task lacked", &Task { lacked: 1, ..a_task() });
+    let backoff = TaskState::Backoff { until: Timestamp(9) };
+    let ended = TaskState::Ended(EndReason::Succeeded);
+    hashes.add_all("task-state", &[TaskState::Ready, TaskState::Live, backoff, ended]);
+    hashes.add("attempt", &an_attempt());
+    let stopping = AttemptState::Stopping(EndReason::Preempted);
+    let ended = AttemptState::Ended { reason: EndReason::Preempted, at: Timestamp(9) };
+    hashes.add_all("attempt-state", &[AttemptState::Starting, AttemptState::Running, stopping, ended]);
+    hashes.add("previous none", &Previous::from(None));
+    hashes.add("previous first", &Previous::from(Some(AttemptHandle(0))));
+    hashes.add("usage", &a_usage());
+    hashes.add("outputs", &outputs());
+}
+
+fn add_cluster(hashes: &mut Hashes) {
+    hashes.add("tenant", &a_tenant());
+    hashes.add("class", &a_class());
+    hashes.add("node", &a_node());
+    hashes.add("facts", &facts());
+    hashes.add_all(
+        "isolation",
+        &[Isolation::ControlGroups, Isolation::PidNamespace, Isolation::Sandbox, Isolation::Network],
+    );
+    let at = Timestamp(9);
+    let states = [NodeState::Ready, NodeState::Lost { at }, NodeState::Replaced { at }, NodeState::Dead];
+    hashes.add_all("node-state", &states);
+    hashes.add("drain", &a_drain());
+    hashes.add_all("timer", &timers());
+    hashes.add("timer compact", &Timer::Compact { step: StepHandle(1), from: 2 });
+    hashes.add("timer forget-details", &Timer::ForgetDetails);
+    let keep = Some(Keep { succeeded: Millis(1), failed: Millis(2), bytes: 3 });
+    hashes.add("header keep", &Header { keep, ..a_header() });
+    hashes.add("timer repeat", &Timer::RetryStep(StepHandle(1)));
+    hashes.add("request", &a_request());
+    hashes.add("header", &a_header());
+}
+
+fn add_reasons(hashes: &mut Hashes) {
+    let skipped = [
+        SkipReason::Overlap,
+        SkipReason::CatchUp,
+        SkipReason::Full,
+        SkipReason::Superseded,
+        SkipReason::Upstream,
+        SkipReason::Paused,
+    ];
+    hashes.add_all("skipped", &skipped);
+    let reasons = [
+        EndReason::Succeeded,
+        EndReason::FailedExit(-1),
+        EndReason::FailedSignal(9),
+        EndReason::OomKilled,
+        EndReason::DiskExceeded,
+        EndReason::TimedOut,
+        EndReason::Cancelled("ann".into()),
+        EndReason::Preempted,
+        EndReason::NodeLost,
+        EndReason::StartFailed("no image".into()),
+        EndReason::PostconditionFailed("no file".into()),
+        EndReason::UpstreamFailed,
+        EndReason::Skipped(SkipReason::Overlap),
+    ];
+    hashes.add_all("reason", &reasons);
+}
+
+fn add_replies(hashes: &mut Hashes) {
+    let run = Some(RUN_ID);
+    let replies = [
+        Reply::Done,
+        Reply::Submitted { job: JobHandle(1), version: 2, changed: true, run },
+        Reply::Registered { node: NodeHandle(1), epoch: NodeEpoch(2) },
+        Reply::Placed { refused: vec![(1, Refusal::NotReady), (0, Refusal::StaleEpoch)] },
+        Reply::Reported { up_to: 7 },
+        Reply::Fired { refused: vec![0, 2] },
+        Reply::Refused(Refusal::KeyReused),
+    ];
+    hashes.add_all("reply", &replies);
+    let [tenant, task, resource] = ["acme", "load", "cpu"].map(str::to_owned);
+    let refusals = [
+        Refusal::StaleTerm,
+        Refusal::StaleClusterEpoch,
+        Refusal::KeyReused,
+        Refusal::UnknownTenant(tenant.clone()),
+        Refusal::UnknownJob { tenant: tenant.clone(), job: "orders".into() },
+        Refusal::UnknownRun(RUN_ID),
+        Refusal::UnknownNode("n1".into()),
+        Refusal::NeverFits { tenant: tenant.clone(), task, resource: resource.clone(), asked: 2, limit: 1 },
+        Refusal::Invalid("what".into()),
+        Refusal::Full { what: "jobs".into(), limit: 3 },
+        Refusal::StaleEpoch,
+        Refusal::ReportMissing { expected: 4 },
+        Refusal::NodeClosed("lost".into()),
+        Refusal::NodeBusy { node: "n1".into(), attempts: 5 },
+        Refusal::NodeHasFiles { node: "n1".into(), runs: 6 },
+        Refusal::NodeInService("n1".into()),
+        Refusal::DoesNotFit("cpu".into()),
+        Refusal::OverLimit { tenant, resource },
+        Refusal::NotReady,
+        Refusal::NodeRemoved("n1".into()),
+        Refusal::JobBusy { job: "acme/orders".into(), runs: 2 },
+        Refusal::JobFollowed("who".into()),
+        Refusal::UnknownBackfill(7),
+        Refusal::UnknownVolume { tenant: "acme".into(), volume: "data".into() },
+        Refusal::InUse("what".into()),
+        Refusal::UnknownToken("ann".into()),
+        Refusal::UnknownSecret("db".into()),
+    ];
+    hashes.add_all("refusal", &refusals);
+    let refusals = [
+        Refusal::RunNotOver(RUN_ID),
+        Refusal::NothingFailed(RUN_ID),
+        Refusal::FilesGone { run: RUN_ID, node: "n1".into(), from: "load".into() },
+        Refusal::SpecDiffers { version: 2, what: "what".into() },
+        Refusal::DetailsGone(RUN_ID),
+    ];
+    hashes.add_all("refusal to-retry", &refusals);
+}
+
+/// All tables with one record each: what a snapshot names at its end.
+fn add_tables(hashes: &mut Hashes) {
+    let mut all = Tables::new();
+    hashes.0.insert("tables empty".into(), all.hash());
+    all.header = a_header();
+    all.resources.insert(ResourceHandle(0), "cpu".into());
+    all.classes.insert(ClassHandle(1), a_class());
+    all.tenants.insert(TenantHandle(2), a_tenant());
+    all.specs.insert(SpecHandle(3), a_spec());
+    all.jobs.insert(JobHandle(4), a_job());
+    all.outcomes.insert((JobHandle(4), Timestamp(5)), an_outcome());
+    all.runs.insert(RunHandle(6), a_run());
+    all.summaries.insert(RUN_ID, a_summary());
+    all.steps.insert(StepHandle(7), a_step());
+    all.tasks.insert(TaskHandle(8), a_task());
+    all.attempts.insert(AttemptHandle(9), an_attempt());
+    all.usages.insert(AttemptHandle(9), a_usage());
+    all.outputs.insert(TaskHandle(8), Arc::new(outputs()));
+    all.nodes.insert(NodeHandle(10), Arc::new(a_node()));
+    for timer in timers() {
+        all.timers.insert((Timestamp(11), timer), ());
+    }
+    all.requests.insert(KEY, a_request());
+    all.removed.insert(JournalId(12), Removed { name: "n1".into(), at: Timestamp(13) });
+    hashes.0.insert("tables full".into(), all.hash());
+}
+
+fn a_spec() -> SpecRecord {
+    SpecRecord::new(Arc::new(specs::a_job()), 3, vec![ClassHandle(0), ClassHandle(2)])
+}
+
+pub(crate) fn a_job() -> Job {
+    Job {
+        tenant: TenantHandle(1),
+        name: "orders".into(),
+        version: 2,
+        spec: SpecHandle(3),
+        enabled: true,
+        generation: 4,
+        cursor: Some(a_cursor()),
+        updated: Timestamp(5),
+        stopping: Some(Arc::new(Stopping { by: "ann".into(), from: RunHandle(6), until: RunHandle(7) })),
+        superseded: Vec::new(),
+        pause: Some(Arc::new(Pause {
+            by: "ann".into(),
+            note: "why".into(),
+            since: Timestamp(8),
+            until: Some(Timestamp(9)),
+            left: Some(10),
+        })),
+        deleted: true,
+        failing: None,
+    }
+}
+
+fn a_cursor() -> Cursor {
+    Cursor { generation: 1, last: Timestamp(2), next: Some(Timestamp(3)), left: Some(4) }
+}
+
+fn an_outcome() -> Outcome {
+    Outcome { kind: OutcomeKind::Skipped(SkipReason::CatchUp), count: 4, succeeded: true }
+}
+
+fn a_run() -> Run {
+    Run {
+        id: RUN_ID,
+        job: JobHandle(1),
+        spec: SpecHandle(2),
+        version: 3,
+        cause: RunCause::Manual(KEY),
+        nominal: Timestamp(4),
+        created: Timestamp(5),
+        first_step: StepHandle(6),
+        steps: 7,
+        steps_open: 8,
+        state: RunState::Cancelling { by: "ann".into(), timed_out: false },
+        collapsing: true,
+        files: Some(Files::Shared("nfs".into())),
+        output_bytes: 9,
+        params: Some(Arc::new([("day".into(), "2026-01-31".into())].into())),
+        outdated: true,
+        retries: None,
+        begun: None,
+        follows: None,
+        alone: false,
+        again: false,
+        making: None,
+        user: None,
+    }
+}
+
+fn a_summary() -> RunSummary {
+    RunSummary {
+        job: JobHandle(1),
+        version: 2,
+        cause: RunCause::Schedule { generation: 3 },
+        nominal: Timestamp(4),
+        created: Timestamp(5),
+        ended: Timestamp(6),
+        reason: EndReason::FailedExit(7),
+        tasks: 8,
+        succeeded: 9,
+    }
+}
+
+fn a_step() -> Step {
+    Step {
+        run: RunHandle(1),
+        position: 2,
+        state: StepState::Open,
+        waits_for: 3,
+        size: 4,
+        first_task: TaskHandle(5),
+        opened: 6,
+        live: 7,
+        backoff: 8,
+        succeeded: 9,
+        failed: 10,
+        first_failure: Some(EndReason::OomKilled),
+        lacking: Some(Arc::new(vec![NodeHandle(1)])),
+        lacking_everywhere: false,
+        began: false,
+        closed_a_node: false,
+        retries: None,
+        attempts: 0,
+        done: 0,
+        mark: None,
+    }
+}
+
+fn run_retries() -> RunRetries {
+    RunRetries {
+        count: 1,
+        at: Timestamp(2),
+        by: "ann".into(),
+        new_dirs: 3,
+        needs_dir: true,
+        downstream: false,
+    }
+}
+
+fn step_retries() -> StepRetries {
+    StepRetries { left: 1, from: 2, earlier: vec![EarlierTasks { first: TaskHandle(3), opened: 4 }] }
+}
+
+fn a_task() -> Task {
+    Task {
+        step: StepHandle(1),
+        index: 2,
+        attempts: 3,
+        blameless: 4,
+        state: TaskState::Backoff { until: Timestamp(5) },
+        latest: AttemptHandle(6),
+        lacked: 0,
+    }
+}
+
+fn an_attempt() -> Attempt {
+    Attempt {
+        task: TaskHandle(1),
+        number: 2,
+        node: NodeHandle(3),
+        class: ClassHandle(4),
+        stop_after_s: 600,
+        previous: Some(AttemptHandle(5)).into(),
+        placed: Timestamp(6),
+        started: Some(Timestamp(7)),
+        state: AttemptState::Ended { reason: EndReason::NodeLost, at: Timestamp(8) },
+    }
+}
+
+pub(crate) fn a_usage() -> Usage {
+    Usage { memory_peak_kib: 1, cpu_ms: 2 }
+}
+
+fn outputs() -> Outputs {
+    Outputs::parse(b"parts=one\nparts=two\nsize=3\n").expect("lines of key=value")
+}
+
+pub(crate) fn a_tenant() -> Tenant {
+    Tenant {
+        terms: Default::default(),
+        deleted: false,
+        name: "acme".into(),
+        parent: Some(TenantHandle(1)),
+        weight: 2,
+        limit: [("cpu".into(), 3), ("memory".into(), 4)].into(),
+        grants: 5,
+        notify: Vec::new(),
+    }
+}
+
+fn a_class() -> RequestClass {
+    RequestClass {
+        resources: amounts(),
+        executor: ExecutorKind::Docker,
+        uses_run_dir: true,
+        constraints: Vec::new(),
+    }
+}
+
+fn amounts() -> Resources {
+    [(ResourceHandle(0), 500), (ResourceHandle(1), 1 << 30)].into_iter().collect()
+}
+
+fn a_node() -> Node {
+    Node {
+        traces: berth_types::model::NodeTraces::Adopted,
+        name: "n1".into(),
+        epoch: NodeEpoch(1),
+        journal: JournalId(2 << 64),
+        facts: facts().into(),
+        capacity: amounts(),
+        state: NodeState::Lost { at: Timestamp(3) },
+        drain: Some(a_drain()),
+        reported: 4,
+        trouble: Some(Trouble { text: "no room".into(), since: Timestamp(5) }),
+    }
+}
+
+pub(crate) fn facts() -> NodeFacts {
+    let missing = [Isolation::ControlGroups, Isolation::PidNamespace].into();
+    let offer = ExecutorOffer { ready: true, detail: "cgroup v2".into(), missing };
+    NodeFacts {
+        capacity: [("cpu".into(), 8000), ("memory".into(), 1 << 34)].into(),
+        attributes: [("kernel.version".into(), "6.1".into()), ("zone".into(), "a".into())].into(),
+        executors: BTreeMap::from([
+            (ExecutorKind::Exec, offer),
+            (ExecutorKind::Fake, ExecutorOffer::default()),
+        ]),
+        run_dirs: "/var/lib/berth/runs".into(),
+        shared: Some("nfs".into()),
+        trouble: Some("no room on /var/lib/berth".into()),
+        over_budget: [].into(),
+    }
+}
+
+fn a_drain() -> Drain {
+    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)) }
+}
+
+fn timers() -> [Timer; 10] {
+    [
+        Timer::Fire(JobHandle(1)),
+        Timer::Retry(TaskHandle(1)),
+        Timer::Cancel(RunHandle(1)),
+        Timer::Evacuate(NodeHandle(1)),
+        Timer::DrainDeadline(NodeHandle(1)),
+        Timer::StopJob(JobHandle(1)),
+        Timer::Collapse(RunHandle(1)),
+        Timer::ForgetRun(RunId(1)),
+        Timer::ForgetRequest(RequestId(1)),
+        Timer::Trouble(NodeHandle(1)),
+    ]
+}
+
+fn a_request() -> RequestRecord {
+    let reply = Reply::Submitted { job: JobHandle(1), version: 2, changed: true, run: Some(RUN_ID) };
+    RequestRecord { fingerprint: 1 << 100, reply, at: Timestamp(3) }
+}
+
+fn a_header() -> Header {
+    let next = Counters {
+        resource: 1,
+        class: 2,
+        tenant: 3,
+        spec: 4,
+        job: 5,
+        run: 6,
+        step: 7,
+        task: 8,
+        attempt: 9,
+        node: 10,
+        backfill: 11,
+        notice: 0,
+        repair: 0,
+        user: 0,
+    };
+    let hold = Some(Hold { until: Timestamp(2), announced: Timestamp(3), begun: Timestamp(1) });
+    Header {
+        restore: None,
+        time: Timestamp(1),
+        cluster_epoch: 2,
+        feature_level: 3,
+        next,
+        stop_after_s: 600,
+        hold,
+        keep: None,
+        user_ids: None,
+        closed: false,
+        data_time: Timestamp(0),
+    }
+}

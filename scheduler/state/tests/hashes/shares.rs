@@ -1,0 +1,68 @@
+//! The tree of tenants, reservations and preemptions.
+
+use berth_types::command::{Command, Reserve, TenantInTree};
+use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle};
+use berth_types::job_spec::{Placing, Spread};
+use berth_types::model::{
+    Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay, Terms, Timer,
+};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::Hashes;
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    let cpu = |amount| [("cpu".into(), amount)].into();
+    let terms = Terms {
+        guarantee: cpu(1),
+        borrowing_limit: cpu(2),
+        lending_limit: cpu(3),
+        running_max: Some(4),
+        queued_max: Some(5),
+        submissions_per_second: Some(6),
+        weight_thousandths: 7,
+    };
+    hashes.add("tenant terms", &Tenant { terms: terms.clone(), deleted: true, ..Tenant::new("a".into()) });
+    let tenants = vec![TenantInTree { parent: "p".into(), terms, ..TenantInTree::new("a") }];
+    hashes.add("apply-tenants", &Command::ApplyTenants { tenants, force: true });
+    hashes.add("delete-tenant", &Command::DeleteTenant { name: "a".into() });
+
+    let reserve = |kind| Reserve {
+        step: StepHandle(1),
+        reservation: Some(Reservation {
+            kind,
+            nodes: vec![NodeHandle(2)],
+            since: Timestamp(3),
+            free_at: Some(Timestamp(4)),
+        }),
+        victims: vec![(AttemptHandle(5), PreemptionCause::Reclaim)],
+    };
+    hashes.add(
+        "reserve",
+        &Command::Reserve([ReservationKind::Preempts, ReservationKind::Waits].map(reserve).into()),
+    );
+    hashes.add(
+        "preemption",
+        &Preemption {
+            for_tenant: TenantHandle(1),
+            for_run: RunId(2),
+            cause: PreemptionCause::FairShare,
+            at: Timestamp(3),
+        },
+    );
+
+    let sum = |amount| [(ResourceHandle(1), amount)].into();
+    hashes.add(
+        "tenant day",
+        &TenantDay {
+            used: sum(1),
+            borrowed: sum(2),
+            owed_s: 3,
+            longest_owed_s: 4,
+            last_owed: (5, 6),
+            preempted: 7,
+        },
+    );
+    let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
+    hashes.add("placing", &Placing { gang: Some(Millis(1)), spread });
+    hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
+}

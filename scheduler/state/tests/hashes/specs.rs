@@ -1,0 +1,182 @@
+use berth_types::job_spec::template::{PLAIN_VARIABLES, Template};
+use berth_types::job_spec::{
+    After, CatchUp, Cause, Container, Count, Deadline, Dst, ExecutorKind, FakeProgram, Handling, JobKind,
+    JobSpec, Join, Missed, Notify, Occasion, OnDisconnect, Overlap, Param, ParamKind, Pattern, ProgramSpec,
+    Retry, Rights, Schedule, TaskSpec, Trigger, Upon, When,
+};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::Hashes;
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    hashes.add("job-spec", &a_job());
+    hashes.add("job-spec notify", &JobSpec { notify: Some(notify()), ..a_job() });
+    hashes.add("job-spec notify nobody", &JobSpec { notify: Some(Vec::new()), ..a_job() });
+    let deadline = Deadline { after: Millis(7_200_000), cancel: true };
+    hashes.add("job-spec deadline", &JobSpec { deadline: Some(deadline), ..a_job() });
+    hashes.add("deadline", &deadline);
+    hashes.add_all("occasion", &Occasion::ALL);
+    hashes.add_all("job-kind", &[JobKind::Job, JobKind::Service]);
+    hashes.add("schedule", &a_schedule());
+    hashes.add("when", &a_schedule().when);
+    hashes.add_all("pattern", &patterns());
+    hashes.add_all("dst", &[Dst::Vixie, Dst::Literal]);
+    hashes.add("catch-up", &a_schedule().catch_up);
+    hashes.add_all("missed", &[Missed::Latest, Missed::Skip, Missed::All]);
+    hashes.add_all(
+        "overlap",
+        &[Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther],
+    );
+    hashes.add("task-spec", &a_task("load"));
+    hashes.add_all("trigger", &Trigger::ALL);
+    hashes.add_all("upon", &Upon::ALL);
+    hashes.add_all("retry-cause", &Cause::WORDS);
+    let retry =
+        Retry { jitter: Millis(5), on: vec![Cause::Exit(75)], not_on: vec![Cause::Signal], ..a_retry() };
+    hashes.add("retry on", &retry);
+    let limited = JobSpec { timeout: Some(Millis(7)), queue_timeout: Some(Millis(8)), ..a_job() };
+    hashes.add("job-spec limits", &limited);
+    let length_of = Count::LengthOf { task: 1, key: "parts".into() };
+    hashes.add_all("count", &[Count::Single, Count::Fixed(7), length_of, Count::Each(vec!["de".into()])]);
+    hashes.add(
+        "program exec",
+        &ProgramSpec::Exec { command: vec![template("sleep"), template("1")], image: None },
+    );
+    hashes.add("program docker", &docker());
+    hashes.add("program fake", &ProgramSpec::Fake(a_fake()));
+    hashes.add("fake", &a_fake());
+    hashes.add_all("executor", &[ExecutorKind::Exec, ExecutorKind::Docker, ExecutorKind::Fake]);
+    hashes.add_all("join", &[Join::SameRun, Join::Latest, Join::Window]);
+    hashes.add("param", &a_param());
+    let kinds = [ParamKind::Text, ParamKind::Integer, ParamKind::Bool, ParamKind::Date];
+    hashes.add_all("param-kind", &kinds);
+    hashes.add("retry", &a_retry());
+    hashes.add_all(
+        "on-disconnect",
+        &[OnDisconnect::Replace, OnDisconnect::StopAfter(Millis(5)), OnDisconnect::KeepRunning],
+    );
+    for (name, variable) in PLAIN_VARIABLES {
+        hashes.add(&format!("variable {name}"), &variable);
+    }
+    for text in ["plain", "a $${b}", "${run.id}/${tasks.split.outputs.parts}"] {
+        hashes.add(&format!("template {text}"), &template(text));
+    }
+    for element in ["", "[3]", "[index]"] {
+        hashes.add(
+            &format!("template element {element:?}"),
+            &template(&format!("${{tasks.split.outputs.parts{element}}}")),
+        );
+    }
+}
+
+pub(crate) fn a_job() -> JobSpec {
+    JobSpec {
+        kind: JobKind::Service,
+        tenant: "acme".into(),
+        name: "orders-nightly".into(),
+        priority: 50,
+        schedule: Some(a_schedule()),
+        tasks: vec![a_task("split"), a_task("load")],
+        params: vec![a_param()],
+        after: Some(After { jobs: vec!["import".into()], join: Join::Latest, on: Upon::Succeeded }),
+        timeout: None,
+        queue_timeout: None,
+        data: None,
+        events: None,
+        notify: None,
+        deadline: None,
+        upload: None,
+    }
+}
+
+fn a_param() -> Param {
+    Param {
+        name: "day".into(),
+        kind: ParamKind::Date,
+        default: Some(template("${run.nominal}")),
+        description: "which day".into(),
+    }
+}
+
+pub(crate) fn notify() -> Vec<Notify> {
+    vec![
+        Notify::always("ops"),
+        Notify { channel: "chat".into(), on: vec![Occasion::Failed, Occasion::Recovered] },
+    ]
+}
+
+fn a_schedule() -> Schedule {
+    Schedule {
+        when: When {
+            patterns: patterns(),
+            except: vec![Pattern::At(Timestamp(5))],
+            timezone: "Europe/Berlin".into(),
+            dst: Dst::Literal,
+            not_before: Some(Timestamp(6)),
+            not_after: Some(Timestamp(7)),
+        },
+        overlap: Overlap::AllowAll,
+        max_parallel: 2,
+        catch_up: CatchUp { missed: Missed::All, window: Some(Millis(8)), max: Some(9) },
+        jitter: Millis(10),
+        count: Some(11),
+    }
+}
+
+fn patterns() -> Vec<Pattern> {
+    vec![
+        Pattern::Every(Millis(1000)),
+        Pattern::At(Timestamp(1000)),
+        Pattern::Cron("0 2 * * *".into()),
+        Pattern::Quartz("0 0 2 * * ?".into()),
+        Pattern::Iso("R/2026-01-31/P1M".into()),
+        Pattern::Calendar("daily".into()),
+    ]
+}
+
+fn a_task(name: &str) -> TaskSpec {
+    TaskSpec {
+        name: name.into(),
+        after: vec![0, 1],
+        trigger: Trigger::AllSuccess,
+        count: Count::Fixed(8),
+        program: docker(),
+        resources: [("cpu".into(), 500), ("memory".into(), 256 << 20)].into(),
+        memory_max: Some(1 << 30),
+        env: vec![("HOME".into(), template("/tmp")), ("RUN".into(), template("${run.id}"))],
+        retry: a_retry(),
+        handling: Handling { timeout: Some(Millis(1_800_000)), stop_grace: Millis(10_000), network: None },
+        on_disconnect: Some(OnDisconnect::StopAfter(Millis(60_000))),
+        constraints: Vec::new(),
+        volumes: Vec::new(),
+        container: Container::default(),
+        files: Vec::new(),
+        one_per_node: false,
+        placing: Default::default(),
+        cpu_max: None,
+        disk_max: None,
+        rights: Rights::default(),
+    }
+}
+
+fn docker() -> ProgramSpec {
+    ProgramSpec::Docker { image: template("cleaner:3"), command: vec![template("clean"), template("all")] }
+}
+
+fn a_fake() -> FakeProgram {
+    FakeProgram { runs_for: Millis(10), fail_first: 2, exit_code: -3, output: "parts=1\n".into() }
+}
+
+fn a_retry() -> Retry {
+    Retry {
+        max_attempts: 3,
+        initial: Millis(10_000),
+        factor_milli: 2000,
+        max: Millis(300_000),
+        ..Retry::default()
+    }
+}
+
+fn template(text: &str) -> Template {
+    Template::parse(text).expect("it is well formed")
+}
