@@ -63,6 +63,16 @@ pub struct Request {
 }
 
 impl Request {
+    /// The priority of the proposal, and its part in proposal batching.
+    pub fn class(&self) -> Class {
+        match (self.origin, &self.command) {
+            (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => Class::Submission,
+            (Origin::Client, _) => Class::Control,
+            (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Class::Opener,
+            (Origin::Agent | Origin::Leader, _) => Class::Urgent,
+        }
+    }
+
     /// The entry for the log, proposed in `term` at `time` by a member with this state.
     pub fn into_envelope(self, state: &State, term: u64, time: Timestamp) -> Envelope {
         let header = state.tables().header;
@@ -249,12 +259,7 @@ impl Log {
         if doubt == Some(Doubt::Unmeasured) {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
-        let class = match (request.origin, &request.command) {
-            (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => Class::Submission,
-            (Origin::Client, _) => Class::Control,
-            (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Class::Opener,
-            (Origin::Agent | Origin::Leader, _) => Class::Urgent,
-        };
+        let class = request.class();
         let envelope = request.into_envelope(&self.latest().state, term, time);
         self.node.propose_as(class, term, levels::entry(&envelope)?.into()).await
     }

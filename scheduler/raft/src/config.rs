@@ -32,6 +32,8 @@ pub struct Settings {
     pub unanswered_bytes_max: usize,
     /// Proposals that have no answer yet.
     pub unanswered_max: usize,
+    /// Unanswered proposals from which a leader batches new ones (`docs/adr/0051`).
+    pub batching_threshold: usize,
     /// Bytes committed but not yet applied. A leader with more refuses proposals.
     pub apply_lag_bytes_max: u64,
     /// Entries committed but not yet applied. A leader with more refuses proposals.
@@ -85,6 +87,7 @@ impl Default for Settings {
             proposal_bytes_max: 1 << 20,
             unanswered_bytes_max: 64 << 20,
             unanswered_max: 8_192,
+            batching_threshold: 8,
             apply_lag_bytes_max: 64 << 20,
             apply_lag_entries_max: 100_000,
             writes_max: 1_024,

@@ -9,6 +9,7 @@
 //! Changes of the membership are applied only once this member would remember after a crash
 //! that they were committed.
 
+mod batching;
 mod election;
 mod input;
 mod members;
@@ -33,6 +34,7 @@ use crate::membership::{MemberId, Membership};
 use crate::snapshots::Manifest;
 use crate::store::Tail;
 
+pub(crate) use batching::ProposalBatcher;
 pub use input::{Applied, ChangeRequest, Input};
 pub use output::{
     Answer, ChangeDone, ChangeError, Fetch, Output, ProposeError, ReadError, TransferError, Work,

@@ -1,21 +1,24 @@
-//! A complete member without threads, for simulations and tests. It has the driver, log, snapshots and
+//! A complete member without threads, for simulations and tests. It has the driver, proposal batcher, log, snapshots and
 //! applier of production, and its caller moves it forward step by step.
 //!
 //! The harness owns clock, network and disks. It feeds [`Member::step`], calls [`Member::turn`], and decides when
 //! [`Member::write`], [`Member::apply`], [`Member::build`] and the fetching of snapshots make progress.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use prost::bytes::Bytes;
 use raft::eraftpb::Message;
 use redb::StorageBackend;
 
 use crate::applier::{Applier, SnapshotJob};
 use crate::config::Settings;
-use crate::driver::{Answer, Driver, Fetch, Input, Status, Work};
+use crate::driver::{Answer, Driver, Fetch, Input, ProposalBatcher, Status, Work};
 use crate::entry::EntryId;
 use crate::identity::Identity;
 use crate::machine::{Observer, StateMachine};
 use crate::membership::MemberId;
+use crate::node::Class;
 use crate::recovery::{self, Birth, Error};
 use crate::snapshots::{self, SnapshotStore, StoredChunk};
 use crate::store::{LogStore, WriteBatch};
@@ -24,6 +27,8 @@ use crate::store::{LogStore, WriteBatch};
 pub struct Member<M: StateMachine> {
     identity: Identity,
     pub(super) driver: Driver<M::Outcome>,
+    batcher: ProposalBatcher<M::Outcome>,
+    now: Duration,
     log: LogStore,
     pub(super) snapshots: SnapshotStore,
     applier: Applier<M>,
@@ -68,6 +73,8 @@ impl<M: StateMachine> Member<M> {
         Ok(Self {
             identity: opened.identity,
             driver,
+            batcher: ProposalBatcher::new(settings),
+            now: Duration::ZERO,
             log: opened.log,
             snapshots: opened.snapshots,
             applier: opened.applier,
@@ -83,11 +90,42 @@ impl<M: StateMachine> Member<M> {
 
     /// Takes one input. Call [`Member::turn`] afterwards.
     pub fn step(&mut self, input: Input<M::Outcome>) {
-        self.driver.step(input);
+        self.batcher.step(&mut self.driver, input);
+    }
+
+    /// Like [`Member::step`] for a proposal of the given class.
+    pub fn propose(&mut self, class: Class, request: u64, term: u64, data: Bytes) {
+        let proposal = Input::Propose { request, term, data };
+        if class == Class::Opener {
+            self.batcher.push_opener(proposal);
+        } else {
+            self.step(proposal);
+        }
+    }
+
+    /// Sets the monotonic clock for proposal batching.
+    pub fn set_time(&mut self, now: Duration) {
+        self.now = now;
+    }
+
+    /// The time at which [`Member::turn`] must be called, even if nothing else happens.
+    pub fn batch_deadline(&self) -> Option<Duration> {
+        self.batcher.deadline()
+    }
+
+    /// Proposals that wait for the next batch.
+    pub fn held_proposals(&self) -> usize {
+        self.batcher.held()
+    }
+
+    /// Proposals without an answer, including the held ones.
+    pub fn unanswered_proposals(&self) -> usize {
+        self.batcher.held() + self.driver.proposals_in_flight()
     }
 
     /// Ends a turn of the driver, and queues what the driver asks for.
     pub fn turn(&mut self) -> Result<(), Error> {
+        self.batcher.submit_due(&mut self.driver, self.now);
         let output = self.driver.turn();
         self.messages.extend(output.messages);
         self.writes.extend(output.writes);

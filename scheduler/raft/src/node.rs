@@ -19,7 +19,6 @@ mod inbox;
 mod log_file;
 pub mod offline;
 mod peers;
-mod rounds;
 mod threads;
 mod turns;
 mod writer;
@@ -39,7 +38,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
-use crate::driver::Driver;
+use crate::driver::{Driver, ProposalBatcher};
 use crate::machine::{Observer, StateMachine};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
@@ -177,7 +176,7 @@ impl Node {
             end: end.clone(),
             tick: std::time::Duration::from_millis(config.settings.tick_ms),
             waiting: turns::Waiting::default(),
-            rounds: rounds::Rounds::new(),
+            batcher: ProposalBatcher::new(&config.settings),
         };
         let writer = writer::Writer {
             log,

@@ -30,6 +30,11 @@ pub(crate) enum Event {
         server: u64,
         life: Life,
     },
+    /// Proposal batching stops waiting for an opener.
+    BatchDeadline {
+        server: u64,
+        life: Life,
+    },
     /// The log's disk has finished a write.
     Written {
         server: u64,
@@ -151,6 +156,7 @@ impl Event {
             Event::RaftTick { server, .. }
             | Event::LeadTick { server, .. }
             | Event::LeadTurn { server, .. }
+            | Event::BatchDeadline { server, .. }
             | Event::Written { server, .. }
             | Event::Apply { server, .. }
             | Event::Build { server, .. }
@@ -197,6 +203,7 @@ impl Event {
             Event::RaftTick { server, .. } => 100 + server,
             Event::LeadTick { server, .. } => 200 + server,
             Event::LeadTurn { server, .. } => 300 + server,
+            Event::BatchDeadline { server, .. } => 350 + server,
             Event::Written { server, .. } => 400 + server,
             Event::Apply { server, .. } => 500 + server,
             Event::Build { server, .. } => 600 + server,

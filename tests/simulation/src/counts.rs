@@ -45,6 +45,12 @@ counts! {
     slow_elections,
     /// Proposals that succeeded while all disks were slow.
     slow_commits,
+    /// Proposals that a leader held for its next batch.
+    batched_proposals,
+    /// Leaders that stepped down while they held proposals.
+    batching_step_downs,
+    /// Leadership transfers that were requested while the leader held proposals.
+    batching_transfers,
     /// Times that a server was paused.
     pauses,
     /// Agents that stopped without warning.

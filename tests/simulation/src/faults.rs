@@ -224,7 +224,9 @@ impl Simulation {
                 });
                 for id in leaders.collect::<Vec<_>>() {
                     if let Some(running) = self.server(id).up.as_mut() {
+                        let held = running.member.held_proposals();
                         running.member.step(Input::Transfer { request: 0, to: None });
+                        self.counts.batching_transfers += u64::from(held > 0);
                     }
                     self.settle(id);
                 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_proto::agent;
-use berth_raft::driver::{self, ProposeError};
+use berth_raft::driver::ProposeError;
 use berth_raft::entry::EntryId;
 use berth_scheduler::clock::Doubt;
 use berth_scheduler::leader::{Config, ConnectionId, Input, Leader, Now, Output, elsewhere};
@@ -163,11 +163,12 @@ impl Simulation {
             return self.refuse_for_now(id, waiting);
         }
         let Some(running) = self.server(id).up.as_mut() else { return };
+        let class = request.class();
         let entry = request.into_envelope(&running.views.latest().state, term, reading.time);
         running.requests += 1;
         running.waiting.insert(running.requests, waiting);
         let data = entry.encode().into();
-        running.member.step(driver::Input::Propose { request: running.requests, term, data });
+        running.member.propose(class, running.requests, term, data);
     }
 
     /// Refuses a proposal. A server that has just started must compare its clock before it stamps a time.

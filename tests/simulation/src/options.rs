@@ -1,5 +1,7 @@
 use std::fmt;
 
+use berth_raft::config::Settings;
+
 use super::random::Random;
 
 /// Everything that a seed decides. Times are in simulated milliseconds; `_every` is the mean time between two
@@ -60,6 +62,8 @@ pub struct Options {
     pub snapshot_every: u64,
     /// How many entries the log keeps after a snapshot.
     pub log_kept: u64,
+    /// Unanswered proposals from which a leader batches. The load is light, so most seeds lower it.
+    pub batching_threshold: usize,
     /// Whether nodes without attempts send fewer heartbeats, as in a large cluster.
     pub nodes_rest: bool,
 }
@@ -97,6 +101,7 @@ impl Options {
             log_kept: random.pick(&[10, 40, 100]),
             nodes_rest: random.between(1, 3) == 1,
             slow_disks_every: random.between(60_000, 240_000),
+            batching_threshold: random.pick(&[1, 2, 3, Settings::default().batching_threshold]),
         }
     }
 

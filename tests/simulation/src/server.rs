@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_raft::config::{Settings, SnapshotPolicy};
 use berth_raft::driver::{Answer, Input, Role};
@@ -76,10 +77,21 @@ pub(crate) struct Running {
     pub(crate) turning: bool,
     started: u64,
     last_tick: u64,
+    batching: Batching,
     writing: bool,
     applying: bool,
     building: bool,
     fetching: bool,
+}
+
+/// The state of proposal batching after the previous turn.
+#[derive(Debug, Default)]
+struct Batching {
+    held: usize,
+    leads: bool,
+    deadline: Option<Duration>,
+    /// Consecutive ticks at which the member held proposals without leading.
+    stranded_ticks: u32,
 }
 
 /// What waits for the outcome of a proposal.
@@ -154,6 +166,7 @@ impl Server {
             turning: false,
             started: now,
             last_tick: now,
+            batching: Batching::default(),
             writing: false,
             applying: false,
             building: false,
@@ -171,6 +184,7 @@ fn settings(options: &Options) -> Settings {
             keep_bytes: 0,
             ..SnapshotPolicy::default()
         },
+        batching_threshold: options.batching_threshold,
         ..Settings::default()
     }
 }
@@ -265,6 +279,12 @@ impl Simulation {
         let now = self.now;
         let Some(running) = self.running(id, life) else { return };
         let elapsed_ticks = (now - std::mem::replace(&mut running.last_tick, now)) / TICK_MS;
+        let batching = &mut running.batching;
+        batching.stranded_ticks =
+            if batching.held > 0 && !batching.leads { batching.stranded_ticks + 1 } else { 0 };
+        if batching.stranded_ticks > 2 {
+            return self.fail(format!("server {id} still holds proposals after it stepped down"));
+        }
         if elapsed_ticks > 1 {
             running.member.step(Input::TicksMissed { ticks: elapsed_ticks - 1 });
         }
@@ -357,8 +377,30 @@ impl Simulation {
         for answer in answers {
             self.answer(id, answer);
         }
+        self.observe_batching(id);
         self.lead_or_not(id, status.leader_ready_term);
         self.plan_work(id);
+    }
+
+    /// Counts held proposals, checks that none is lost, and schedules the batcher's deadline.
+    fn observe_batching(&mut self, id: u64) {
+        let server = self.server(id);
+        let life = server.life;
+        let Some(running) = server.up.as_mut() else { return };
+        let member = &running.member;
+        if running.waiting.len() != member.unanswered_proposals() {
+            return self.fail(format!("server {id} has dropped a proposal without an answer"));
+        }
+        let (held, deadline) = (member.held_proposals(), member.batch_deadline());
+        let leads = member.status().role == Role::Leader;
+        let current = Batching { held, leads, deadline, ..running.batching };
+        let previous = std::mem::replace(&mut running.batching, current);
+        self.counts.batched_proposals += held.saturating_sub(previous.held) as u64;
+        self.counts.batching_step_downs += u64::from(previous.leads && !leads && held > 0);
+        if let Some(at) = deadline.filter(|_| deadline != previous.deadline) {
+            let at = u64::try_from(at.as_millis()).expect("virtual time fits 64 bits");
+            self.agenda.plan(at, Event::BatchDeadline { server: id, life });
+        }
     }
 
     fn send(&mut self, from: u64, message: Message) {

@@ -1,5 +1,7 @@
 //! The loop that handles one event after the other, until everything is over.
 
+use std::time::Duration;
+
 use berth_types::command::reply::Reply;
 
 use super::Report;
@@ -132,10 +134,18 @@ impl Simulation {
             return self.agenda.plan(server.max(agent), event);
         }
         self.trace.note(&[self.now, event.word()]);
+        for running in self.servers.iter_mut().flat_map(|server| &mut server.up) {
+            running.member.set_time(Duration::from_millis(self.now));
+        }
         match event {
             Event::RaftTick { server, life } => self.on_raft_tick(server, life),
             Event::LeadTick { server, life } => self.on_lead_tick(server, life),
             Event::LeadTurn { server, life } => self.on_lead_turn(server, life),
+            Event::BatchDeadline { server, life } => {
+                if self.running(server, life).is_some() {
+                    self.settle(server);
+                }
+            }
             Event::Written { server, life } => self.on_written(server, life),
             Event::Apply { server, life } => self.on_apply(server, life),
             Event::Build { server, life } => self.on_build(server, life),

@@ -11,15 +11,14 @@ use raft::eraftpb::{Message, MessageType};
 use tokio::sync::{oneshot, watch};
 
 use crate::driver::{
-    Answer, ChangeDone, ChangeError, Driver, Fetch, Input, Output, ProposeError, ReadError, Status,
-    TransferError,
+    Answer, ChangeDone, ChangeError, Driver, Fetch, Input, Output, ProposalBatcher, ProposeError, ReadError,
+    Status, TransferError,
 };
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
 use crate::node::apply::ApplyInput;
 use crate::node::budget::{Class, Taken};
 use crate::node::inbox::{Inbox, NodeInput, ProposeResult};
-use crate::node::rounds::Rounds;
 use crate::node::{Fatal, threads};
 use crate::store::WriteBatch;
 use crate::transport::{Fetched, Fetcher, Transport};
@@ -45,7 +44,7 @@ pub(super) struct Turns<O> {
     pub(super) end: threads::End,
     pub(super) tick: Duration,
     pub(super) waiting: Waiting<O>,
-    pub(super) rounds: Rounds<Input<O>>,
+    pub(super) batcher: ProposalBatcher<O>,
 }
 
 /// The requests that wait for an answer of the driver.
@@ -79,9 +78,11 @@ impl<O> Waiting<O> {
 impl<O: Send + 'static> Turns<O> {
     /// Runs until the shutdown. Requests that still wait then see their channel close.
     pub(super) fn run(mut self) {
-        let mut next_tick = Instant::now() + self.tick;
+        let started = Instant::now();
+        let mut next_tick = started + self.tick;
         loop {
-            let wake = self.rounds.opens().map_or(next_tick, |opens| opens.min(next_tick));
+            let wake =
+                self.batcher.deadline().map_or(next_tick, |deadline| next_tick.min(started + deadline));
             match self.inputs.recv_timeout(wake.saturating_duration_since(Instant::now())) {
                 Ok(input) => {
                     self.take(input);
@@ -107,9 +108,7 @@ impl<O: Send + 'static> Turns<O> {
                 // it would call an election before it has read what its peers sent meanwhile.
                 next_tick = (next_tick + self.tick).max(now);
             }
-            for proposal in self.rounds.release(self.driver.proposals_in_flight(), now) {
-                self.driver.step(proposal);
-            }
+            self.batcher.submit_due(&mut self.driver, now - started);
             let output = self.driver.turn();
             self.carry_out(output);
             self.measure();
@@ -132,7 +131,11 @@ impl<O: Send + 'static> Turns<O> {
             NodeInput::Propose { class, term, data, room, reply } => {
                 let request = self.waiting.next();
                 self.waiting.proposals.insert(request, (reply, room));
-                return self.rounds.push(Input::Propose { request, term, data }, class == Class::Opener);
+                let proposal = Input::Propose { request, term, data };
+                if class == Class::Opener {
+                    return self.batcher.push_opener(proposal);
+                }
+                proposal
             }
             NodeInput::Read { reply } => {
                 let request = self.waiting.next();
@@ -147,8 +150,6 @@ impl<O: Send + 'static> Turns<O> {
             NodeInput::Transfer { to, reply } => {
                 let request = self.waiting.next();
                 self.waiting.transfers.insert(request, reply);
-                // From now on the driver refuses proposals.
-                self.rounds.release_all().into_iter().for_each(|proposal| self.driver.step(proposal));
                 Input::Transfer { request, to }
             }
             NodeInput::Fatal(fatal) => {
@@ -156,7 +157,7 @@ impl<O: Send + 'static> Turns<O> {
                 return;
             }
         };
-        self.driver.step(input);
+        self.batcher.step(&mut self.driver, input);
     }
 
     fn carry_out(&mut self, output: Output<O>) {
@@ -267,7 +268,7 @@ impl<O: Send + 'static> Turns<O> {
         Metrics::set(&self.metrics.persist_lag_writes, count(self.driver.writes_in_flight()));
         Metrics::set(
             &self.metrics.proposals_in_flight,
-            count(self.driver.proposals_in_flight() + self.rounds.held()),
+            count(self.driver.proposals_in_flight() + self.batcher.held()),
         );
         Metrics::set(&self.metrics.term, status.term);
         Metrics::set(&self.metrics.commit, status.commit);

@@ -65,6 +65,7 @@ fn every_rule_holds_on_a_hundred_seeds_and_a_tenth_of_them_replays_equally() {
         ("agent crashes", counts.agent_crashes, 400),
         ("fenced reports", counts.fenced_reports, 30),
         ("changes of facts", counts.facts_changes, 200),
+        ("batched proposals", counts.batched_proposals, 2_000),
         ("wrong clocks", counts.wrong_clocks, 60),
     ];
     for (what, count, least) in least {
@@ -102,6 +103,14 @@ fn leaders_are_elected_and_commit_while_all_disks_are_slow() {
     let counts = weathered(Weather::SlowDisks);
     assert!(counts.slow_elections >= SEEDS_OF_WEATHER, "only {} elections", counts.slow_elections);
     assert!(counts.slow_commits >= 50 * SEEDS_OF_WEATHER, "only {} commits", counts.slow_commits);
+    // Slow commits keep a batch in flight most of the time.
+    assert!(
+        counts.batched_proposals >= 50 * SEEDS_OF_WEATHER,
+        "only {} were batched",
+        counts.batched_proposals
+    );
+    assert!(counts.batching_step_downs > 0, "no leader stepped down while it held proposals");
+    assert!(counts.batching_transfers > 0, "no transfer began while proposals were held");
 }
 
 /// Returns the first violation that a planted bug causes, and the number of seeds that it took.
