@@ -110,7 +110,16 @@ pub fn run(options: &Options) -> Result<Report, Box<Violation>> {
     }
 }
 
-/// Returns the size of a test: `long` if `BERTH_TEST_LONG` is set, otherwise `default`.
-pub fn size(default: u64, long: u64) -> u64 {
-    if std::env::var_os("BERTH_TEST_LONG").is_some() { long } else { default }
+/// Selects the size of a test by `BERTH_TEST_SIZE`: `short` (the default), `full` or `long`. Only the short size
+/// is meant for unoptimized builds.
+///
+/// # Panics
+/// If the variable has another value.
+pub fn size(short: u64, full: u64, long: u64) -> u64 {
+    match std::env::var("BERTH_TEST_SIZE").unwrap_or_default().as_str() {
+        "" | "short" => short,
+        "full" => full,
+        "long" => long,
+        other => panic!("invalid BERTH_TEST_SIZE `{other}`: use short, full or long"),
+    }
 }

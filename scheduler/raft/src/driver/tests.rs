@@ -12,6 +12,15 @@ use crate::testing::cluster::{Cluster, Weather};
 const CALM: Weather = Weather { loss: 0, crash: 0, cut: 0, lies_about_sync: false };
 const STORM: Weather = Weather { loss: 20, crash: 3, cut: 2, lies_about_sync: false };
 
+/// Selects a number of seeds by `BERTH_TEST_SIZE`.
+fn seed_count(short: u64, full: u64, long: u64) -> u64 {
+    match std::env::var("BERTH_TEST_SIZE").as_deref() {
+        Ok("full") => full,
+        Ok("long") => long,
+        _ => short,
+    }
+}
+
 #[test]
 fn three_members_elect_one_leader_and_agree() {
     let mut cluster = Cluster::new(1, 3);
@@ -30,7 +39,7 @@ fn a_single_member_leads_itself() {
 
 #[test]
 fn what_was_acknowledged_survives_crashes_loss_and_partitions() {
-    for seed in 0..12 {
+    for seed in 0..seed_count(4, 12, 12) {
         let mut cluster = Cluster::new(seed, if seed % 3 == 0 { 5 } else { 3 });
         cluster.run(40_000, &STORM, true);
         cluster.heal_and_check();
@@ -232,7 +241,7 @@ fn a_change_of_the_members_that_was_made_before_is_answered_as_before() {
 
 #[test]
 fn members_come_and_go_under_faults() {
-    for seed in 40..46 {
+    for seed in 40..40 + seed_count(1, 6, 6) {
         let mut cluster = Cluster::new(seed, 3);
         cluster.run(5_000, &CALM, true);
         cluster.change(ChangeRequest::Add { address: "member-4:1".into() });
@@ -348,10 +357,9 @@ fn a_leader_without_followers_confirms_no_read() {
     ));
 }
 
-/// Runs a few seeds every day, and many under `cargo xtask test long`.
 #[test]
 fn members_that_come_in_a_storm_lose_nothing() {
-    let seeds = if std::env::var_os("BERTH_TEST_LONG").is_some() { 1_000 } else { 5 };
+    let seeds = seed_count(1, 5, 1_000);
     for seed in 1_000..1_000 + seeds {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed, if seed % 3 == 0 { 5 } else { 3 });

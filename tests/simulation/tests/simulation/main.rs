@@ -1,4 +1,7 @@
 //! Runs the simulated cluster with many seeds; see `berth_simulation`.
+//!
+//! By default the tests run a few seeds, for about a CPU-minute in an unoptimized build. For all seeds and the
+//! injected bugs, use an optimized build with `BERTH_TEST_SIZE=full` (or `long`) and `--include-ignored`.
 
 #![allow(clippy::print_stdout, reason = "the counts are what the test is read for")]
 
@@ -8,19 +11,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use berth_simulation::{self as sim, Counts, Options, Violation, Weather};
+use berth_simulation::{self as sim, Counts, Options, Violation, Weather, size};
 use berth_state::injected_bugs::{Bug, plant};
 
 /// Simulated seconds of chaos in each seed.
 const SECONDS: u64 = 60;
 /// A planted bug must be found within this many seeds.
 const SEEDS_TO_FIND: u64 = 200;
-/// How many seeds a test of one weather runs.
-const SEEDS_OF_WEATHER: u64 = 20;
 
 #[test]
-fn every_rule_holds_on_a_hundred_seeds_and_a_tenth_of_them_replays_equally() {
-    let seeds = berth_simulation::size(100, 1_000);
+fn every_rule_holds_on_all_seeds_and_a_tenth_of_them_replays_equally() {
+    let seeds = size(4, 100, 1_000);
     let next = AtomicU64::new(1);
     let total = Mutex::new(Counts::default());
     let failures = Mutex::new(Vec::new());
@@ -32,7 +33,7 @@ fn every_rule_holds_on_a_hundred_seeds_and_a_tenth_of_them_replays_equally() {
             }
             let options = Options::of_seed(seed, SECONDS);
             let outcome = sim::run(&options);
-            if seed.is_multiple_of(10) && sim::run(&options) != outcome {
+            if seed % 10 == 1 && sim::run(&options) != outcome {
                 let text = format!("seed {seed} went another way when it was run again\n{options}");
                 failures.lock().unwrap_or_else(PoisonError::into_inner).push(text);
             }
@@ -69,47 +70,50 @@ fn every_rule_holds_on_a_hundred_seeds_and_a_tenth_of_them_replays_equally() {
         ("wrong clocks", counts.wrong_clocks, 60),
     ];
     for (what, count, least) in least {
+        // The minimums are for 100 seeds. A few seeds vary more, and must reach a quarter of their share.
+        let least = if seeds < 100 { least * seeds / 400 } else { least };
         assert!(count >= least, "only {count} {what}; at least {least} are expected");
     }
 }
 
 /// Runs the seeds of one weather, of which none may fail. Returns their counts.
-fn weathered(weather: Weather) -> Counts {
+fn weathered(weather: Weather, seeds: u64) -> Counts {
     let mut total = Counts::default();
-    for seed in 1..=SEEDS_OF_WEATHER {
+    for seed in 1..=seeds {
         match sim::run(&Options::of_seed(seed, SECONDS).with(weather)) {
             Ok(report) => total += report.counts,
             Err(violation) => panic!("{violation}"),
         }
     }
-    println!("{SEEDS_OF_WEATHER} seeds of {}:\n{total}", weather.name());
+    println!("{seeds} seeds of {}:\n{total}", weather.name());
     total
 }
 
 #[test]
 fn late_reports_of_replaced_agents_are_refused_and_nothing_is_lost_by_it() {
-    let counts = weathered(Weather::RestlessAgents);
-    assert!(counts.fenced_reports >= 20, "only {} reports were fenced", counts.fenced_reports);
+    let counts = weathered(Weather::RestlessAgents, size(1, 20, 20));
+    assert!(counts.agent_crashes >= 30, "only {} agents crashed", counts.agent_crashes);
+    assert!(counts.fenced_reports >= size(0, 20, 20), "only {} reports were fenced", counts.fenced_reports);
 }
 
 #[test]
 fn a_wrong_wall_clock_neither_fires_early_nor_carries_state_time_away() {
-    let counts = weathered(Weather::WrongClocks);
-    assert!(counts.wrong_clocks >= 60, "only {} clocks were wrong", counts.wrong_clocks);
+    let counts = weathered(Weather::WrongClocks, size(1, 20, 20));
+    assert!(counts.wrong_clocks >= size(1, 60, 60), "only {} clocks were wrong", counts.wrong_clocks);
 }
 
 #[test]
-fn leaders_are_elected_and_commit_while_all_disks_are_slow() {
-    let counts = weathered(Weather::SlowDisks);
-    assert!(counts.slow_elections >= SEEDS_OF_WEATHER, "only {} elections", counts.slow_elections);
-    assert!(counts.slow_commits >= 50 * SEEDS_OF_WEATHER, "only {} commits", counts.slow_commits);
+fn leaders_are_elected_and_commit_in_batches_while_all_disks_are_slow() {
+    let seeds = size(2, 20, 200);
+    let counts = weathered(Weather::SlowDisks, seeds);
+    assert!(counts.slow_elections >= seeds, "only {} elections", counts.slow_elections);
+    assert!(counts.slow_commits >= 50 * seeds, "only {} commits", counts.slow_commits);
     // Slow commits keep a batch in flight most of the time.
+    assert!(counts.batched_proposals >= 50 * seeds, "only {} were batched", counts.batched_proposals);
     assert!(
-        counts.batched_proposals >= 50 * SEEDS_OF_WEATHER,
-        "only {} were batched",
-        counts.batched_proposals
+        counts.batching_step_downs >= size(0, 3, 30),
+        "too few leaders stepped down while holding proposals"
     );
-    assert!(counts.batching_step_downs > 0, "no leader stepped down while it held proposals");
     assert!(counts.batching_transfers > 0, "no transfer began while proposals were held");
 }
 
@@ -134,17 +138,20 @@ fn is_sound(seed: u64, weather: Weather) {
 }
 
 #[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
 fn a_disk_that_lies_about_its_syncs_is_found() {
     assert!(found(None, Weather::LyingDisks).is_some());
 }
 
 #[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
 fn a_report_that_passes_the_fence_is_found() {
     let (seed, _) = found(Some(Bug::UncheckedFence), Weather::RestlessAgents).expect("the bug is found");
     is_sound(seed, Weather::RestlessAgents);
 }
 
 #[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
 fn a_fire_without_compare_and_set_is_found() {
     let (seed, _) =
         found(Some(Bug::FireWithoutCompare), Weather::RestlessSchedules).expect("the bug is found");
@@ -152,6 +159,7 @@ fn a_fire_without_compare_and_set_is_found() {
 }
 
 #[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
 fn a_copy_that_is_started_while_the_first_may_still_run_is_found() {
     let (seed, _) = found(Some(Bug::ImpatientGiveUp), Weather::Any).expect("the bug is found");
     is_sound(seed, Weather::Any);

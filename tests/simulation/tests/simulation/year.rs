@@ -126,7 +126,7 @@ impl Cluster {
 
 #[test]
 fn each_hour_of_a_year_is_decided_once_for_each_hourly_job() {
-    let days = size(30, 365);
+    let days = size(2, 30, 365);
     let mut cluster = Cluster {
         state: State::new(),
         plans: Plans::default(),
