@@ -20,7 +20,7 @@ use berth_raft::identity::{ClusterId, Identity, cluster_id};
 use berth_raft::membership::{MemberId, Membership};
 use berth_raft::metrics::Metrics;
 use berth_raft::node::{self, Deps, Node, NodeHandle};
-use berth_raft::{recovery, store};
+use berth_raft::storage::{self, recovery};
 use berth_tls::{Keys, Peering};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -90,7 +90,7 @@ pub enum StartError {
 impl From<node::StartError> for StartError {
     fn from(error: node::StartError) -> StartError {
         match error {
-            node::StartError::Recovery(recovery::Error::Log(store::Error::Format { .. })) => {
+            node::StartError::Recovery(recovery::Error::Log(storage::log::Error::Format { .. })) => {
                 StartError::Format(error)
             }
             error => StartError::Node(error),

@@ -19,7 +19,7 @@ mod reads;
 mod ready;
 mod snapshots;
 mod status;
-mod transfer;
+mod logger;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,17 +29,9 @@ use raft::{RawNode, StateRole};
 
 use crate::config::Settings;
 use crate::entry::EntryId;
-use crate::logger;
 use crate::membership::{MemberId, Membership};
-use crate::snapshots::Manifest;
-use crate::store::Tail;
-
-pub(crate) use batching::ProposalBatcher;
-pub use input::{Applied, ChangeRequest, Input};
-pub use output::{
-    Answer, ChangeDone, ChangeError, Fetch, Output, ProposeError, ReadError, TransferError, Work,
-};
-pub use status::{PeerProgress, Role, Status};
+use crate::storage::log::Tail;
+use crate::storage::snapshots::Manifest;
 
 use election::Election;
 use members::Members;
@@ -47,6 +39,15 @@ use proposals::Proposals;
 use reads::Reads;
 use ready::Pipeline;
 use snapshots::Snapshots;
+
+pub(crate) use batching::ProposalBatcher;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) use election::splitmix64;
+pub use input::{Applied, ChangeRequest, Input};
+pub use output::{
+    Answer, ChangeDone, ChangeError, Fetch, Output, ProposeError, ReadError, TransferError, Work,
+};
+pub use status::{PeerProgress, Role, Status};
 
 /// What a driver starts from.
 #[derive(Debug)]

@@ -13,9 +13,9 @@
 //!                                  [ builder: SnapshotStore ]
 //! ```
 //!
-//! [`driver::Driver`] and [`applier::Applier`] hold all rules. [`node`] runs them on threads, with files and
+//! [`driver::Driver`] and [`machine::applier::Applier`] hold all rules. [`node`] runs them on threads, with files and
 //! sockets. The simulation runs the same types on one thread, with a virtual clock, a fake network and
-//! [`sim_disk`]. Only the [`machine::StateMachine`] knows the meaning of an entry.
+//! the disks of the module `sim`. Only the [`machine::StateMachine`] knows the meaning of an entry.
 //!
 //! This crate knows nothing about jobs and depends on no other crate of Berth. It never uses wall time, never
 //! answers a proposer before the entry is applied, and never retries after an I/O error.
@@ -37,27 +37,15 @@ pub mod peer {
     tonic::include_proto!("berth.peer.v1");
 }
 
-pub mod applier;
-mod backlog;
 pub mod config;
 pub mod driver;
 pub mod entry;
 pub mod identity;
-mod jitter;
-pub mod logger;
 pub mod machine;
-#[cfg(any(test, feature = "sim"))]
-pub mod member;
 pub mod membership;
 pub mod metrics;
 pub mod node;
-pub mod recovery;
 #[cfg(any(test, feature = "sim"))]
-pub mod sim_disk;
-pub mod snapshots;
-pub mod store;
+pub mod sim;
+pub mod storage;
 pub mod transport;
-mod wire;
-
-#[cfg(test)]
-mod testing;

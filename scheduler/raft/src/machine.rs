@@ -1,5 +1,7 @@
 //! The state machine that the log drives.
 
+pub mod applier;
+
 use std::fmt::Debug;
 
 use crate::entry::EntryId;

@@ -13,14 +13,12 @@
 
 mod apply;
 mod budget;
-mod error;
 mod handle;
 mod inbox;
 mod log_file;
 pub mod offline;
-mod peers;
 mod threads;
-mod turns;
+mod event_loop;
 mod writer;
 
 use std::fs::{File, OpenOptions};
@@ -38,15 +36,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
-use crate::driver::{Driver, ProposalBatcher};
-use crate::machine::{Observer, StateMachine};
+use crate::driver::{self, Driver, ProposalBatcher};
+use crate::machine::{Observer, StateMachine, TooOld};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
-use crate::recovery::{self, Birth};
-use crate::transport::{self, Admission, ForwardHandler, Tasks, Transport};
+use crate::storage::recovery::{self, Birth};
+use crate::storage::{log, snapshots};
+use crate::transport::{self, Admission, ForwardHandler, Refusal, Tasks, Transport};
 
 pub use budget::Class;
-pub use error::{Fatal, StartError};
 pub use handle::NodeHandle;
 
 /// The most inputs that wait for the node thread. Above this, raft messages are dropped and requests are
@@ -144,7 +142,7 @@ impl Node {
         let (status_in, status) = watch::channel(driver.status().clone());
         let (applied_in, applied) = watch::channel(opened.applier.applied());
         let dialer = peering.dialer().map_err(StartError::Keys)?;
-        let (peers, tasks, listener) = peers::start(&config, listener)?;
+        let (peers, tasks, listener) = threads::start_peers(&config, listener)?;
         let budget = budget::Budget::new(&config.settings);
         let inbox = inbox::Inbox::new(inbox, budget, Arc::clone(&metrics));
         let admission =
@@ -159,7 +157,7 @@ impl Node {
         let end = threads::End { fatal: Arc::clone(&fatal), shutdown: config.shutdown.clone() };
         let hold_snapshots = Arc::new(AtomicBool::new(false));
         let snapshot_wanted = Arc::new(AtomicBool::new(false));
-        let turns = turns::Turns {
+        let event_loop = event_loop::EventLoop {
             driver,
             inputs,
             inbox: inbox.clone(),
@@ -175,7 +173,7 @@ impl Node {
             metrics: Arc::clone(&metrics),
             end: end.clone(),
             tick: std::time::Duration::from_millis(config.settings.tick_ms),
-            waiting: turns::Waiting::default(),
+            waiting: event_loop::Waiting::default(),
             batcher: ProposalBatcher::new(&config.settings),
         };
         let writer = writer::Writer {
@@ -202,7 +200,7 @@ impl Node {
         let threads = vec![
             threads::start("raft-writer", move || writer.run())?,
             threads::start("raft-apply", move || apply.run())?,
-            threads::start("raft-node", move || turns.run())?,
+            threads::start("raft-node", move || event_loop.run())?,
             peers,
         ];
         let handle = NodeHandle::new(inbox, status, applied, transport, identity);
@@ -243,6 +241,54 @@ fn file<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).map_err(failed)?;
     backend(file).map_err(|error| failed(std::io::Error::other(error)))
+}
+
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("cannot open {path}")]
+    File {
+        path: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
+    /// The files do not hold a valid member.
+    #[error(transparent)]
+    Recovery(#[from] recovery::Error),
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
+    /// Raft refuses the recovered state.
+    #[error(transparent)]
+    Driver(#[from] driver::StartError),
+    #[error("cannot start a thread")]
+    Thread(#[source] std::io::Error),
+    #[error("the keys for connections to other servers cannot be used")]
+    Keys(#[source] std::io::Error),
+}
+
+/// Why a running member ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum Fatal {
+    /// The log could not be written. The member has confirmed only what was durable.
+    #[error("the log could not be written; this member stops and may be started again")]
+    Log(#[source] log::Error),
+    #[error("a snapshot could not be written or read; this member stops")]
+    Snapshots(#[source] snapshots::Error),
+    #[error(transparent)]
+    TooOld(TooOld),
+    /// The log says that this member was removed from the cluster.
+    #[error(
+        "member {member} was removed from the cluster; to bring this machine back empty its data directory, and \
+         let it join anew: `berth operator join-token server`"
+    )]
+    Removed { member: MemberId },
+    /// A peer says that this member may no longer act under its id.
+    #[error("member {by} refuses this member")]
+    Refused {
+        by: MemberId,
+        #[source]
+        refusal: Refusal,
+    },
 }
 
 #[cfg(test)]

@@ -4,35 +4,36 @@
 //! do not fit are dropped and reported, because raft repeats them. A member exchanges data only with peers
 //! whose cluster, id and incarnation were checked.
 
+pub(crate) mod backlog;
 mod admission;
 mod fetch;
 mod forward;
-mod local;
 mod peer;
 mod server;
-mod tasks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use async_trait::async_trait;
 use berth_tls::{Connector, Dialer};
 use prost::bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::backlog::Backlog;
+use crate::driver::ReadError;
 use crate::identity::Identity;
 use crate::membership::{MemberId, Membership};
 use crate::peer::peer_client::PeerClient;
-use crate::snapshots::SnapshotStore;
+use crate::storage::snapshots::SnapshotStore;
+use crate::transport::backlog::Backlog;
 
 pub use admission::{Admission, Refusal};
 pub(crate) use fetch::{Fetched, Fetcher};
-pub use local::{ForwardHandler, Local};
 pub(crate) use server::serve;
-pub use tasks::Tasks;
 
 /// The greatest length of a message between members. An append carries 1 MiB, and possibly one more entry.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
@@ -264,4 +265,73 @@ fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5)))
+}
+
+/// What the transport reports to its own member. These methods do not wait, except where they say so.
+#[async_trait]
+pub trait Local: Send + Sync + 'static {
+    /// A raft message from a peer whose identity was checked. Dropped if the queue is full.
+    fn raft_message(&self, from: MemberId, message: Bytes);
+    /// A peer and this member have stored each other's incarnation for good. Waits until the member knows.
+    async fn met(&self, peer: MemberId, incarnation: u64);
+    /// A peer could not be reached. Messages to it were lost.
+    fn unreachable(&self, peer: MemberId);
+    /// A peer asked for a chunk of a snapshot. `found` is `false` if the snapshot is gone.
+    fn chunk_asked(&self, peer: MemberId, index: u64, found: bool);
+    /// A peer says that this member may no longer act under its id.
+    fn refused(&self, by: MemberId, refusal: Refusal);
+    /// Confirms that this member leads, and returns the index for which a read must wait.
+    async fn confirm_read(&self) -> Result<u64, ReadError>;
+}
+
+/// Handles requests that other members forward to this member.
+#[async_trait]
+pub trait ForwardHandler: Send + Sync + 'static {
+    /// Answers a forwarded request. The transport does not interpret the bytes.
+    async fn forward(&self, request: Bytes) -> Result<Bytes, tonic::Status>;
+}
+
+/// Starts and ends the transport's asynchronous tasks.
+#[derive(Debug, Clone)]
+pub struct Tasks {
+    /// The transport's own runtime. Heartbeats pass through it, so nothing that takes long may run on it.
+    pub runtime: Handle,
+    /// The runtime of the server, with all its clients and agents.
+    pub server: Handle,
+    pub shutdown: CancellationToken,
+    /// Counts the tasks, so that a stop can wait for their end.
+    pub tracker: TaskTracker,
+}
+
+impl Tasks {
+    /// Starts an asynchronous task of the transport. No other function does. The shutdown ends the task at
+    /// once; raft repeats what is lost.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let shutdown = self.shutdown.clone();
+        self.tracker.spawn_on(
+            async move {
+                shutdown.run_until_cancelled(task).await;
+            },
+            &self.runtime,
+        );
+    }
+
+    /// Runs work for the server on the server's runtime. Dropping the future ends the work. Returns `None` at
+    /// the shutdown.
+    pub(crate) async fn at_server<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let work = self.shutdown.clone().run_until_cancelled_owned(work);
+        AbortOnDropHandle::new(self.tracker.spawn_on(work, &self.server)).await.ok().flatten()
+    }
+
+    /// Runs blocking work, such as disk access, outside the asynchronous tasks.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        // The panic hook has already reported a panic. Here it counts as no answer.
+        self.tracker.spawn_blocking_on(work, &self.runtime).await.ok()
+    }
 }

@@ -9,10 +9,10 @@ use berth_raft::driver::{Answer, Input, Role};
 use berth_raft::entry::EntryId;
 use berth_raft::identity::{ClusterId, Identity};
 use berth_raft::machine::Observer;
-use berth_raft::member::Member;
 use berth_raft::membership::Membership;
-use berth_raft::recovery::Birth;
-use berth_raft::sim_disk::{Faults as DiskFaults, SimDisk};
+use berth_raft::sim::disk::{Faults as DiskFaults, SimDisk};
+use berth_raft::sim::member::Member;
+use berth_raft::storage::recovery::Birth;
 use berth_scheduler::clock::{self, Boot, Clock, Frame};
 use berth_scheduler::leader::{ConnectionId, Leader, NotApplied, Ticket};
 use berth_scheduler::publish::{Publisher, Views};
@@ -351,7 +351,7 @@ impl Simulation {
         self.go_on(id, taken.err());
     }
 
-    fn go_on(&mut self, id: u64, error: Option<berth_raft::recovery::Error>) {
+    fn go_on(&mut self, id: u64, error: Option<berth_raft::storage::recovery::Error>) {
         match error {
             None => self.settle(id),
             Some(_) if self.server(id).doomed => self.server_loses_power(id),

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
     use crate::driver::{Answer, ProposeError};
     use crate::node::Class;
-    use crate::testing::cluster::{Cluster, Weather};
+    use crate::sim::cluster::{Cluster, Weather};
 
     const MS: Duration = Duration::from_millis(1);
 

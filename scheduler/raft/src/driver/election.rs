@@ -1,4 +1,4 @@
-//! Adaptive election timeout, and the leader's timeouts that derive from it (`docs/adr/0056`).
+//! Adaptive election timeout, the leader's quorum check, and leadership transfer (`docs/adr/0056`).
 //!
 //! raft-rs has one fixed timeout. The driver therefore sets the randomized election timeout itself, and runs the
 //! leader's quorum check and the deadline of a leadership transfer in place of raft-rs.
@@ -16,9 +16,8 @@ use std::time::Duration;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Driver;
+use super::{Answer, Driver, TransferError};
 use crate::config::QUORUM_TIMEOUT_MAX;
-use crate::jitter;
 use crate::membership::MemberId;
 
 /// Maximum number of times that the timeout doubles.
@@ -157,7 +156,7 @@ impl<O> Driver<O> {
             StateRole::Leader => 2,
             StateRole::PreCandidate => 3,
         };
-        let ticks = jitter::election_ticks(self.seed, self.member, self.term(), role, timeout);
+        let ticks = randomize_timeout(self.seed, self.member, self.term(), role, timeout);
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
@@ -245,6 +244,53 @@ impl<O> Driver<O> {
             self.raw.raft.abort_leader_transfer();
         }
     }
+
+    pub(super) fn on_transfer(&mut self, request: u64, to: Option<MemberId>) {
+        let result = self.transfer(to);
+        self.out.answers.push(Answer::Transfer { request, result });
+    }
+
+    fn transfer(&mut self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
+        if !self.is_leader() {
+            return Err(TransferError::NotLeader { leader: self.leader() });
+        }
+        let successor = self
+            .membership
+            .voters()
+            .filter(|id| *id != self.member && self.is_live(*id) && to.is_none_or(|to| to == *id))
+            .max_by_key(|id| self.raw.raft.prs().get(*id).map_or(0, |progress| progress.matched))
+            .ok_or(TransferError::NoSuccessor)?;
+        // Proposals taken before the transfer go into the log first. From now on proposals are refused.
+        self.flush_proposals();
+        self.with_raw(|raw| raw.transfer_leader(successor));
+        Ok(successor)
+    }
+
+    /// Hands leadership over when the leader's disk stalls. Such a leader would go on leading, because its
+    /// followers commit without it, but nothing that it applies would be durable on its own disk.
+    pub(super) fn watch_disk(&mut self) {
+        if self.is_disk_stalled() && self.raw.raft.lead_transferee.is_none() {
+            tracing::warn!(member = self.member, "the disk has stalled; handing leadership over");
+            // Without a successor this member stays the leader, and the next tick tries again.
+            let _ = self.transfer(None);
+        }
+    }
+}
+
+/// Deterministic jitter, so that a run can be replayed.
+/// The ticks that a member waits in this term and role before it campaigns: from `base` to `2 * base - 1`.
+fn randomize_timeout(seed: u64, member: u64, term: u64, role: u64, base: u64) -> usize {
+    // A fraction of `base`, so that the result grows steadily with it.
+    let fraction = splitmix64(splitmix64(splitmix64(splitmix64(seed) ^ member) ^ term) ^ role) >> 48;
+    usize::try_from(base + ((base * fraction) >> 16)).expect("a tick count fits")
+}
+
+/// The output function of SplitMix64 (Steele, Lea, Flood 2014).
+pub(crate) fn splitmix64(value: u64) -> u64 {
+    let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use raft::eraftpb::Message;
 
 use crate::entry::EntryId;
 use crate::membership::{Change, MemberId, Membership};
-use crate::snapshots::Manifest;
+use crate::storage::snapshots::Manifest;
 
 #[derive(Debug)]
 pub enum Input<O> {

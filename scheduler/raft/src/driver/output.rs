@@ -7,8 +7,8 @@ use raft::eraftpb::{Entry, Message};
 use super::Status;
 use crate::entry::EntryId;
 use crate::membership::{MemberId, Membership};
-use crate::snapshots::Manifest;
-use crate::store::WriteBatch;
+use crate::storage::log::WriteBatch;
+use crate::storage::snapshots::Manifest;
 
 /// What to do after a turn.
 #[derive(Debug)]

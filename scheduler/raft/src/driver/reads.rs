@@ -5,8 +5,8 @@
 
 use raft::ReadState;
 
+use super::election::splitmix64;
 use super::{Answer, Driver, ReadError};
-use crate::jitter;
 
 /// The most requests that may wait for a round.
 const WAITING_MAX: usize = 65_536;
@@ -35,7 +35,7 @@ struct Round {
 
 impl Reads {
     pub(super) fn new(seed: u64) -> Self {
-        Self { waiting: Vec::new(), round: None, nonce: jitter::mix(seed), rounds: 0 }
+        Self { waiting: Vec::new(), round: None, nonce: splitmix64(seed), rounds: 0 }
     }
 }
 

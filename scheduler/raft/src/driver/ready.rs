@@ -6,10 +6,9 @@ use std::sync::Arc;
 use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
 
 use super::{Applied, Driver, Work, is_coherent};
-use crate::entry::EntryId;
-use crate::snapshots::Manifest;
-use crate::store::WriteBatch;
-use crate::wire;
+use crate::entry::{EntryId, entry_bytes};
+use crate::storage::log::WriteBatch;
+use crate::storage::snapshots::Manifest;
 
 /// The most pieces of work that the applier has at one time. More work waits here at no cost, because its
 /// entries are in memory anyway.
@@ -174,7 +173,7 @@ impl<O> Driver<O> {
         }
         if !committed.is_empty() {
             self.pipeline.lag_entries += u64::try_from(committed.len()).expect("a length fits 64 bits");
-            self.pipeline.lag_bytes += committed.iter().map(wire::entry_bytes).sum::<u64>();
+            self.pipeline.lag_bytes += committed.iter().map(entry_bytes).sum::<u64>();
             let after = if gated { number } else { 0 };
             self.pipeline.waiting.push_back(Waiting { after, work: Work::Entries(committed) });
         }

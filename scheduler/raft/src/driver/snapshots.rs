@@ -8,7 +8,7 @@ use raft::eraftpb::Message;
 
 use super::{Driver, Fetch, MemberId};
 use crate::entry::EntryId;
-use crate::snapshots::Manifest;
+use crate::storage::snapshots::Manifest;
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {

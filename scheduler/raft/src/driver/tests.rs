@@ -6,8 +6,8 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::is_coherent;
 use crate::driver::{Answer, ChangeError, ChangeRequest, Input, ProposeError, ReadError};
 use crate::membership::Standing;
-use crate::snapshots::Manifest;
-use crate::testing::cluster::{Cluster, Weather};
+use crate::sim::cluster::{Cluster, Weather};
+use crate::storage::snapshots::Manifest;
 
 const CALM: Weather = Weather { loss: 0, crash: 0, cut: 0, lies_about_sync: false };
 const STORM: Weather = Weather { loss: 20, crash: 3, cut: 2, lies_about_sync: false };

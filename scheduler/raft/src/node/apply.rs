@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::applier::{Applier, SnapshotJob};
 use crate::driver::{Input, Work};
 use crate::entry::EntryId;
+use crate::machine::applier::{Applier, SnapshotJob};
 use crate::machine::{Observer, StateMachine};
 use crate::metrics::Metrics;
 use crate::node::inbox::Inbox;
 use crate::node::{Fatal, threads};
-use crate::snapshots::{self, SnapshotStore};
+use crate::storage::snapshots::{self, SnapshotStore};
 
 /// How often the idle apply thread checks for the shutdown and for a wanted snapshot.
 const LOOK_AROUND: Duration = Duration::from_millis(50);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::backlog::Backlog;
 use crate::config::Settings;
+use crate::transport::backlog::Backlog;
 
 /// The priority of a proposal when too many are in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,13 +9,13 @@ use async_trait::async_trait;
 use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::backlog::Backlog;
 use crate::driver::{ChangeDone, ChangeError, ChangeRequest, Input, ProposeError, ReadError, TransferError};
 use crate::entry::EntryId;
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
 use crate::node::Fatal;
 use crate::node::budget::{Budget, Class, Taken};
+use crate::transport::backlog::Backlog;
 use crate::transport::{Local, Refusal};
 
 /// How long a requester should wait if the queue is full, in milliseconds.

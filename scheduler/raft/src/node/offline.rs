@@ -5,13 +5,13 @@ use std::path::Path;
 use redb::backends::FileBackend;
 
 use super::{FOUNDED, LOG, SNAPSHOTS, StartError, file, mark};
-use crate::applier::Applier;
 use crate::config::Settings;
 use crate::entry::EntryId;
 use crate::identity::Identity;
 use crate::machine::StateMachine;
+use crate::machine::applier::Applier;
 use crate::membership::Membership;
-use crate::recovery::{self, Birth, Opened};
+use crate::storage::recovery::{self, Birth, Opened};
 
 /// All files of a member.
 pub const FILES: [&str; 3] = [FOUNDED, LOG, SNAPSHOTS];

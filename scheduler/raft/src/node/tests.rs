@@ -14,9 +14,10 @@ use crate::driver::{ChangeRequest, ProposeError, Role};
 use crate::identity::{self, Identity};
 use crate::membership::{Membership, Standing};
 use crate::metrics::Metrics;
-use crate::recovery::{self, Birth};
-use crate::store;
-use crate::testing::{Notebook, cluster};
+use crate::sim::cluster;
+use crate::sim::notebook::Notebook;
+use crate::storage::log;
+use crate::storage::recovery::{self, Birth};
 use crate::transport::{self, ForwardHandler, Refusal};
 
 /// A request that is never answered.
@@ -353,7 +354,7 @@ async fn put_back(led: bool, files: &[&str]) {
             let started = members.start_with(member, members.rebind(member).await, Birth::Existing);
             // Connections that are about to end may still hold the file.
             let held = |error: &StartError| {
-                matches!(error, StartError::Recovery(recovery::Error::Log(store::Error::Failed { .. })))
+                matches!(error, StartError::Recovery(recovery::Error::Log(log::Error::Failed { .. })))
             };
             if !started.as_ref().is_err_and(held) || began.elapsed() > Duration::from_secs(20) {
                 return started;
@@ -387,7 +388,7 @@ async fn put_back(led: bool, files: &[&str]) {
         tokio::time::timeout(Duration::from_secs(20), again().await.unwrap().node.ended()).await.unwrap();
     assert!(matches!(ended, Err(Fatal::Refused { refusal: Refusal::OlderCopy { .. }, .. })), "{ended:?}");
     let refused = again().await.err().unwrap();
-    let damaged = matches!(refused, StartError::Recovery(recovery::Error::Log(store::Error::Damaged { .. })));
+    let damaged = matches!(refused, StartError::Recovery(recovery::Error::Log(log::Error::Damaged { .. })));
     assert!(damaged, "{refused}");
     propose(&running, "and the others go on").await;
     stop_all(running).await;

@@ -1,12 +1,16 @@
-//! Threads whose panic ends the process, and the way in which a member ends by itself.
+//! Thread startup and fatal errors. A panic on any of a member's threads aborts the process.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use super::{Fatal, StartError};
+use super::{Config, Fatal, StartError};
+use crate::transport::Tasks;
 
 /// The node thread decodes raft messages with a recursive parser, which needs a large stack.
 const STACK_BYTES: usize = 8 << 20;
@@ -43,4 +47,34 @@ pub(super) fn start(name: &str, body: impl FnOnce() + Send + 'static) -> Result<
             }
         })
         .map_err(StartError::Thread)
+}
+
+/// Starts the thread that serves connections to other members, and moves the listener to its runtime. The thread
+/// ends after the shutdown, with its last task.
+///
+/// On the server's runtime, a heartbeat would queue behind thousands of agents (`docs/adr/0047`).
+pub(super) fn start_peers(
+    config: &Config,
+    listener: TcpListener,
+) -> Result<(JoinHandle<()>, Tasks, TcpListener), StartError> {
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
+    let (shutdown, tracker) = (config.shutdown.clone(), TaskTracker::new());
+    let tasks = Tasks {
+        runtime: runtime.handle().clone(),
+        server: config.runtime.clone(),
+        shutdown: shutdown.clone(),
+        tracker: tracker.clone(),
+    };
+    let thread = start("raft-peers", move || {
+        runtime.block_on(async {
+            shutdown.cancelled().await;
+            tracker.close();
+            tracker.wait().await;
+        });
+    })?;
+    let listener = {
+        let _context = tasks.runtime.enter();
+        listener.into_std().and_then(TcpListener::from_std).map_err(StartError::Thread)?
+    };
+    Ok((thread, tasks, listener))
 }

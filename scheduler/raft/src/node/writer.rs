@@ -5,12 +5,12 @@ use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use crate::driver::Input;
+use crate::entry::{encode_message, entry_bytes};
 use crate::metrics::Metrics;
 use crate::node::inbox::Inbox;
 use crate::node::{Fatal, threads};
-use crate::store::{LogStore, WriteBatch};
+use crate::storage::log::{LogStore, WriteBatch};
 use crate::transport::Transport;
-use crate::wire;
 
 /// With this many bytes of entries a transaction takes no more batches, so that no transaction gets too slow.
 const TRANSACTION_BYTES: u64 = 8 << 20;
@@ -45,7 +45,7 @@ impl<O: Send + 'static> Writer<O> {
             }
             let number = batches.last().expect("there is at least the first").number;
             for message in batches.iter().flat_map(|batch| &batch.messages) {
-                if !self.transport.send(message.to, wire::encode_message(message)) {
+                if !self.transport.send(message.to, encode_message(message)) {
                     Metrics::add(&self.metrics.messages_dropped, 1);
                 }
             }
@@ -56,7 +56,7 @@ impl<O: Send + 'static> Writer<O> {
     }
 
     fn gather(&self, first: WriteBatch) -> Vec<WriteBatch> {
-        let weigh = |batch: &WriteBatch| batch.entries.iter().map(wire::entry_bytes).sum::<u64>();
+        let weigh = |batch: &WriteBatch| batch.entries.iter().map(entry_bytes).sum::<u64>();
         let mut bytes = weigh(&first);
         let mut batches = vec![first];
         while bytes < TRANSACTION_BYTES

@@ -10,7 +10,7 @@ use crate::driver::Status;
 use crate::identity::Identity;
 use crate::membership::MemberId;
 use crate::peer;
-use crate::store::LogStore;
+use crate::storage::log::LogStore;
 
 /// Why a peer is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

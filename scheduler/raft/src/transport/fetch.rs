@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::Transport;
 use crate::driver::Fetch;
 use crate::peer::SnapshotChunkRequest;
-use crate::snapshots::{self, Manifest, SnapshotStore, StoredChunk};
+use crate::storage::snapshots::{self, Manifest, SnapshotStore, StoredChunk};
 
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most tries for one chunk. After them the fetch ends, and the leader offers another snapshot.

@@ -13,9 +13,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{ForwardHandler, MESSAGE_BYTES_MAX, Shared, client};
-use crate::backlog::Backlog;
 use crate::peer::forward_answer::Answer;
 use crate::peer::{ForwardAnswer, ForwardFailure, ForwardRequest};
+use crate::transport::backlog::Backlog;
 
 /// The most requests that wait for one peer. More are refused.
 pub(super) const REQUESTS_WAITING: usize = 4_096;

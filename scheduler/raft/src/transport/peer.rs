@@ -10,9 +10,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
 use super::{MESSAGE_BYTES_MAX, Refusal, Shared, client};
-use crate::backlog::Backlog;
 use crate::membership::MemberId;
 use crate::peer::{HelloRequest, RaftMessages};
+use crate::transport::backlog::Backlog;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use crate::peer::{
     self as proto, ForwardReply, ForwardRequest, HelloReply, HelloRequest, RaftClosed, RaftMessages,
     ReadIndexReply, ReadIndexRequest, SnapshotChunkReply, SnapshotChunkRequest,
 };
-use crate::snapshots::{self, SnapshotStore};
+use crate::storage::snapshots::{self, SnapshotStore};
 
 /// Serves peers on this listener until the shutdown.
 pub(crate) fn serve(

@@ -15,7 +15,7 @@ use berth_raft::machine::{RestoreError, StateMachine, TooOld, View};
 use berth_raft::membership::Membership;
 use berth_raft::metrics::Metrics;
 use berth_raft::node::{Config, Deps, Node, NodeHandle};
-use berth_raft::recovery::Birth;
+use berth_raft::storage::recovery::Birth;
 use berth_raft::transport::ForwardHandler;
 use berth_tls::Peering;
 use prost::bytes::Bytes;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use berth_raft::applier::SnapshotJob;
 use berth_raft::identity::ClusterId;
+use berth_raft::machine::applier::SnapshotJob;
 use berth_raft::machine::{StateMachine, View};
 use berth_raft::membership::Membership;
-use berth_raft::snapshots::{Header, Manifest, SnapshotStore};
+use berth_raft::storage::snapshots::{Header, Manifest, SnapshotStore};
 use berth_scheduler::machine::Machine;
 use berth_state::{State, snapshot};
 use redb::backends::FileBackend;

@@ -3,7 +3,7 @@
 use crate::config::{QUORUM_TIMEOUT_MAX, Settings};
 use crate::driver::{Answer, Input, Role};
 use crate::membership::MemberId;
-use crate::testing::cluster::{Cluster, Weather};
+use crate::sim::cluster::{Cluster, Weather};
 
 const CALM: Weather = Weather { loss: 0, crash: 0, cut: 0, lies_about_sync: false };
 const SEEDS: std::ops::Range<u64> = 0..6;

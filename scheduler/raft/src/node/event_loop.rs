@@ -1,5 +1,4 @@
-//! The node thread. In each turn it collects inputs, calls the driver, and passes on what the driver asks
-//! for.
+//! The event loop of the node thread: collects inputs, runs one turn of the driver, and dispatches its output.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,20 +13,20 @@ use crate::driver::{
     Answer, ChangeDone, ChangeError, Driver, Fetch, Input, Output, ProposalBatcher, ProposeError, ReadError,
     Status, TransferError,
 };
+use crate::entry::{decode_message, encode_message};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
 use crate::node::apply::ApplyInput;
 use crate::node::budget::{Class, Taken};
 use crate::node::inbox::{Inbox, NodeInput, ProposeResult};
 use crate::node::{Fatal, threads};
-use crate::store::WriteBatch;
+use crate::storage::log::WriteBatch;
 use crate::transport::{Fetched, Fetcher, Transport};
-use crate::wire;
 
 /// The most inputs in one turn.
 const TURN_INPUTS_MAX: usize = 4_096;
 
-pub(super) struct Turns<O> {
+pub(super) struct EventLoop<O> {
     pub(super) driver: Driver<O>,
     pub(super) inputs: Receiver<NodeInput<O>>,
     pub(super) inbox: Inbox<O>,
@@ -75,7 +74,7 @@ impl<O> Waiting<O> {
     }
 }
 
-impl<O: Send + 'static> Turns<O> {
+impl<O: Send + 'static> EventLoop<O> {
     /// Runs until the shutdown. Requests that still wait then see their channel close.
     pub(super) fn run(mut self) {
         let started = Instant::now();
@@ -120,7 +119,7 @@ impl<O: Send + 'static> Turns<O> {
             NodeInput::Driver(input) => input,
             NodeInput::Raft { from, message } => {
                 self.inbox.raft_message_left(message.len());
-                match wire::decode_message(&message) {
+                match decode_message(&message) {
                     Ok(message) if message.from == from => Input::Message(message),
                     Ok(_) | Err(_) => {
                         tracing::warn!(peer = from, "a message from a peer was not what it should be");
@@ -190,7 +189,7 @@ impl<O: Send + 'static> Turns<O> {
 
     fn send(&mut self, message: &Message) {
         let to = message.to;
-        if self.transport.send(to, wire::encode_message(message)) {
+        if self.transport.send(to, encode_message(message)) {
             return;
         }
         Metrics::add(&self.metrics.messages_dropped, 1);

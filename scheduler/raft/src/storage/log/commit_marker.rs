@@ -1,4 +1,4 @@
-//! A note of the last confirmed transaction. The note is before the database, in the same file.
+//! Commit marker: a note of the last confirmed transaction, stored before the database in the same file.
 //!
 //! The database alone cannot distinguish two cases: a last transaction that was torn by a crash and never
 //! confirmed, and one that was confirmed and damaged later. In both cases it falls back to the transaction
@@ -21,7 +21,7 @@ const NOTE_BYTES: usize = 12;
 
 /// The storage of a log, with the notes before the database.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct CommitMarker {
     storage: Arc<dyn StorageBackend>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Behind {
     storage: Arc<dyn StorageBackend>,
 }
 
-impl Witness {
+impl CommitMarker {
     pub(super) fn split(storage: impl StorageBackend) -> (Self, Behind) {
         let storage: Arc<dyn StorageBackend> = Arc::new(storage);
         (Self { storage: Arc::clone(&storage) }, Behind { storage })

@@ -7,7 +7,7 @@ use super::{Error, FORMAT, FORMAT_NOW, LogStore, META, Recovered, WriteBatch, pu
 use crate::entry::EntryId;
 use crate::identity::ClusterId;
 use crate::identity::Identity;
-use crate::sim_disk::{Faults, SimDisk};
+use crate::sim::disk::{Faults, SimDisk};
 
 fn identity() -> Identity {
     Identity { cluster: ClusterId(9), member: 1, incarnation: 77 }

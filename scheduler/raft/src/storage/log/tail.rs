@@ -8,9 +8,8 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::config::SnapshotPolicy;
-use crate::entry::EntryId;
+use crate::entry::{EntryId, entry_bytes};
 use crate::membership::Membership;
-use crate::wire;
 
 /// All entries since the last compaction, and raft's description of the newest snapshot.
 #[derive(Debug)]
@@ -96,7 +95,7 @@ impl Tail {
         let mut kept_bytes: u64 = 0;
         let mut cut = self.start;
         for entry in self.entries.iter().rev().filter(|entry| entry.index <= covered) {
-            let bytes = wire::entry_bytes(entry);
+            let bytes = entry_bytes(entry);
             kept_bytes += bytes;
             if entry.index <= slowest {
                 behind += 1;
@@ -157,7 +156,7 @@ impl Storage for Tail {
         let mut taken = 0u64;
         let mut entries = Vec::new();
         for entry in self.entries.range(self.position(low)..self.position(high)) {
-            taken = taken.saturating_add(wire::entry_bytes(entry));
+            taken = taken.saturating_add(entry_bytes(entry));
             if taken > limit && !entries.is_empty() {
                 break;
             }
@@ -210,4 +209,46 @@ impl Storage for Tail {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use raft::eraftpb::{Entry, HardState};
+
+    use super::Tail;
+    use crate::config::SnapshotPolicy;
+    use crate::entry::EntryId;
+    use crate::membership::Membership;
+
+    /// Entries 1 to 100 of 132 bytes each.
+    fn tail() -> Tail {
+        let entries = (1..=100)
+            .map(|index| Entry { term: 1, index, data: vec![0; 100].into(), ..Entry::default() })
+            .collect();
+        Tail::new(EntryId::default(), entries, HardState::default(), &Membership::default())
+    }
+
+    fn policy(keep_entries: u64, keep_bytes: u64, keep_bytes_max: u64) -> SnapshotPolicy {
+        SnapshotPolicy { keep_entries, keep_bytes, keep_bytes_max, ..SnapshotPolicy::default() }
+    }
+
+    fn compacted(slowest: u64, policy: &SnapshotPolicy) -> u64 {
+        tail().compact(90, slowest, policy).map_or(0, |upto| upto.index)
+    }
+
+    #[test]
+    fn as_much_is_kept_as_both_numbers_ask_for() {
+        assert_eq!(compacted(90, &policy(10, 0, u64::MAX)), 80);
+        assert_eq!(compacted(90, &policy(10, 132 * 30, u64::MAX)), 60);
+        assert_eq!(compacted(90, &policy(40, 132 * 30, u64::MAX)), 50);
+    }
+
+    #[test]
+    fn what_the_slowest_follower_lacks_is_kept_and_more_behind_it() {
+        assert_eq!(compacted(50, &policy(10, 0, u64::MAX)), 40);
+        assert_eq!(compacted(5, &policy(10, 0, u64::MAX)), 0);
+    }
+
+    #[test]
+    fn a_follower_that_is_too_slow_does_not_hold_the_log_past_the_ceiling() {
+        assert_eq!(compacted(5, &policy(10, 0, 132 * 20)), 70);
+        assert_eq!(compacted(90, &policy(1_000, 0, 132 * 20)), 70);
+    }
+}

@@ -1,4 +1,4 @@
-//! Counts what waits in a queue, where a bound on the number of messages does not bound the memory.
+//! A bounded counter for the bytes or items in a queue.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

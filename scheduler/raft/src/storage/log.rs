@@ -8,7 +8,7 @@ mod compaction;
 mod peers;
 mod read;
 mod tail;
-mod witness;
+mod commit_marker;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -20,16 +20,15 @@ use redb::{
     WriteTransaction,
 };
 
-use crate::entry::EntryId;
+use crate::entry::{EntryId, encode_entry, encode_hard_state};
 use crate::identity::Identity;
 use crate::membership::MemberId;
-use crate::wire;
 
-pub use tail::Tail;
-
+use commit_marker::CommitMarker;
 use compaction::Compaction;
 use peers::Peers;
-use witness::Witness;
+
+pub use tail::Tail;
 
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -40,7 +39,7 @@ const START: &str = "start";
 /// Ids of first members that this member has not met; see [`LogStore::met`].
 const UNMET: &str = "unmet";
 const FORMAT: &str = "format";
-/// Rises with every transaction. Compared with the witness, and with what peers know.
+/// Rises with every transaction. Compared with the commit marker, and with what peers know.
 const SEQUENCE: &str = "sequence";
 /// See [`Peers`].
 const PEERS: &str = "peers";
@@ -149,7 +148,7 @@ pub struct Recovered {
 #[derive(Debug)]
 pub struct LogStore {
     database: Database,
-    witness: Witness,
+    commit_marker: CommitMarker,
     /// The sequence number of the last durable transaction.
     written: AtomicU64,
     peers: Peers,
@@ -160,15 +159,15 @@ impl LogStore {
     /// Opens the log, checks every byte, and returns the content.
     pub fn open(backend: impl StorageBackend) -> Result<(Self, Recovered), Error> {
         const DOING: &str = "opening it";
-        let (witness, behind) = Witness::split(backend);
-        let confirmed = witness.last().map_err(|error| Error::io(DOING, error))?;
+        let (commit_marker, behind) = CommitMarker::split(backend);
+        let confirmed = commit_marker.last().map_err(|error| Error::io(DOING, error))?;
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)
             .set_check_integrity_on_open(true)
             .create_with_backend(behind)
             .map_err(|error| Error::new(DOING, error))?;
         let (written, peers, compaction) = (AtomicU64::new(0), Peers::default(), Compaction::default());
-        let mut store = Self { database, witness, written, peers, compaction };
+        let mut store = Self { database, commit_marker, written, peers, compaction };
         let found = store.prepare()?;
         if found < confirmed {
             return Err(Error::damaged(format!(
@@ -250,7 +249,7 @@ impl LogStore {
             put(&mut meta, IDENTITY, &identity.encode(), DOING)?;
             put(&mut meta, START, &encode_id(start), DOING)?;
             put(&mut meta, UNMET, &encode_ids(unmet), DOING)?;
-            put(&mut meta, HARD_STATE, &sealed(wire::encode_hard_state(&hard_state)), DOING)
+            put(&mut meta, HARD_STATE, &sealed(encode_hard_state(&hard_state)), DOING)
         })
     }
 
@@ -287,13 +286,13 @@ impl LogStore {
             }
             self.compaction.go_on(&mut rows, &mut meta, batches)?;
             match batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
-                Some(state) => put(&mut meta, HARD_STATE, &sealed(wire::encode_hard_state(state)), DOING),
+                Some(state) => put(&mut meta, HARD_STATE, &sealed(encode_hard_state(state)), DOING),
                 None => Ok(()),
             }
         })
     }
 
-    /// Runs one durable transaction with the next sequence number, and notes that number in the witness
+    /// Runs one durable transaction with the next sequence number, and notes that number in the commit marker
     /// afterwards.
     fn transaction(
         &self,
@@ -311,7 +310,7 @@ impl LogStore {
             next
         };
         transaction.commit().map_err(|error| Error::new(doing, error))?;
-        self.witness.note(next).map_err(|error| Error::io(doing, error))?;
+        self.commit_marker.note(next).map_err(|error| Error::io(doing, error))?;
         self.written.store(next, Ordering::Release);
         Ok(())
     }
@@ -347,7 +346,7 @@ fn write_batch(
         meta.insert(START, encode_id(start).as_slice())?;
     }
     for entry in &batch.entries {
-        rows.insert(entry.index, sealed(wire::encode_entry(entry)).as_slice())?;
+        rows.insert(entry.index, sealed(encode_entry(entry)).as_slice())?;
     }
     if let Some(last) = batch.entries.last() {
         rows.retain_in(last.index + 1.., |_, _| false)?;

@@ -7,17 +7,15 @@ use prost::bytes::Bytes;
 use raft::eraftpb::Message;
 
 use crate::config::{Settings, SnapshotPolicy};
-use crate::driver::{Answer, ChangeRequest, Input, Role};
+use crate::driver::{Answer, ChangeRequest, Input, Role, splitmix64};
 use crate::entry::EntryId;
-use crate::identity::ClusterId;
-use crate::identity::Identity;
-use crate::jitter;
+use crate::identity::{ClusterId, Identity};
 use crate::machine::{Observer, StateMachine};
-use crate::member::Member;
 use crate::membership::{MemberId, Membership};
-use crate::recovery::Birth;
-use crate::sim_disk::{Faults, SimDisk};
-use crate::testing::Notebook;
+use crate::sim::disk::{Faults, SimDisk};
+use crate::sim::member::Member;
+use crate::sim::notebook::Notebook;
+use crate::storage::recovery::Birth;
 
 const STEP_MS: u64 = 5;
 
@@ -162,7 +160,7 @@ impl Cluster {
 
     fn draw(&mut self, below: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        jitter::mix(self.random) % below
+        splitmix64(self.random) % below
     }
 
     /// Runs for a while. `load` says whether clients propose entries.

@@ -1,5 +1,5 @@
-//! A complete member without threads, for simulations and tests. It has the driver, proposal batcher, log, snapshots and
-//! applier of production, and its caller moves it forward step by step.
+//! A single-threaded Raft member for simulations and tests. It runs the production driver, proposal batcher, log,
+//! snapshot store and applier, and its caller advances it step by step.
 //!
 //! The harness owns clock, network and disks. It feeds [`Member::step`], calls [`Member::turn`], and decides when
 //! [`Member::write`], [`Member::apply`], [`Member::build`] and the fetching of snapshots make progress.
@@ -11,26 +11,26 @@ use prost::bytes::Bytes;
 use raft::eraftpb::Message;
 use redb::StorageBackend;
 
-use crate::applier::{Applier, SnapshotJob};
 use crate::config::Settings;
 use crate::driver::{Answer, Driver, Fetch, Input, ProposalBatcher, Status, Work};
 use crate::entry::EntryId;
 use crate::identity::Identity;
+use crate::machine::applier::{Applier, SnapshotJob};
 use crate::machine::{Observer, StateMachine};
 use crate::membership::MemberId;
 use crate::node::Class;
-use crate::recovery::{self, Birth, Error};
-use crate::snapshots::{self, SnapshotStore, StoredChunk};
-use crate::store::{LogStore, WriteBatch};
+use crate::storage::log::{LogStore, WriteBatch};
+use crate::storage::recovery::{self, Birth, Error};
+use crate::storage::snapshots::{self, SnapshotStore, StoredChunk};
 
 /// One member and its unfinished work. An error of its disk stops it, and it must be opened again.
 pub struct Member<M: StateMachine> {
     identity: Identity,
-    pub(super) driver: Driver<M::Outcome>,
+    pub(crate) driver: Driver<M::Outcome>,
     batcher: ProposalBatcher<M::Outcome>,
     now: Duration,
     log: LogStore,
-    pub(super) snapshots: SnapshotStore,
+    pub(crate) snapshots: SnapshotStore,
     applier: Applier<M>,
     writes: VecDeque<WriteBatch>,
     /// The number of batches in the write that has begun.

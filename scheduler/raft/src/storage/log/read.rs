@@ -8,9 +8,8 @@ use redb::{Database, ReadableDatabase, ReadableTable};
 use super::{
     ENTRIES, Error, GIVEN_UP, HARD_STATE, IDENTITY, META, PEERS, Peers, Recovered, START, decode_id, unsealed,
 };
-use crate::entry::EntryId;
+use crate::entry::{EntryId, decode_entry, decode_hard_state};
 use crate::identity::Identity;
-use crate::wire;
 
 const DOING: &str = "reading it";
 
@@ -49,7 +48,7 @@ pub(super) fn everything(database: &Database) -> Result<Recovered, Error> {
     let hard_state = read(HARD_STATE)?
         .as_deref()
         .and_then(unsealed)
-        .and_then(|bytes| wire::decode_hard_state(bytes).ok())
+        .and_then(|bytes| decode_hard_state(bytes).ok())
         .ok_or_else(|| Error::damaged("term and vote cannot be read"))?;
 
     let rows = transaction.open_table(ENTRIES).map_err(|error| Error::new(DOING, error))?;
@@ -76,7 +75,7 @@ pub(super) fn everything(database: &Database) -> Result<Recovered, Error> {
 
 fn checked(index: u64, record: &[u8], before: EntryId) -> Result<Entry, Error> {
     let entry = unsealed(record)
-        .and_then(|bytes| wire::decode_entry(bytes).ok())
+        .and_then(|bytes| decode_entry(bytes).ok())
         .ok_or_else(|| Error::damaged(format!("entry {index} does not match its checksum")))?;
     if entry.index != index || index != before.index + 1 {
         return Err(Error::damaged(format!("entry {} is missing", before.index + 1)));

@@ -6,12 +6,11 @@ use raft::eraftpb::{Entry, EntryType};
 
 use crate::config::SnapshotPolicy;
 use crate::driver::Applied;
-use crate::entry::EntryId;
+use crate::entry::{EntryId, entry_bytes};
 use crate::identity::ClusterId;
 use crate::machine::{StateMachine, TooOld, View};
 use crate::membership::{Change, Membership};
-use crate::snapshots::{self, Header, Manifest, SnapshotStore};
-use crate::wire;
+use crate::storage::snapshots::{self, Header, Manifest, SnapshotStore};
 
 /// Owns the state machine, and gives it the committed entries in their order.
 #[derive(Debug)]
@@ -77,7 +76,7 @@ impl<M: StateMachine> Applier<M> {
             changes: Vec::new(),
             term_started: None,
             entries: u64::try_from(entries.len()).expect("a length fits 64 bits"),
-            bytes: entries.iter().map(wire::entry_bytes).sum(),
+            bytes: entries.iter().map(entry_bytes).sum(),
             installed: None,
         };
         for entry in entries {
@@ -205,7 +204,7 @@ impl<V: View> SnapshotJob<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Notebook;
+    use crate::sim::notebook::Notebook;
 
     #[test]
     fn a_follower_that_fetches_does_not_put_off_the_next_snapshot_for_ever() {

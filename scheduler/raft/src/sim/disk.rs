@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 
-use crate::jitter;
+use crate::driver::splitmix64;
 
 /// Disks tear writes between sectors, but never within one.
 const SECTOR: usize = 512;
@@ -140,7 +140,7 @@ impl SimDisk {
 impl Platter {
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        jitter::mix(self.random)
+        splitmix64(self.random)
     }
 
     fn tear(&mut self, image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {

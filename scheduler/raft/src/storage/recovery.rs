@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use raft::eraftpb::HardState;
 use redb::StorageBackend;
 
-use crate::applier::{Applier, SnapshotJob};
 use crate::config::Settings;
 use crate::driver::Start;
 use crate::entry::EntryId;
 use crate::identity::Identity;
 use crate::machine::StateMachine;
+use crate::machine::applier::{Applier, SnapshotJob};
 use crate::membership::{MemberId, Membership};
-use crate::snapshots::{self, Header, SnapshotStore};
-use crate::store::{self, LogStore, Recovered, Tail, WriteBatch};
+use crate::storage::log::{self, LogStore, Recovered, Tail, WriteBatch};
+use crate::storage::snapshots::{self, Header, SnapshotStore};
 
 /// The first place in the log of a new cluster. A learner starts before it, so it must begin with a snapshot,
 /// which tells it the members.
@@ -44,7 +44,7 @@ pub enum Birth {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Log(#[from] store::Error),
+    Log(#[from] log::Error),
     #[error(transparent)]
     Snapshots(#[from] snapshots::Error),
     /// The directory is empty, but the member existed before.
@@ -194,7 +194,7 @@ fn fit_log_to_snapshot(log: &LogStore, recovered: &mut Recovered, snapshot: Entr
             "the log begins after {} but the newest snapshot is of {}",
             recovered.start.index, snapshot.index
         );
-        return Err(store::Error::Damaged { what }.into());
+        return Err(log::Error::Damaged { what }.into());
     }
     let matches = snapshot.index == recovered.start.index
         || recovered.entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);

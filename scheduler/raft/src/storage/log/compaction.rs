@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redb::{ReadableTable, Table};
 
 use super::{Error, START, WriteBatch, encode_id, put, unsealed};
-use crate::entry::EntryId;
-use crate::wire;
+use crate::entry::{EntryId, decode_entry};
 
 /// A transaction deletes at most so many entries more than it appends.
 pub(super) const SURPLUS_MAX: u64 = 512;
@@ -36,7 +35,7 @@ impl Compaction {
         let appended: u64 = batches.iter().map(|batch| batch.entries.len() as u64).sum();
         let index = upto.min(first + appended + SURPLUS_MAX - 1);
         let last = rows.get(index).map_err(failed)?;
-        let last = last.and_then(|record| wire::decode_entry(unsealed(record.value())?).ok());
+        let last = last.and_then(|record| decode_entry(unsealed(record.value())?).ok());
         let last = last.ok_or_else(|| Error::damaged(format!("entry {index} cannot be read")))?;
         rows.retain_in(..=index, |_, _| false).map_err(failed)?;
         put(meta, START, &encode_id(EntryId { term: last.term, index }), DOING)

@@ -1,9 +1,11 @@
+//! Adapter from slog, which raft-rs uses, to `tracing`.
+
 use std::fmt::{self, Write as _};
 
 use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
 /// A logger that turns the lines of raft-rs into tracing events with the target `raft`.
-pub fn logger() -> Logger {
+pub(super) fn logger() -> Logger {
     Logger::root(ToTracing, slog::o!())
 }
 

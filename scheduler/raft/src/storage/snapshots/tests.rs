@@ -1,11 +1,11 @@
 use super::{Error, Header, Manifest, SnapshotStore};
-use crate::applier::SnapshotJob;
 use crate::entry::EntryId;
 use crate::identity::ClusterId;
 use crate::machine::StateMachine;
+use crate::machine::applier::SnapshotJob;
 use crate::membership::Membership;
-use crate::sim_disk::{Faults, SimDisk};
-use crate::testing::Notebook;
+use crate::sim::disk::{Faults, SimDisk};
+use crate::sim::notebook::Notebook;
 
 fn notebook(lines: usize) -> Notebook {
     Notebook::new(3, (0..lines).map(|line| format!("line {line}").into_bytes()).collect())

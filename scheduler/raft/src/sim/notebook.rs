@@ -1,7 +1,5 @@
 //! A small state machine for tests. It keeps all entries in order.
 
-pub(crate) mod cluster;
-
 use std::sync::Arc;
 
 use crate::entry::EntryId;
