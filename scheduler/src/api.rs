@@ -5,6 +5,7 @@ mod backfill;
 mod gate;
 mod lane;
 mod parts;
+mod request_span;
 
 mod agents;
 mod audit;
@@ -51,6 +52,7 @@ use crate::access::Scope;
 use crate::log::Log;
 
 pub use parts::Parts;
+pub use request_span::{RequestSpanLayer, RequestSpanService};
 
 /// All services for clients and agents. Each is implemented in the file of its name.
 #[derive(Debug)]

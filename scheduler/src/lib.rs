@@ -1,6 +1,7 @@
 //! The server: it keeps the log, serves clients and agents, and leads if it is elected. `ARCHITECTURE.md`
 //! shows the parts.
 
+mod run_trace;
 pub mod machine;
 pub mod publish;
 pub mod backup;

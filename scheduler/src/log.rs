@@ -20,10 +20,13 @@ use berth_state::State;
 use berth_state::apply::first_answer;
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
+use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::RequestId;
 use berth_types::time::Timestamp;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
+use tracing::Instrument as _;
+use tracing::field::{Empty, display};
 
 use crate::access::Grant;
 use crate::admission;
@@ -33,6 +36,7 @@ use crate::deeds;
 use crate::disk_space::DiskSpace;
 use crate::publish::{View, Views};
 use crate::rates::{Pace, Rates};
+use crate::run_trace;
 
 pub use bounds::Bounds;
 pub use errands::Forwarded;
@@ -260,8 +264,26 @@ impl Log {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
         let class = request.class();
+        let span = tracing::debug_span!(
+            "raft.propose",
+            term,
+            command = request.command.variant_name(),
+            key = request.key.map(display),
+            index = Empty
+        );
+        let target = run_trace::run_of_command(&request.command);
         let envelope = request.into_envelope(&self.latest().state, term, time);
-        self.node.propose_as(class, term, levels::entry(&envelope)?.into()).await
+        let proposal = self.node.propose_as(class, term, levels::entry(&envelope)?.into());
+        let outcome = proposal.instrument(span.clone()).await;
+        span.in_scope(|| match &outcome {
+            Ok((entry, applied)) => {
+                span.record("index", entry.index);
+                let run = target.or(run_trace::run_of_reply(&applied.reply)).map(display);
+                tracing::debug!(run, reply = applied.reply.variant_name(), "proposal applied");
+            }
+            Err(error) => tracing::debug!(run = target.map(display), %error, "proposal failed"),
+        });
+        outcome
     }
 
     /// The free space on this member's disk.

@@ -9,8 +9,11 @@ use berth_state::apply::apply;
 use berth_state::{State, snapshot};
 use berth_types::command::reply::Applied;
 use berth_types::command::{Command, Envelope};
+use berth_types::encoding::canonical::VariantName as _;
 use berth_types::encoding::level;
 use berth_types::id;
+
+use crate::run_trace;
 
 /// The hash of the state is kept at each multiple of this index, so that members can compare their states.
 pub const HASH_EVERY: u64 = 10_000;
@@ -84,6 +87,8 @@ impl StateMachine for Machine {
         // release with other commands. To skip the entry would make this member's state differ.
         let envelope = Envelope::decode(data)
             .map_err(|error| TooOld(format!("entry {} cannot be read ({error})", entry.index)))?;
+        let command = envelope.command.variant_name();
+        let _span = tracing::debug_span!("raft.apply", index = entry.index, command).entered();
         // A later level may also change what known commands do, so the member stops before the first of them.
         if let Command::RaiseLevel(level) = envelope.command {
             Machine::check_level(level)?;
@@ -93,7 +98,11 @@ impl StateMachine for Machine {
         }
         // The log and the core do not depend on each other, so each has its own type.
         let place = id::EntryId { term: entry.term, index: entry.index };
+        let before = run_trace::is_enabled().then(|| self.state.clone());
         let applied = apply(&mut self.state, place, envelope);
+        if let Some(before) = before {
+            run_trace::log_events(&before, &self.state, &applied.events);
+        }
         self.keep_hash(entry.index);
         Ok(Arc::new(applied))
     }

@@ -64,7 +64,8 @@ pub fn init(config: &Config) -> Result<(), Error> {
     let started = match config.format {
         Format::Text => builder.with_ansi(io::stderr().is_terminal()).finish().with(filter).try_init(),
         Format::Json => {
-            builder.json().with_current_span(true).with_span_list(false).finish().with(filter).try_init()
+            // `span` is the innermost span, and `spans` has all of them: the IDs are spread over several.
+            builder.json().with_current_span(true).with_span_list(true).finish().with(filter).try_init()
         }
     };
     started.map_err(|_| Error::AlreadyStarted)

@@ -2,7 +2,7 @@ use std::pin::pin;
 
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
-use berth_proto::agent::{self, from_agent, log_frame, visit_answer};
+use berth_proto::agent::{self, from_agent, log_frame, to_agent, visit_answer};
 use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
 use berth_state::State;
@@ -14,10 +14,13 @@ use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::{Instrument as _, Span};
 
 use super::{Api, Parts, Replies};
 use crate::access::{Resource, Way, Who};
 use crate::leader::elsewhere;
+use crate::log::Log;
+use crate::run_trace;
 
 /// The most messages of a visitor that wait for the node.
 const TYPED_MAX: usize = 16;
@@ -61,7 +64,10 @@ impl Agents for Api {
         let speaker = connection.speaker();
         let stop = tasks.child_token();
         let mut revoked = admitted.revoked();
-        tasks.spawn("agent-session", OnFailure::Log, async move {
+        // A session outlives the request that opens it, so its span is a root.
+        let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
+        let mut unnamed = Some(span.clone());
+        let receive = async move {
             let (mut _known, mut stopped) = (None, pin!(stop.cancelled()));
             loop {
                 tokio::select! {
@@ -75,6 +81,11 @@ impl Agents for Api {
                                     tracing::warn!(node, ?own, "an agent shows the certificate of another node");
                                     break;
                                 }
+                                // Each recorded value is appended to the span, so only the first hello counts.
+                                if let Some(span) = unnamed.take() {
+                                    span.record("node", &hello.node);
+                                    tracing::debug!("agent connected");
+                                }
                                 _known = known.as_ref().map(|known| known.enter(&hello.node));
                             }
                             if !speaker.say(message).await {
@@ -86,9 +97,14 @@ impl Agents for Api {
                     },
                 }
             }
+            tracing::debug!("agent disconnected");
             speaker.close().await;
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(connection.messages).map(Ok))))
+        };
+        tasks.spawn("agent-session", OnFailure::Log, receive.instrument(span.clone()));
+        let log = log.clone();
+        let sent = ReceiverStream::new(connection.messages)
+            .inspect(move |message| log_assignments(&span, &log, message));
+        Ok(Response::new(Box::pin(sent.map(Ok))))
     }
 
     async fn logs(
@@ -232,6 +248,18 @@ impl Agents for Api {
         match admitted.behind.visits.called(visit, |node| may_speak_for(own.as_ref(), node), answers, typed) {
             true => Ok(Response::new(Box::pin(ReceiverStream::new(queue).map(Ok)))),
             false => Err(Status::cancelled("the visitor is gone")),
+        }
+    }
+}
+
+/// Logs each assignment in a message to an agent, within the span of its session.
+fn log_assignments(session: &Span, log: &Log, message: &agent::ToAgent) {
+    if let Some(to_agent::Message::Desired(desired)) = &message.message
+        && run_trace::is_enabled()
+    {
+        let (_entered, view) = (session.enter(), log.latest());
+        for order in &desired.set {
+            run_trace::log_attempt(&view.state, AttemptHandle(order.attempt), "assignment sent");
         }
     }
 }

@@ -8,12 +8,15 @@ use berth_types::id::RequestId;
 use berth_types::model::Deed;
 use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
+use tracing::Span;
+use tracing::field::display;
 
 use super::{Parts, failed, unknown};
 use crate::access::{Action, Caller, Grant, Resource, Role, Scope, Way, Who, authorize, check_role};
 use crate::door::Access;
 use crate::log::Bounds;
 use crate::publish::View;
+use crate::run_trace;
 
 /// How often it is looked whether the token of a long answer is still valid.
 const LOOK_AT_TOKENS_EVERY: Duration = Duration::from_secs(1);
@@ -35,8 +38,13 @@ impl Gate {
     ) -> Result<(Admitted<'_>, T), Status> {
         let access = request.extensions().get::<Access>();
         let access = access.ok_or_else(|| unknown(ErrorCode::Internal, "the request came past the gate"))?;
-        let grant = access.authorize(resource(request.get_ref()));
-        let grant = grant.map_err(|denied| unknown(ErrorCode::Denied, denied.to_string()))?;
+        let (resource, span) = (resource(request.get_ref()), Span::current());
+        if let Resource::Tenant(tenant) = resource {
+            span.record("tenant", tenant);
+        }
+        let grant =
+            access.authorize(resource).map_err(|denied| unknown(ErrorCode::Denied, denied.to_string()))?;
+        span.record("caller", &grant.caller().subject);
         Ok((Admitted { behind: &self.0, grant, bounds: Bounds::from_now() }, request.into_inner()))
     }
 
@@ -162,7 +170,11 @@ impl Admitted<'_> {
         key: Option<RequestId>,
         command: Command,
     ) -> Result<(u64, Reply), Status> {
+        let span = Span::current();
+        span.record("key", key.map(display));
         let written = self.behind.log.write(self.bounds, &self.grant, key, command).await;
-        written.map_err(|error| failed(&error))
+        let (index, reply) = written.map_err(|error| failed(&error))?;
+        span.record("run", run_trace::run_of_reply(&reply).map(display));
+        Ok((index, reply))
     }
 }

@@ -24,7 +24,10 @@ pub(super) fn run_with_prefix(state: &State, prefix: &str, scope: &Scope) -> Res
     let old = state.tables().summaries.range(ids.range()).map(|(id, _)| FoundRun::Summary(*id));
     let mut found = kept.chain(old).filter(|known| sees_job(scope, state, job(*known)));
     match (found.next(), found.next()) {
-        (Some(known), None) => Ok(known),
+        (Some(known), None) => {
+            tracing::Span::current().record("run", tracing::field::display(known.id(state)));
+            Ok(known)
+        }
         (None, _) => Err(unknown(ErrorCode::UnknownRun, format!("no run `{prefix}`"))),
         (Some(one), Some(other)) => {
             let id = |known: FoundRun| known.id(state).to_string();

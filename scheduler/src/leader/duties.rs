@@ -15,6 +15,7 @@ use super::silence::Silences;
 use super::{Config, NotApplied, Now};
 use crate::machine::HASH_EVERY;
 use crate::publish::{Past, View};
+use crate::run_trace;
 
 /// How long a duty pauses after a refused proposal.
 const PAUSE: Millis = Millis(50);
@@ -254,7 +255,11 @@ impl Duties {
             return None;
         }
         let size = self.pass_size.next(self.planner.least_pass(), now.steady);
+        let _span = tracing::debug_span!("placement.pass", index = view.applied.index).entered();
         let placements = self.planner.pass(&view.state, size);
+        if run_trace::is_enabled() {
+            run_trace::log_placements(&view.state, &placements);
+        }
         self.nothing_fits = placements.is_empty();
         (!placements.is_empty()).then_some(Command::Place(placements))
     }

@@ -33,12 +33,13 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
-use crate::api::{Api, Parts};
+use crate::api::{Api, Parts, RequestSpanLayer};
 use crate::door::{AccessLayer, EpochLayer, HandOnLayer, Identify};
 
 /// All services behind the access layer.
-pub(super) type Guarded =
-    Router<Stack<HandOnLayer, Stack<AccessLayer, Stack<EpochLayer, tower_layer::Identity>>>>;
+pub(super) type Guarded = Router<
+    Stack<HandOnLayer, Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>>,
+>;
 
 pub(super) fn routes(
     parts: Parts,
@@ -58,6 +59,7 @@ pub(super) fn routes(
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .layer(RequestSpanLayer)
         .layer(epoch)
         .layer(AccessLayer::new(identify))
         .layer(hand_on)

@@ -28,6 +28,8 @@ static ALONE: Mutex<()> = Mutex::new(());
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
     pub(crate) agents: Vec<Agent>,
+    /// Additional environment variables for the servers and agents that start from now on.
+    pub(crate) daemon_env: Vec<(&'static str, &'static str)>,
     dir: TempDir,
     _alone: MutexGuard<'static, ()>,
 }
@@ -102,7 +104,7 @@ impl Cluster {
             daemon: None,
         };
         let servers = (1..=servers).map(server).collect();
-        Ok(Cluster { servers, agents: Vec::new(), dir, _alone: alone })
+        Ok(Cluster { servers, agents: Vec::new(), daemon_env: Vec::new(), dir, _alone: alone })
     }
 
     async fn begin(&mut self) -> Result<()> {
@@ -201,6 +203,7 @@ impl Cluster {
             .arg(channels)
             .arg("--providers")
             .arg(providers);
+        command.envs(self.daemon_env.iter().copied());
         server.daemon = Some(Daemon::start(&format!("server {}", server.id), &mut command, &log)?);
         Ok(())
     }
@@ -285,6 +288,7 @@ impl Cluster {
         if let Some(socket) = &agent.docker {
             command.env("BERTH_AGENT_EXECUTORS", "exec,docker").env("BERTH_AGENT_DOCKER_SOCKET", socket);
         }
+        command.envs(self.daemon_env.iter().copied());
         agent.daemon = Some(Daemon::start(&format!("agent {}", agent.name), &mut command, &log)?);
         Ok(())
     }

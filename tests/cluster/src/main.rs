@@ -64,6 +64,7 @@ mod slow_disks;
 mod spec_fields;
 mod submissions;
 mod recipes;
+mod tracing_spans;
 mod transfers;
 mod upgrades;
 mod uploads;

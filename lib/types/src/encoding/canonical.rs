@@ -18,6 +18,11 @@ pub trait Canonical {
     fn digest(&self) -> u128;
 }
 
+/// The name of an enum's variant without its data, for log fields. Every enum in a `canonical!` list has it.
+pub trait VariantName {
+    fn variant_name(&self) -> &'static str;
+}
+
 /// Lists the numbers by which a type is hashed and stored. The code does not compile if a field is left out.
 ///
 /// ```text
@@ -61,6 +66,14 @@ macro_rules! digest {
                             $($(.wrapping_add($crate::encoding::canonical::field($place, $field)))+)?
                     ),
                 )+}
+            }
+        }
+
+        impl $crate::encoding::canonical::VariantName for $name {
+            fn variant_name(&self) -> &'static str {
+                match self {
+                    $($name::$variant { .. } => stringify!($variant),)+
+                }
             }
         }
     };
