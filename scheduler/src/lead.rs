@@ -24,7 +24,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use self::connections::Arrival;
 use self::signs::Signs;
-use crate::leader::{Asker, Config, ConnectionId, Input, Leader, NotApplied, Now, Output, Ticket};
+use crate::leader::{Config, ConnectionId, Input, Leader, NotApplied, Now, Output, Ticket};
 use crate::log::{Log, Request};
 
 pub use connections::{Connection, Connections, Speaker};
@@ -240,7 +240,7 @@ pub(crate) async fn in_each_term<F: Future>(log: &Log, work: impl Fn(u64) -> F) 
 
 /// Proposes a command of the leader once, and waits until the views have it. Returns false if the log refuses it.
 pub(crate) async fn propose_once(log: &Log, term: u64, command: Command) -> bool {
-    let Ok((entry, _)) = log.propose(term, Asker::Leader.request(command)).await else { return false };
+    let Ok((entry, _)) = log.propose(term, Request::from_leader(command)).await else { return false };
     log.views().at_least(entry.index).await;
     true
 }

@@ -28,7 +28,6 @@ use tokio::time::timeout_at;
 use tracing::Instrument as _;
 use tracing::field::{Empty, display};
 
-use crate::access::Grant;
 use crate::admission;
 use crate::clock::{Doubt, Reading};
 use crate::clocks::Clocks;
@@ -39,7 +38,7 @@ use crate::rates::{Pace, Rates};
 use crate::run_trace;
 
 pub use bounds::Bounds;
-pub use errands::Forwarded;
+pub(crate) use errands::this_release;
 use errors::{of_propose, of_read};
 use leadership::Leadership;
 use tries::Tries;
@@ -67,6 +66,28 @@ pub struct Request {
 }
 
 impl Request {
+    /// A command that the leader proposes on its own.
+    pub fn from_leader(command: Command) -> Request {
+        Request {
+            key: None,
+            actor: "leader".to_owned(),
+            origin: Origin::Leader,
+            command,
+            from: String::new(),
+        }
+    }
+
+    /// A command that the leader proposes for the agent of this node.
+    pub fn from_agent(node: &str, command: Command) -> Request {
+        Request {
+            key: None,
+            actor: format!("node {node}"),
+            origin: Origin::Agent,
+            command,
+            from: String::new(),
+        }
+    }
+
     /// The priority of the proposal, and its part in proposal batching.
     pub fn class(&self) -> Class {
         match (self.origin, &self.command) {
@@ -153,23 +174,11 @@ impl Log {
     }
 
     /// Has a command applied for a client. Returns the index of its entry and the answer. This member's state
-    /// then includes the entry.
+    /// then includes the entry. Only `Grant::write` calls this, so every such command was authorized.
     ///
     /// # Errors
     /// The refusal of the state machine, or why there is no answer.
-    pub async fn write(
-        &self,
-        bounds: Bounds,
-        grant: &Grant,
-        key: Option<RequestId>,
-        command: Command,
-    ) -> Result<(u64, Reply), ErrorDetail> {
-        if !grant.writes() {
-            return Err(detail(ErrorCode::Internal, "what was granted for looking writes nothing"));
-        }
-        let caller = grant.caller();
-        let (actor, from) = (caller.subject.clone(), caller.from.clone());
-        let request = Request { key, actor, origin: caller.origin, command, from };
+    pub(crate) async fn write(&self, bounds: Bounds, request: Request) -> Result<(u64, Reply), ErrorDetail> {
         let (index, reply) = self.write_at_leader(request, bounds).await?;
         if let Reply::Refused(refusal) = reply {
             return Err(of_refusal(&refusal));

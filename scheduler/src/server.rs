@@ -1,6 +1,7 @@
 //! A server, from its data directory to its last task. The code is in start order, then in stop order.
 
 mod keys;
+mod peer_handler;
 mod routes;
 
 use std::fs;
@@ -36,7 +37,7 @@ use crate::door;
 use crate::door::{Bearers, HandOnLayer, Identify};
 use crate::known_agents::KnownAgents;
 use crate::lead::Lead;
-use crate::log::{Forwarded, Log};
+use crate::log::Log;
 use crate::log_hub::LogHub;
 use crate::machine::Machine;
 use crate::measures;
@@ -48,6 +49,7 @@ use crate::task_logs;
 use crate::vault::Vault;
 
 use crate::visits::Visits;
+use peer_handler::Forwarded;
 use routes::{Guarded, routes};
 
 /// How long a leader that stops waits for its successor.

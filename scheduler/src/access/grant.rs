@@ -1,6 +1,13 @@
 //! The decision whether a caller may do something, and its proof.
 
+use berth_proto::convert::status::detail;
+use berth_proto::v1::{ErrorCode, ErrorDetail};
+use berth_types::command::Command;
+use berth_types::command::reply::Reply;
+use berth_types::id::RequestId;
+
 use super::{Action, Caller, Denied, Resource, Scope};
+use crate::log::{Bounds, Log, Request};
 
 /// Proof that a caller may do something. Only [`authorize`] makes one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +33,25 @@ impl Grant {
             Action::Read => false,
             Action::Submit | Action::Manage | Action::Operate | Action::Serve | Action::Join => true,
         }
+    }
+
+    /// Applies a command in the caller's name. Returns the index of its entry and the reply; this member's state then
+    /// includes the entry.
+    ///
+    /// # Errors
+    /// If the grant is read-only, the state machine rejects the command, or there is no reply in time.
+    pub async fn write(
+        &self,
+        log: &Log,
+        bounds: Bounds,
+        key: Option<RequestId>,
+        command: Command,
+    ) -> Result<(u64, Reply), ErrorDetail> {
+        if !self.writes() {
+            return Err(detail(ErrorCode::Internal, "what was granted for looking writes nothing"));
+        }
+        let (actor, from) = (self.caller.subject.clone(), self.caller.from.clone());
+        log.write(bounds, Request { key, actor, origin: self.caller.origin, command, from }).await
     }
 }
 

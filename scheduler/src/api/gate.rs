@@ -172,7 +172,7 @@ impl Admitted<'_> {
     ) -> Result<(u64, Reply), Status> {
         let span = Span::current();
         span.record("key", key.map(display));
-        let written = self.behind.log.write(self.bounds, &self.grant, key, command).await;
+        let written = self.grant.write(&self.behind.log, self.bounds, key, command).await;
         let (index, reply) = written.map_err(|error| failed(&error))?;
         span.record("run", run_trace::run_of_reply(&reply).map(display));
         Ok((index, reply))

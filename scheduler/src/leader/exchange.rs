@@ -6,8 +6,8 @@ use berth_proto::agent::{self, refused, to_agent};
 use berth_raft::driver::{ProposeError, Status};
 use berth_raft::entry::EntryId;
 use berth_raft::membership::MemberId;
+use berth_types::command::Command;
 use berth_types::command::reply::Applied;
-use berth_types::command::{Command, Origin};
 use berth_types::time::Millis;
 
 use crate::log::Request;
@@ -69,11 +69,10 @@ pub enum Asker {
 impl Asker {
     /// The proposal, with the actor and the origin that the log records for it.
     pub fn request(self, command: Command) -> Request {
-        let (actor, origin) = match self {
-            Asker::Leader => ("leader".to_owned(), Origin::Leader),
-            Asker::Agent(name) => (format!("node {name}"), Origin::Agent),
-        };
-        Request { key: None, actor, origin, command, from: String::new() }
+        match self {
+            Asker::Leader => Request::from_leader(command),
+            Asker::Agent(node) => Request::from_agent(&node, command),
+        }
     }
 }
 

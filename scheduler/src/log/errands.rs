@@ -1,30 +1,23 @@
 //! Requests between members: commands for the leader, and small questions.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use berth_proto::convert::status::{detail, to_status};
+use berth_proto::convert::status::detail;
 use berth_proto::peer;
 use berth_proto::peer::errand::Errand;
 use berth_proto::peer::errand_reply::Answer;
 use berth_proto::v1::{ErrorCode, ErrorDetail, Release};
 use berth_raft::membership::MemberId;
-use berth_raft::transport::ForwardHandler;
 use berth_types::command::Envelope;
 use berth_types::command::reply::Reply;
 use berth_types::encoding::{level, stored};
 use berth_types::time::Timestamp;
 use prost::Message as _;
-use prost::bytes::Bytes;
-use tokio::sync::OnceCell;
 use tokio::time::{timeout, timeout_at};
 
 use super::bounds::Bounds;
 use super::errors::{UNANSWERED, of_transport};
 use super::{Log, Request};
-use crate::clocks;
-use crate::pack_offer::PackOffer;
 
 /// The longest wait for a member's address.
 const ADDRESS_MAX: Duration = Duration::from_millis(500);
@@ -60,6 +53,26 @@ impl Log {
         let answer = peer::ErrandReply::decode(reply).ok().and_then(|reply| reply.answer);
         let Some(Answer::Applied(applied)) = answer else { return Err(unreadable()) };
         Ok((applied.index, stored::read(&applied.reply).map_err(|_| unreadable())?))
+    }
+
+    /// Applies a command that another member has forwarded to this one.
+    pub(crate) async fn write_forwarded(&self, bytes: &[u8]) -> Result<Answer, ErrorDetail> {
+        let unreadable = |error: stored::Error| {
+            let why = format!(
+                "the leader does not know this request ({error}); see `berth operator upgrade status`"
+            );
+            detail(ErrorCode::Invalid, why)
+        };
+        let envelope = Envelope::decode(bytes).map_err(unreadable)?;
+        let request = Request {
+            key: envelope.request,
+            actor: envelope.actor,
+            origin: envelope.origin,
+            command: envelope.command,
+            from: envelope.from,
+        };
+        let (index, answer) = self.write_here(request, Bounds::of_try()).await?;
+        Ok(Answer::Applied(peer::ErrandApplied { index, reply: stored::write(&answer, u32::MAX).into() }))
     }
 
     /// The leader's address for clients and agents; empty if it is not known.
@@ -130,78 +143,7 @@ impl Log {
     }
 }
 
-/// Handles requests that other members forward to this one. The member needs this value to start, and the log
-/// exists only afterwards; see [`Forwarded::open`].
-#[derive(Debug, Clone)]
-pub struct Forwarded {
-    /// This member's address for clients and agents.
-    address: String,
-    has_keys: bool,
-    packs: PackOffer,
-    log: Arc<OnceCell<Log>>,
-}
-
-impl Forwarded {
-    /// `address` is this member's address for clients and agents.
-    pub fn new(address: String, has_keys: bool, packs: PackOffer) -> Forwarded {
-        Forwarded { address, has_keys, packs, log: Arc::default() }
-    }
-
-    /// Answers requests from now on.
-    pub fn open(&self, log: Log) {
-        // A second log would mean a second member in one process. The first one is kept.
-        let _ = self.log.set(log);
-    }
-
-    /// The kept hash of the state at an index; empty if it is not known.
-    fn hash_at(&self, index: u64) -> Bytes {
-        let hashes = self.log.get().map(|log| Arc::clone(&log.latest().hashes)).unwrap_or_default();
-        let kept = hashes.iter().find(|(at, _)| *at == index);
-        kept.map(|(_, hash)| Bytes::copy_from_slice(&hash.to_be_bytes())).unwrap_or_default()
-    }
-
-    async fn command(&self, bytes: &[u8]) -> Result<Answer, ErrorDetail> {
-        let starting = || detail(ErrorCode::NoLeader, "this server is starting");
-        let log = self.log.get().ok_or_else(starting)?;
-        let unreadable = |error: stored::Error| {
-            let why = format!(
-                "the leader does not know this request ({error}); see `berth operator upgrade status`"
-            );
-            detail(ErrorCode::Invalid, why)
-        };
-        let envelope = Envelope::decode(bytes).map_err(unreadable)?;
-        let request = Request {
-            key: envelope.request,
-            actor: envelope.actor,
-            origin: envelope.origin,
-            command: envelope.command,
-            from: envelope.from,
-        };
-        let (index, answer) = log.write_here(request, Bounds::of_try()).await?;
-        Ok(Answer::Applied(peer::ErrandApplied { index, reply: stored::write(&answer, u32::MAX).into() }))
-    }
-}
-
-#[async_trait]
-impl ForwardHandler for Forwarded {
-    async fn forward(&self, request: Bytes) -> Result<Bytes, tonic::Status> {
-        let errand = peer::Errand::decode(request)
-            .map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;
-        let answer = match errand.errand {
-            Some(Errand::Command(bytes)) => self.command(&bytes).await.map_err(|error| to_status(&error))?,
-            Some(Errand::AskAddress(_)) => Answer::Address(self.address.clone()),
-            Some(Errand::AskTime(_)) => Answer::TimeMs(clocks::now().wall.0),
-            Some(Errand::AskKeys(_)) => Answer::HasKeys(self.has_keys),
-            Some(Errand::AskHash(peer::AskHash { index })) => Answer::Hash(self.hash_at(index)),
-            Some(Errand::ListPacks(request)) => Answer::Packs(self.packs.list(&request)),
-            Some(Errand::ReadPack(request)) => Answer::Chunks(self.packs.read(request).await?),
-            None => return Err(tonic::Status::invalid_argument("an errand of another kind")),
-        };
-        let Release { feature_level, version } = this_release();
-        Ok(peer::ErrandReply { answer: Some(answer), feature_level, version }.encode_to_vec().into())
-    }
-}
-
-fn this_release() -> Release {
+/// The version and feature level of this program.
+pub(crate) fn this_release() -> Release {
     Release { feature_level: level::KNOWN, version: env!("CARGO_PKG_VERSION").to_owned() }
 }

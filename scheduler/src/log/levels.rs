@@ -12,8 +12,7 @@ use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::Log;
-use crate::leader::Asker;
+use super::{Log, Request};
 
 /// How long the first leader waits for the levels of all first members, and how often it asks.
 const FIRST_LEVEL_WITHIN: Duration = Duration::from_secs(3);
@@ -58,7 +57,7 @@ impl Log {
         if common == level::BASE {
             return Some(());
         }
-        self.propose(term, Asker::Leader.request(Command::RaiseLevel(common))).await.ok().map(drop)
+        self.propose(term, Request::from_leader(Command::RaiseLevel(common))).await.ok().map(drop)
     }
 }
 

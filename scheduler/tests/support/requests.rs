@@ -41,5 +41,5 @@ pub(crate) async fn write(
 ) -> Result<(u64, Reply), ErrorDetail> {
     let everyone = Everyone.identify(&http::HeaderMap::new(), Peer::Local { user: 0 }).unwrap();
     let grant = authorize(&everyone, Action::Operate, Resource::Cluster).unwrap();
-    server.log().write(Bounds::from_now(), &grant, key, command).await
+    grant.write(server.log(), Bounds::from_now(), key, command).await
 }
