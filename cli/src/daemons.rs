@@ -26,7 +26,7 @@ use berth_proto::bearer::{self, Bearer};
 use berth_raft::node::FOUNDED;
 use berth_scheduler::config::{self as scheduler, Birth, KEYS};
 use berth_scheduler::leader;
-use berth_scheduler::rates::Pace;
+use berth_scheduler::raft_log::rate_limit::Pace;
 use berth_scheduler::server::Server;
 use berth_shim::process::Process;
 use berth_tls::Dialer;

@@ -1,42 +1,21 @@
-//! The public API. The [`gate`] admits each request. The handler then checks the fields, and reads a view or
-//! has a command applied.
-
-mod backfill;
-mod gate;
-mod lane;
-mod parts;
-mod request_span;
+//! The public gRPC API. [`authorize`] admits each request. The handler then validates the fields, and reads a view or
+//! proposes a command. Services are grouped by resource; [`render`] converts state records to API messages.
 
 mod agents;
-mod audit;
-mod entry;
-mod events;
-mod facts;
-mod job_list;
+mod authorize;
 mod jobs;
 mod lineage;
 mod logs;
 mod nodes;
-mod notices;
 mod operator;
-mod packs;
-mod page;
-mod placement;
-mod pools;
-mod queue;
-mod run_list;
-mod run_named;
-mod recovery;
+mod pagination;
 mod render;
+mod request_span;
 mod runs;
-mod search;
-mod secrets;
-mod spec_text;
+mod tasks;
 mod tenants;
-mod tokens;
-mod upgrades;
-mod visits;
-mod watch;
+
+use std::sync::Arc;
 
 use berth_proto::convert::status::{detail, of_invalid, to_status};
 use berth_proto::convert::{Error, Fault};
@@ -45,36 +24,38 @@ use berth_state::State;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId, TenantHandle};
 use berth_types::model::Reach;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use self::lane::Lane;
-use crate::access::Scope;
-use crate::log::Log;
+use crate::auth::Scope;
+use crate::raft_log::Log;
 
-pub use parts::Parts;
+pub use authorize::Parts;
 pub use request_span::{RequestSpanLayer, RequestSpanService};
+pub use tasks::broker::ExecBroker;
 
-/// All services for clients and agents. Each is implemented in the file of its name.
+/// All services for clients and agents. Each is implemented in a submodule.
 #[derive(Debug)]
 pub struct Api {
-    gate: gate::Gate,
+    auth: authorize::Authorizer,
     /// The largest texts take much memory.
-    parsing: Lane,
+    parsing: BlockingQueue,
     /// An explanation looks at every node, and a plan at the whole queue too.
-    explaining: Lane,
-    planning: Lane,
+    explaining: BlockingQueue,
+    planning: BlockingQueue,
     /// A trace may read all windows.
-    tracing: Lane,
+    tracing: BlockingQueue,
 }
 
 impl Api {
     pub fn new(parts: Parts) -> Api {
         Api {
-            gate: gate::Gate::new(parts),
-            parsing: Lane::new(),
-            explaining: Lane::new(),
-            planning: Lane::new(),
-            tracing: Lane::new(),
+            auth: authorize::Authorizer::new(parts),
+            parsing: BlockingQueue::new(),
+            explaining: BlockingQueue::new(),
+            planning: BlockingQueue::new(),
+            tracing: BlockingQueue::new(),
         }
     }
 }
@@ -132,4 +113,23 @@ fn failed(error: &ErrorDetail) -> Status {
 
 fn unknown(error: ErrorCode, message: impl Into<String>) -> Status {
     to_status(&detail(error, message))
+}
+
+/// Does heavy work for one request at a time, on another thread. Other requests wait until their callers give up.
+#[derive(Debug)]
+struct BlockingQueue(Arc<Semaphore>);
+
+impl BlockingQueue {
+    fn new() -> BlockingQueue {
+        BlockingQueue(Arc::new(Semaphore::new(1)))
+    }
+
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+        let turn = Arc::clone(&self.0).acquire_owned().await;
+        let done = spawn_blocking(move || {
+            let _turn = turn;
+            work()
+        });
+        done.await.map_err(|error| unknown(ErrorCode::Internal, error.to_string()))
+    }
 }

@@ -1,5 +1,5 @@
-//! Decides whether this server's wall clock can be trusted, and what the time is if not. Pure: the owner of a
-//! [`Clock`] passes in the server's two clocks and the answers of its peers.
+//! Wall clock validation: decides whether this server's wall clock can be trusted, and what the time is if not.
+//! [`Clock`] is pure: its owner passes in the server's two clocks and the peers' responses. [`now`] reads the system clocks.
 //!
 //! ```text
 //!   wall clock ──┐
@@ -18,10 +18,14 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_raft::membership::MemberId;
-pub use berth_types::time::Boot;
 use berth_types::time::{Millis, Timestamp};
+use nix::time::{ClockId, clock_gettime};
+use tokio::sync::watch;
+
+pub use berth_types::time::Boot;
 
 /// If the wall clock moves by more than this against the boot clock, it was set.
 const JUMP: Millis = Millis(60_000);
@@ -209,5 +213,26 @@ impl Clock {
         let (earlier, later) = (*walls.get(walls.len().checked_sub(1)? / 2)?, *walls.get(walls.len() / 2)?);
         let confirmed = walls.len() > 1 || stamped.since(now.wall) > APART_MAX;
         Some(Peers { at: now.boot, earlier, later, confirmed })
+    }
+}
+
+/// The two clocks of this machine.
+pub fn now() -> Now {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let wall = Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+    let boot = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has a boot clock");
+    let boot = u64::try_from(Duration::from(boot).as_millis()).unwrap_or(u64::MAX);
+    Now { wall, boot: Boot(boot) }
+}
+
+/// Reads the time. Cheap to clone. Reading never waits.
+#[derive(Debug, Clone)]
+pub struct Clocks {
+    pub(crate) frame: watch::Receiver<Frame>,
+}
+
+impl Clocks {
+    pub fn read(&self) -> Reading {
+        self.frame.borrow().read(now())
     }
 }

@@ -8,9 +8,8 @@ use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
 use berth_types::id::ClusterId;
 
-use crate::leader;
-use crate::rates::Pace;
-use crate::task_logs;
+use crate::raft_log::rate_limit::Pace;
+use crate::{leader, logs};
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -44,7 +43,7 @@ pub struct Config {
     /// The address of the page, such as `https://berth.example.org`. With it, messages to people have links.
     pub page_url: Option<String>,
     /// How much of the output of tasks the server keeps.
-    pub logs: task_logs::Config,
+    pub logs: logs::Config,
 }
 
 /// How a new data directory becomes a member's directory.

@@ -1,28 +1,27 @@
-//! The work of the leader during its term. It finds what is due and which tasks fit which nodes, keeps the
-//! sessions of agents, and proposes commands. It changes no state by itself: it can only propose commands and
-//! send messages.
+//! The leader's logic for one term. It finds what is due and which tasks fit which nodes, manages the agent sessions, and
+//! proposes commands. It never changes the state directly.
 //!
 //! ```text
-//!   views, outcomes, agents' messages, time ──> Leader ──> proposals, messages to agents
-//!                                                 │
-//!                          Duties (fires, timers, placements, leases) + a Session an agent
+//!   views, outcomes, agent messages, time ──> Leader ──> proposals, messages to agents
+//!                                               │
+//!                     LeaderTasks (schedules, timers, placement, leases) + one Session per agent
 //! ```
-//! A leader is created when the first entry of the term is applied, and dropped when the term ends. It has no
-//! clock, thread or socket: the server ([`crate::lead`]) and the simulation run the same type.
+//! A [`Leader`] is created when the first entry of its term is applied, and dropped when the term ends. It has no clock,
+//! thread or socket, so the server ([`runner`]) and the simulation run the same code.
 
-mod delayed;
-mod duties;
-mod exchange;
-mod folders;
+mod assignments;
+mod delayed_reports;
 mod lease;
-mod order;
 mod outcomes;
-mod parts;
 mod pass_size;
+mod protocol;
+pub mod runner;
 mod session;
 mod silence;
+mod tasks;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,12 +35,12 @@ use berth_types::model::NodeState;
 use berth_types::time::{Millis, Timestamp};
 use prost::bytes::Bytes;
 
-use crate::publish::{Past, View};
-use delayed::Delayed;
-use duties::{Duties, Duty};
+use crate::raft_log::views::{Past, View};
+use delayed_reports::DelayedReports;
 use session::{Presence, Session, Step};
+use tasks::{LeaderTask, LeaderTasks};
 
-pub use exchange::{Asker, ConnectionId, Input, NotApplied, Output, Ticket, elsewhere};
+pub use protocol::{ConnectionId, Input, NotApplied, Output, Proposer, Ticket, elsewhere};
 
 /// A leader counts as stalled if it gets no input for longer than a lease divided by this number.
 const STALLS_IN_LEASE: u64 = 4;
@@ -77,7 +76,7 @@ impl Default for Config {
 /// Why a proposal was made.
 #[derive(Debug)]
 enum Purpose {
-    Duty(Duty),
+    LeaderTask(LeaderTask),
     Registration(ConnectionId),
     /// Reports of an agent. They are kept, to be proposed again if the log is busy.
     Reports(ConnectionId, Box<NodeReport>),
@@ -91,7 +90,7 @@ pub struct Leader {
     view: Arc<View>,
     /// The last event that was handled.
     seen: EventId,
-    duties: Duties,
+    tasks: LeaderTasks,
     sessions: BTreeMap<ConnectionId, Session>,
     /// The connection of each node that has a session.
     serving: BTreeMap<NodeHandle, ConnectionId>,
@@ -101,7 +100,7 @@ pub struct Leader {
     unseen: Vec<(EntryId, ConnectionId)>,
     proposed: BTreeMap<Ticket, Purpose>,
     /// Reports that wait because the log was busy.
-    delayed: Delayed,
+    delayed: DelayedReports,
     /// The addresses of all servers for clients and agents.
     servers: Vec<String>,
     /// Connections whose agents do not yet know the present addresses.
@@ -124,14 +123,14 @@ impl Leader {
             cluster,
             term,
             seen: view.last_event(),
-            duties: Duties::new(config, &view, now),
+            tasks: LeaderTasks::new(config, &view, now),
             view,
             sessions: BTreeMap::new(),
             serving: BTreeMap::new(),
             processes: BTreeMap::new(),
             unseen: Vec::new(),
             proposed: BTreeMap::new(),
-            delayed: Delayed::default(),
+            delayed: DelayedReports::default(),
             servers: Vec::new(),
             uninformed: BTreeSet::new(),
             carried: BTreeMap::new(),
@@ -149,8 +148,8 @@ impl Leader {
         self.time = now.time;
         if gap.0 > self.config.lease.0 / STALLS_IN_LEASE {
             tracing::warn!(gap_ms = gap.0, "the leader stood still: no node is blamed for that time");
-            self.duties.leases.extend(gap);
-            self.duties.silences.extend(gap);
+            self.tasks.leases.extend(gap);
+            self.tasks.silences.extend(gap);
         }
         match input {
             Input::View(view) => self.take_view(view, now),
@@ -165,15 +164,15 @@ impl Leader {
                 self.uninformed = self.serving.values().copied().collect();
             }
             Input::Tick => {
-                self.duties.leases.judge(now.steady);
-                self.duties.silences.tick();
+                self.tasks.leases.judge(now.steady);
+                self.tasks.silences.tick();
                 for (connection, report) in self.delayed.due(now.steady) {
                     self.propose_reports(connection, Box::new(report));
                 }
             }
         }
-        for (duty, command) in self.duties.due(&self.view, now) {
-            self.propose(Purpose::Duty(duty), command, Asker::Leader);
+        for (task, command) in self.tasks.due(&self.view, now) {
+            self.propose(Purpose::LeaderTask(task), command, Proposer::Leader);
         }
         std::mem::take(&mut self.outputs)
     }
@@ -188,11 +187,11 @@ impl Leader {
         self.serving.len()
     }
 
-    fn propose(&mut self, purpose: Purpose, command: Command, asker: Asker) {
+    fn propose(&mut self, purpose: Purpose, command: Command, proposer: Proposer) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         self.proposed.insert(ticket, purpose);
-        self.outputs.push(Output::Propose(ticket, Box::new(command), asker));
+        self.outputs.push(Output::Propose(ticket, Box::new(command), proposer));
     }
 
     fn take_view(&mut self, view: Arc<View>, now: Now) {
@@ -204,13 +203,13 @@ impl Leader {
         match view.events_after(self.seen) {
             Ok(events) => {
                 let events: Vec<Past> = events.copied().collect();
-                self.duties.observe(&view, &events, now);
+                self.tasks.observe(&view, &events, now);
                 self.tell_sessions(&view, &events);
             }
             Err(_) => {
                 // Too many events since the last view: some are no longer known, so everything is checked
                 // again.
-                self.duties.rebuild(&view, now);
+                self.tasks.rebuild(&view, now);
                 self.check_sessions(&view);
             }
         }
@@ -280,7 +279,7 @@ impl Leader {
 
     fn take_message(&mut self, connection: ConnectionId, message: agent::FromAgent, now: Now) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        if session.served().is_some_and(|(node, _)| self.duties.gives_up(node)) {
+        if session.served().is_some_and(|(node, _)| self.tasks.gives_up(node)) {
             // An acknowledged heartbeat would tell the agent that its attempts may continue.
             return self.refuse(
                 connection,
@@ -289,13 +288,13 @@ impl Leader {
             );
         }
         let presence = |node: NodeHandle| Presence {
-            held: self.serving.contains_key(&node) || self.duties.leases.holds(node, now.steady),
-            given_up: self.duties.gives_up(node),
+            held: self.serving.contains_key(&node) || self.tasks.leases.holds(node, now.steady),
+            given_up: self.tasks.gives_up(node),
             process: self.processes.get(&node).cloned(),
         };
         let step = session.on_message(message, &self.view, self.cluster, presence);
         if let Some((node, epoch)) = session.served() {
-            self.duties.leases.renew(node, epoch, now.steady);
+            self.tasks.leases.renew(node, epoch, now.steady);
         }
         self.perform(connection, step);
     }
@@ -338,8 +337,8 @@ impl Leader {
     }
 
     fn propose_registration(&mut self, connection: ConnectionId, registration: Registration) {
-        let asker = Asker::Agent(registration.name.clone());
-        self.propose(Purpose::Registration(connection), Command::RegisterNode(registration), asker);
+        let proposer = Proposer::Agent(registration.name.clone());
+        self.propose(Purpose::Registration(connection), Command::RegisterNode(registration), proposer);
     }
 
     fn propose_reports(&mut self, connection: ConnectionId, report: Box<NodeReport>) {
@@ -347,7 +346,7 @@ impl Leader {
         self.propose(
             Purpose::Reports(connection, report.clone()),
             Command::Report(*report),
-            Asker::Agent(name.unwrap_or_default()),
+            Proposer::Agent(name.unwrap_or_default()),
         );
     }
 
@@ -372,7 +371,7 @@ impl Leader {
             self.refuse(older, Code::Replaced, "a newer session of this node has begun");
             self.serving.insert(node, connection);
         }
-        self.duties.silences.welcomed(node, Millis(self.hold_ms()), self.looked);
+        self.tasks.silences.welcomed(node, Millis(self.hold_ms()), self.looked);
         let welcome = agent::Welcome {
             node: node.0,
             lease_ms: self.config.lease.0,
@@ -395,8 +394,8 @@ impl Leader {
         };
         let Some((node, _)) = self.sessions.get(&connection).and_then(Session::served) else { return };
         let (lease_ms, hold_ms) = (self.config.lease.0, self.hold_ms());
-        self.duties.silences.heard(node, counted, Millis(hold_ms), self.looked);
-        let rest_ms = self.duties.leases.allow_rest(&self.view.state, node, self.looked).0;
+        self.tasks.silences.heard(node, counted, Millis(hold_ms), self.looked);
+        let rest_ms = self.tasks.leases.allow_rest(&self.view.state, node, self.looked).0;
         let ack = agent::HeartbeatAck { boot_ms, lease_ms, hold_ms, servers, rest_ms };
         self.send(connection, agent::to_agent::Message::HeartbeatAck(ack));
     }

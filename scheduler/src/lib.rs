@@ -1,46 +1,25 @@
-//! The server: it keeps the log, serves clients and agents, and leads if it is elected. `ARCHITECTURE.md`
-//! shows the parts.
-
-mod run_trace;
-pub mod machine;
-pub mod publish;
-pub mod backup;
-
-pub mod clock;
-pub mod leader;
-
-pub mod access;
-pub mod clock_watch;
-pub mod clocks;
-pub mod deeds;
-mod disk_space;
-
-mod admission;
-pub mod rates;
-
-pub mod pack_offer;
-pub mod log;
-
-mod addresses;
-
-pub mod disk;
-pub mod door;
-pub mod lead;
-pub mod log_hub;
-pub mod known_agents;
-mod signature;
-pub mod vault;
-pub mod visits;
-pub mod task_logs;
-
-pub mod courier;
-pub mod scaler;
+//! The Berth server: it replicates the cluster state with Raft, serves clients and agents, and schedules work while it
+//! is the leader.
+//!
+//! ```text
+//!   server                                          starts and stops everything below
+//!   api                                             gRPC services
+//!   autoscaler ──> notifier    recovery ──> config
+//!   leader    logs ──> auth    health    metrics
+//!   raft_log ──> clock                              proposals, the state machine, views of the state
+//! ```
+//! A module imports only from the rows below it and along the arrows, so there are no cycles.
 
 pub mod api;
-pub mod agreement;
-pub mod measures;
-
+pub mod auth;
+pub mod autoscaler;
+pub mod clock;
 pub mod config;
-pub mod succession;
-pub mod restore;
+pub mod health;
+pub mod leader;
+pub mod logs;
+pub mod metrics;
+pub mod notifier;
+pub mod raft_log;
+pub mod recovery;
 pub mod server;

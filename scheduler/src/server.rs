@@ -26,30 +26,25 @@ use berth_tls::{Keys, Peering};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::addresses::Addresses;
-use crate::agreement::{self, Agreement};
-use crate::api::Parts;
-use crate::clock_watch::ClockWatch;
+use crate::api::{ExecBroker, Parts};
+use crate::auth::known_agents::KnownAgents;
+use crate::auth::vault::Vault;
+use crate::auth::{Bearers, Identify, LeaderProxyLayer, listener};
+use crate::autoscaler::Autoscaler;
 use crate::config::{self, Birth, Config};
-use crate::courier::{ChannelsInSpecs, Courier};
-use crate::disk::Prober;
-use crate::door;
-use crate::door::{Bearers, HandOnLayer, Identify};
-use crate::known_agents::KnownAgents;
-use crate::lead::Lead;
-use crate::log::Log;
-use crate::log_hub::LogHub;
-use crate::machine::Machine;
-use crate::measures;
-use crate::publish::Publisher;
-use crate::restore;
-use crate::scaler::Scaler;
-use crate::succession;
-use crate::task_logs;
-use crate::vault::Vault;
-
-use crate::visits::Visits;
-use peer_handler::Forwarded;
+use crate::health::clock_skew::ClockSkewMonitor;
+use crate::health::disk::DiskMonitor;
+use crate::health::state_hash::{self, StateHashCheck};
+use crate::leader::runner::Runner;
+use crate::leader::runner::addresses::Addresses;
+use crate::logs::hub::LogHub;
+use crate::notifier::{ChannelsInSpecs, Notifier};
+use crate::raft_log::Log;
+use crate::raft_log::state_machine::Machine;
+use crate::raft_log::views::Publisher;
+use crate::recovery::{epoch_fencing, restore};
+use crate::{logs, metrics};
+use peer_handler::PeerHandler;
 use routes::{Guarded, routes};
 
 /// How long a leader that stops waits for its successor.
@@ -75,9 +70,9 @@ pub enum StartError {
     Format(#[source] node::StartError),
     /// The state in the data directory differed from that of a majority.
     #[error(transparent)]
-    Differs(#[from] agreement::Differs),
+    Differs(#[from] state_hash::Differs),
     #[error(transparent)]
-    Replaced(#[from] succession::Replaced),
+    Replaced(#[from] epoch_fencing::Replaced),
     #[error(transparent)]
     Restore(#[from] restore::Error),
     #[error("no random numbers from the operating system")]
@@ -154,10 +149,10 @@ impl Server {
         if let Err(error) = fs::set_permissions(&config.data_dir, private) {
             tracing::warn!(%error, "other users of this machine may read the data directory");
         }
-        Agreement::check(&config.data_dir)?;
+        StateHashCheck::check(&config.data_dir)?;
         restore::check_finished(&config.data_dir)?;
         let keys = keys::open(&config)?;
-        succession::check(keys.as_deref())?;
+        epoch_fencing::check(keys.as_deref())?;
         if config.insecure {
             tracing::warn!("everybody who reaches this server may do everything (--insecure)");
         }
@@ -169,8 +164,8 @@ impl Server {
         let mixed = Arc::new(AtomicBool::new(mixed));
 
         let reached_at = config.advertise.clone().unwrap_or_else(|| address.to_string());
-        let logs = task_logs::Opened::new(&config.data_dir, config.logs.clone(), random()?);
-        let forwarded = Forwarded::new(reached_at.clone(), keys.is_some(), logs.offer.clone());
+        let logs = logs::Opened::new(&config.data_dir, config.logs.clone(), random()?);
+        let forwarded = PeerHandler::new(reached_at.clone(), keys.is_some(), logs.offer.clone());
         let metrics = Arc::new(Metrics::default());
         let (publisher, views) = Publisher::new();
         let lag = publisher.lag();
@@ -196,35 +191,35 @@ impl Server {
         let free = registry
             .component("scheduler")
             .gauge("free_disk_bytes", "Free space on the disk of the data directory");
-        let (prober, room) = Prober::new(config.data_dir.clone(), free);
+        let (disk_monitor, room) = DiskMonitor::new(config.data_dir.clone(), free);
         let alone = handle.status().borrow().membership.members().count() <= 1;
-        let (clock_watch, clocks) = ClockWatch::new(alone);
+        let (clock_monitor, clocks) = ClockSkewMonitor::new(alone);
         let log = Log::new(handle, views, clocks, room, config.pace);
-        tasks.spawn("disk", OnFailure::StopProcess, prober.run(log.clone(), tasks.token()));
+        tasks.spawn("disk", OnFailure::StopProcess, disk_monitor.run(log.clone(), tasks.token()));
         forwarded.open(log.clone());
-        tasks.spawn("clock", OnFailure::StopProcess, clock_watch.run(log.clone(), tasks.clone()));
+        tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));
 
         let (addresses, servers) = Addresses::new(log.clone(), reached_at.clone());
         tasks.spawn_until_stop("addresses", OnFailure::StopProcess, addresses.run());
-        let (lead, connections) = Lead::new(config.leader, registry, log.clone(), servers, tasks.clone());
+        let (lead, connections) = Runner::new(config.leader, registry, log.clone(), servers, tasks.clone());
         tasks.spawn("leader", OnFailure::StopProcess, lead.run());
         // Ends the process of a member whose state differs from that of a majority.
-        let agreement = Agreement::new(log.clone(), &config.data_dir);
+        let agreement = StateHashCheck::new(log.clone(), &config.data_dir);
         tasks.spawn_until_stop("agreement", OnFailure::StopProcess, agreement.run());
-        measures::register(registry, &log, metrics, lag);
+        metrics::register(registry, &log, metrics, lag);
         let closing = keys::close(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("door", OnFailure::Log, closing);
         if let Some(keys) = keys.clone() {
-            succession::watch(&tasks, Arc::clone(&keys), dialer.clone(), &config.data_dir);
+            epoch_fencing::watch(&tasks, Arc::clone(&keys), dialer.clone(), &config.data_dir);
             tasks.spawn_until_stop("keys", OnFailure::Log, keys::renew(keys));
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
-        let courier =
-            Courier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone(), config.page_url);
-        tasks.spawn_until_stop("courier", OnFailure::StopProcess, courier.run());
-        let scaler = Scaler::new(log.clone(), config.providers.clone());
-        tasks.spawn_until_stop("scaler", OnFailure::StopProcess, scaler.run());
+        let notifier =
+            Notifier::new(log.clone(), hub.clone(), vault.clone(), config.channels.clone(), config.page_url);
+        tasks.spawn_until_stop("courier", OnFailure::StopProcess, notifier.run());
+        let autoscaler = Autoscaler::new(log.clone(), config.providers.clone());
+        tasks.spawn_until_stop("scaler", OnFailure::StopProcess, autoscaler.run());
         let parts = Parts {
             log: log.clone(),
             address: reached_at,
@@ -240,11 +235,11 @@ impl Server {
             mixed,
             connections,
             known_agents: KnownAgents::default(),
-            visits: Visits::new(hub.clone()),
+            visits: ExecBroker::new(hub.clone()),
             hub,
             tasks: tasks.clone(),
         };
-        let router = routes(parts, health, callers(&log), HandOnLayer::new(log.clone(), dialer));
+        let router = routes(parts, health, callers(&log), LeaderProxyLayer::new(log.clone(), dialer));
         serve(&tasks, (listener, keys), socket, router);
         tracing::info!(%address, peer.address = %peer_address, "the server is up");
         Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
@@ -376,7 +371,7 @@ fn serve(
 ) {
     let stop = tasks.child_token();
     let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = door::connections(listener, keys, socket);
+    let incoming = listener::connections(listener, keys, socket);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // An orderly stop would wait for watches, which never end. So their connections are cut, and clients

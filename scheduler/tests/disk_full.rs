@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{ErrorCode, ErrorDetail, StatusReply, StatusRequest};
-use berth_scheduler::clocks;
-use berth_scheduler::log::Request;
+use berth_scheduler::clock;
+use berth_scheduler::raft_log::Request;
 use berth_scheduler::server::Server;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Origin, Submit, TenantSpec};
@@ -207,11 +207,8 @@ async fn a_log_that_cannot_grow_ends_the_server_which_goes_on_when_there_is_room
     let writing = async {
         loop {
             disk.fill(0);
-            let envelope = submit(acknowledged + 1).into_envelope(
-                &server.log().latest().state,
-                term,
-                clocks::now().wall,
-            );
+            let envelope =
+                submit(acknowledged + 1).into_envelope(&server.log().latest().state, term, clock::now().wall);
             if node.propose(term, envelope.encode().into()).await.is_err() {
                 return acknowledged;
             }

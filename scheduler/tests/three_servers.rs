@@ -18,7 +18,7 @@ use berth_proto::v1::jobs_client::JobsClient;
 use berth_raft::config::Settings;
 use berth_raft::driver::Role;
 use berth_raft::storage::log::{LogStore, WriteBatch};
-use berth_scheduler::machine::HASH_EVERY;
+use berth_scheduler::raft_log::state_machine::HASH_EVERY;
 use berth_scheduler::server::Server;
 use berth_types::command::{Command, Envelope, TenantSpec};
 use berth_types::id::RequestId;

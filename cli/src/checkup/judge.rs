@@ -7,7 +7,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{MemberRole, NodeState, NodeView, NoticeState, NoticeView, PoolView, StatusReply};
-use berth_scheduler::measures::GIVEN_UP_COUNTS_MS;
+use berth_scheduler::metrics::GIVEN_UP_COUNTS_MS;
 
 use super::finding::Finding;
 use super::survey::{Gap, Survey};

@@ -7,7 +7,7 @@ use berth_logstore::index;
 use berth_logstore::limits::Limits;
 use berth_raft::config::{ELECTION_TIMEOUTS, Settings};
 use berth_scheduler::config::KEYS;
-use berth_scheduler::task_logs;
+use berth_scheduler::logs;
 use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
@@ -91,11 +91,11 @@ impl Server {
     }
 
     /// The settings of the log store, or the key that is wrong and why.
-    pub(crate) fn logs(&self) -> Result<task_logs::Config, (&'static str, String)> {
+    pub(crate) fn logs(&self) -> Result<logs::Config, (&'static str, String)> {
         let bytes = |key, text: &str| {
             berth_spec::parse_amount(MEMORY, text).map_err(|error| (key, error.to_string()))
         };
-        Ok(task_logs::Config {
+        Ok(logs::Config {
             limits: Limits {
                 keep_ms: self.keep_logs.millis().0,
                 shelf: bytes("server.tenant_log_space", &self.tenant_log_space)?,
@@ -109,7 +109,7 @@ impl Server {
 
 impl Default for Server {
     fn default() -> Server {
-        let logs = task_logs::Config::default();
+        let logs = logs::Config::default();
         Server {
             listen: (Ipv4Addr::LOCALHOST, 7070).into(),
             socket: local::own_socket(),

@@ -1,3 +1,5 @@
+//! The `Agents` service: sessions, log streams and other calls from agents.
+
 use std::pin::pin;
 
 use berth_daemon::tasks::OnFailure;
@@ -17,10 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
 use super::{Api, Parts, Replies};
-use crate::access::{Resource, Way, Who};
+use crate::auth::{Resource, Way, Who};
 use crate::leader::elsewhere;
-use crate::log::Log;
-use crate::run_trace;
+use crate::raft_log::{Log, run_trace};
 
 /// The most messages of a visitor that wait for the node.
 const TYPED_MAX: usize = 16;
@@ -51,7 +52,7 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<agent::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (admitted, mut said) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, mut said) = self.auth.admit(request, |_| Resource::Cluster)?;
         let own = admitted.certificate().cloned();
         let known = (!admitted.is_stranger()).then(|| admitted.behind.known_agents.clone());
         let Parts { log, connections, tasks, .. } = admitted.behind;
@@ -111,7 +112,7 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<agent::LogFrame>>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let (admitted, mut frames) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, mut frames) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Parts { hub, tasks, .. } = admitted.behind;
         let hello = match frames.next().await {
             Some(Ok(agent::LogFrame { message: Some(log_frame::Message::Hello(hello)), .. })) => hello,
@@ -131,7 +132,7 @@ impl Agents for Api {
         &self,
         request: Request<agent::Shipment>,
     ) -> Result<Response<agent::ShipmentReceipt>, Status> {
-        let (admitted, shipment) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, shipment) = self.auth.admit(request, |_| Resource::Cluster)?;
         must_speak_for(admitted.certificate(), &shipment.node)?;
         let state = admitted.read(false).await?.state.clone();
         let node = state.node_named(&shipment.node).map(|node| state.node(node));
@@ -146,7 +147,7 @@ impl Agents for Api {
         &self,
         request: Request<agent::SecretsRequest>,
     ) -> Result<Response<agent::SecretsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.must_be_private()?;
         let Parts { log, vault, .. } = admitted.behind;
         let state = &log.latest().state;
@@ -179,7 +180,7 @@ impl Agents for Api {
         &self,
         request: Request<agent::RunDirs>,
     ) -> Result<Response<agent::RunDirs>, Status> {
-        let (admitted, mut dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, mut dirs) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
         // The runs that a restored cluster does not know yet may come back.
         if view.state.stands_still() {
@@ -193,7 +194,7 @@ impl Agents for Api {
         &self,
         request: Request<agent::TracesPart>,
     ) -> Result<Response<agent::WantedTraces>, Status> {
-        let (admitted, part) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, part) = self.auth.admit(request, |_| Resource::Cluster)?;
         must_speak_for(admitted.certificate(), &part.node)?;
         let state = &admitted.read(false).await?.state;
         let node =
@@ -224,7 +225,7 @@ impl Agents for Api {
         &self,
         request: Request<agent::RunDirs>,
     ) -> Result<Response<agent::RunDirOwnersReply>, Status> {
-        let (admitted, dirs) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, dirs) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
         if view.state.stands_still() {
             return Err(Status::unavailable("the restored cluster does not know all its runs yet"));
@@ -238,7 +239,7 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<agent::VisitAnswer>>,
     ) -> Result<Response<Self::VisitStream>, Status> {
-        let (admitted, mut answers) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, mut answers) = self.auth.admit(request, |_| Resource::Cluster)?;
         let visit = match answers.next().await {
             Some(Ok(agent::VisitAnswer { message: Some(visit_answer::Message::Visit(visit)) })) => visit,
             _ => return Err(Status::invalid_argument("the first message names the visit")),

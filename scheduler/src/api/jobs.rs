@@ -1,3 +1,9 @@
+//! The `Jobs` service: submits, lists, pauses and deletes jobs.
+
+mod backfill;
+pub(super) mod list;
+mod spec_text;
+
 use std::sync::Arc;
 
 use berth_proto::convert::job_spec;
@@ -13,12 +19,11 @@ use berth_types::time::Timestamp;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, backfill, facts, invalid, job_list, key, malformed, render, spec_text, tenant_named, unexpected,
-    unknown,
-};
-use crate::access::{Resource, Scope};
-use crate::{admission, courier};
+use super::lineage::facts;
+use super::{Api, invalid, key, malformed, render, tenant_named, unexpected, unknown};
+use crate::auth::{Resource, Scope};
+use crate::notifier;
+use crate::raft_log::admission;
 
 /// The most runs that are shown with a job.
 const RUNS_MAX: usize = 100;
@@ -30,7 +35,7 @@ pub(super) const NOTE_BYTES_MAX: usize = 1_000;
 #[tonic::async_trait]
 impl Jobs for Api {
     async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?.ok_or_else(|| invalid("key", "is missing"))?;
         let spec = request.spec.map(job_spec::from_client).transpose();
         let spec = spec.map_err(|error| malformed(error.inside("spec")))?;
@@ -68,7 +73,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ValidateRequest>,
     ) -> Result<Response<v1::ValidateReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| {
+        let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;
         let spec = request.spec.ok_or_else(|| invalid("spec", "is missing"))?;
@@ -88,19 +93,19 @@ impl Jobs for Api {
         }
         if spec.notify.iter().any(|told| !told.is_empty()) {
             let file = admitted.behind.channels.clone();
-            let doubts = spawn_blocking(move || courier::doubts(&spec, file.as_deref())).await;
+            let doubts = spawn_blocking(move || notifier::doubts(&spec, file.as_deref())).await;
             violations.extend(doubts.unwrap_or_default().into_iter().map(admission::unknown_channel));
         }
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
     }
 
     async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
-        let (_, request) = self.gate.admit(request, |_| Resource::Visible)?;
+        let (_, request) = self.auth.admit(request, |_| Resource::Visible)?;
         spec_text::parse(&self.parsing, request).await.map(Response::new)
     }
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let v1::UploadRequest { tenant, name, parts, part, data } = request;
         let part = UploadPart { tenant, name, parts, part, bytes: Bytes(data.into()) };
         // A part that comes twice changes nothing, so it needs no key.
@@ -109,7 +114,7 @@ impl Jobs for Api {
     }
 
     async fn stop(&self, request: Request<v1::StopJobRequest>) -> Result<Response<v1::StopJobReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?;
         let command = Command::StopJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
@@ -120,7 +125,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::PauseJobRequest>,
     ) -> Result<Response<v1::PauseJobReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?;
         let pause = request.pause.map(|pause| match pause.note.len() <= NOTE_BYTES_MAX {
             true => Ok(PauseRequest { note: pause.note, until: pause.until_ms.map(Timestamp) }),
@@ -136,7 +141,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::DeleteJobRequest>,
     ) -> Result<Response<v1::DeleteJobReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?;
         let command = Command::DeleteJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
@@ -147,7 +152,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::BackfillRequest>,
     ) -> Result<Response<v1::BackfillReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?.ok_or_else(|| invalid("key", "is missing"))?;
         let view = admitted.read(false).await?;
         let job = job_named(&view.state, admitted.scope(), &request.job)?;
@@ -182,7 +187,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::CancelBackfillRequest>,
     ) -> Result<Response<v1::CancelBackfillReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?;
         let command = Command::CancelBackfill { tenant: request.tenant, job: request.job, id: request.id };
         let (index, _) = admitted.write(key, command).await?;
@@ -190,7 +195,7 @@ impl Jobs for Api {
     }
 
     async fn get(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let handle = job_named(&view.state, admitted.scope(), &request.job)?;
         let most = |asked: u32, max: usize| usize::try_from(asked).unwrap_or(max).min(max);
@@ -206,9 +211,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobsRequest>,
     ) -> Result<Response<v1::ListJobsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (jobs, next_page_token) = job_list::list(&view.state, admitted.scope(), &request);
+        let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request);
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
     }
 }

@@ -1,3 +1,8 @@
+//! The `Lineage` service: datasets, their windows, and repairs.
+
+mod events;
+pub(super) mod facts;
+
 use std::sync::Arc;
 
 use berth_proto::convert::status::of_refusal;
@@ -12,13 +17,12 @@ use berth_types::model::{PARALLEL_DEFAULT, Reach, Repair, Run};
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::gate::Admitted;
+use super::authorize::Authorized;
 use super::render::{self, sees_stage};
-use super::run_list::FoundRun;
-use super::run_named::run_with_prefix;
+use super::runs::list::{FoundRun, run_with_prefix};
 use super::{Api, failed, invalid, key, reach, unexpected, unknown};
-use crate::access::{Resource, Scope};
-use crate::publish::View;
+use crate::auth::{Resource, Scope};
+use crate::raft_log::views::View;
 
 #[tonic::async_trait]
 impl Lineage for Api {
@@ -26,7 +30,7 @@ impl Lineage for Api {
         &self,
         request: Request<v1::ListStagesRequest>,
     ) -> Result<Response<v1::ListStagesReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.scope().clone());
         let list = move || {
             let state = &view.state;
@@ -40,7 +44,7 @@ impl Lineage for Api {
     }
 
     async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.whole_scope().clone());
         let now = admitted.behind.log.time().time;
         let trace = move || {
@@ -59,7 +63,7 @@ impl Lineage for Api {
         &self,
         request: Request<v1::PlanRepairRequest>,
     ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.whole_scope().clone());
         let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let request = repair_request(
@@ -78,7 +82,7 @@ impl Lineage for Api {
     }
 
     async fn repair(&self, request: Request<v1::RepairRequest>) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = key(&request.key)?.ok_or_else(|| invalid("key", "is missing"))?;
         let reach = reach(admitted.whole_scope(), &admitted.read(false).await?.state)?;
         let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
@@ -90,7 +94,7 @@ impl Lineage for Api {
     }
 
     async fn accept(&self, request: Request<v1::AcceptRequest>) -> Result<Response<v1::AcceptReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let windows = Windows { tenant: request.tenant, job: request.job, text: request.window };
         let (index, _) = admitted.write(key(&request.key)?, Command::Accept(windows)).await?;
         Ok(Response::new(v1::AcceptReply { index }))
@@ -100,7 +104,7 @@ impl Lineage for Api {
         &self,
         request: Request<v1::ListRepairsRequest>,
     ) -> Result<Response<v1::ListRepairsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.scope().clone());
         let list = move || {
             let repairs = view.state.tables().repairs.iter().rev();
@@ -116,7 +120,7 @@ impl Lineage for Api {
         &self,
         request: Request<v1::GetRepairRequest>,
     ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Visible)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         self.report(&admitted, admitted.read(request.stale_ok).await?, request.id).await
     }
 
@@ -124,7 +128,7 @@ impl Lineage for Api {
         &self,
         request: Request<v1::SteerRepairRequest>,
     ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Visible)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let steer = Steer::ALL.into_iter().find(|steer| steer.word() == request.action);
         let steer = steer.ok_or_else(|| invalid("action", "is `pause`, `resume` or `cancel`"))?;
         let (view, id) = (admitted.read(false).await?, request.id);
@@ -145,7 +149,7 @@ impl Lineage for Api {
 impl Api {
     async fn report(
         &self,
-        admitted: &Admitted<'_>,
+        admitted: &Authorized<'_>,
         view: Arc<View>,
         id: u64,
     ) -> Result<Response<v1::RepairReply>, Status> {

@@ -1,4 +1,8 @@
-mod hidden;
+//! The `Logs` service: streams the output of an attempt from its node or from the log store.
+
+mod masking;
+mod search;
+mod segments;
 mod stored;
 
 use std::time::Duration;
@@ -12,15 +16,14 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use self::hidden::{Begin, hidden};
-use self::stored::{Absence, Stored};
-use super::run_list::FoundRun;
-use super::run_named::run_with_prefix;
+use super::runs::list::{FoundRun, run_with_prefix};
 use super::runs::steps_named;
 use super::{Api, Parts, Replies, invalid, must_lead, unknown};
-use crate::access::{Resource, Scope};
-use crate::log_hub::{LogHub, Reading};
-use crate::vault::Mask;
+use crate::auth::vault::Mask;
+use crate::auth::{Resource, Scope};
+use crate::logs::hub::{LogHub, Reading};
+use masking::{Begin, hidden};
+use stored::{Absence, Stored};
 
 /// A node that is silent for so long counts as away. A client gives up after five seconds.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -35,7 +38,7 @@ impl Logs for Api {
         &self,
         request: Request<v1::ReadLogsRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let Parts { log, hub, task_logs, vault, .. } = admitted.behind;
         // The nodes are connected only to the leader.
         must_lead(log).await?;

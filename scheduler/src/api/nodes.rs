@@ -1,11 +1,16 @@
+//! The `Nodes` service. Its submodules serve pools and placement explanations.
+
+mod placement;
+mod pools;
+
 use berth_proto::v1::nodes_server::Nodes;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::{Command, DrainRequest};
 use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
-use super::{Api, key, page, render, unknown};
-use crate::access::Resource;
+use super::{Api, key, pagination, render, unknown};
+use crate::auth::Resource;
 
 #[tonic::async_trait]
 impl Nodes for Api {
@@ -13,11 +18,11 @@ impl Nodes for Api {
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
-        let (nodes, next_page_token) = page::cut(
+        let (nodes, next_page_token) = pagination::cut(
             view.state.index().nodes.range(request.page_token..),
-            page::size(request.page_size),
+            pagination::size(request.page_size),
             |(_, handle)| render::node(&view.state, **handle),
             |(name, _)| (*name).clone(),
         );
@@ -25,7 +30,7 @@ impl Nodes for Api {
     }
 
     async fn get(&self, request: Request<v1::GetNodeRequest>) -> Result<Response<v1::GetNodeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
         let unknown = || unknown(ErrorCode::UnknownNode, format!("no node `{}`", request.name));
         let handle = view.state.node_named(&request.name).ok_or_else(unknown)?;
@@ -37,7 +42,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = key(&request.key)?;
         let order = DrainRequest { stop_after: request.stop_after_ms.map(Millis) };
         let command = Command::DrainNode { node: request.name, drain: Some(order) };
@@ -49,7 +54,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::UndrainNodeRequest>,
     ) -> Result<Response<v1::UndrainNodeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = key(&request.key)?;
         let command = Command::DrainNode { node: request.name, drain: None };
         let (index, _) = admitted.write(key, command).await?;
@@ -60,7 +65,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = key(&request.key)?;
         let (index, _) =
             admitted.write(key, Command::RemoveNode { node: request.name, dead: request.dead }).await?;
@@ -71,7 +76,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::AdmitNodeRequest>,
     ) -> Result<Response<v1::AdmitNodeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = key(&request.key)?;
         let (index, _) = admitted.write(key, Command::AdmitNode { node: request.name }).await?;
         Ok(Response::new(v1::AdmitNodeReply { index }))

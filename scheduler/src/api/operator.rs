@@ -1,3 +1,10 @@
+//! The `Operator` service: status, membership and cluster settings. Its submodules serve the other administrative services.
+
+mod join;
+mod notifications;
+mod recovery;
+mod upgrades;
+
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -14,12 +21,11 @@ use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
 use super::{Api, Parts, failed, invalid, key, must_lead, unknown};
-use crate::access::Resource;
-use crate::clock::Doubt;
-use crate::clocks;
-use crate::courier;
-use crate::deeds::deed;
-use crate::log::Log;
+use crate::auth::Resource;
+use crate::clock::{self, Doubt};
+use crate::notifier;
+use crate::raft_log::Log;
+use crate::raft_log::audit::deed;
 
 /// How long a change of the members waits for another one, and how often it looks. A client gives up after five seconds.
 const CHANGE_WITHIN: Duration = Duration::from_secs(4);
@@ -68,7 +74,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::MembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let parts @ Parts { log, .. } = admitted.behind;
         // Only the leader knows the progress of the others.
         if !request.stale_ok {
@@ -102,7 +108,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::AddMemberReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !is_address(&request.address) {
             return Err(invalid("address", "write it as host:port, as the other members reach it"));
         }
@@ -122,7 +128,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Parts { log, .. } = admitted.behind;
         if log.leads() && request.id == log.node().identity().member {
             // The next leader removes this one. The client asks it.
@@ -137,7 +143,7 @@ impl Operator for Api {
     }
 
     async fn hold(&self, request: Request<v1::HoldRequest>) -> Result<Response<v1::HoldReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let (key, span) = (key(&request.key)?, request.span_ms.map(Millis));
         let (index, _) = admitted.write(key, Command::Hold { span }).await?;
         if span.is_some() {
@@ -151,7 +157,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::SetStopAfterRequest>,
     ) -> Result<Response<v1::SetStopAfterReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let command = Command::SetStopAfter { seconds: request.seconds };
         let (index, _) = admitted.write(key(&request.key)?, command).await?;
         Ok(Response::new(v1::SetStopAfterReply { index }))
@@ -161,7 +167,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::SetKeepRequest>,
     ) -> Result<Response<v1::SetKeepReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let change = KeepChange {
             succeeded: request.succeeded_ms.map(Millis),
             failed: request.failed_ms.map(Millis),
@@ -175,7 +181,7 @@ impl Operator for Api {
         &self,
         request: Request<v1::SetUserIdsRequest>,
     ) -> Result<Response<v1::SetUserIdsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let v1::UserIds { first, count } = request.ids.unwrap_or_default();
         let command = Command::SetUserIds(UserIds { first, count });
         let (index, _) = admitted.write(key(&request.key)?, command).await?;
@@ -183,7 +189,7 @@ impl Operator for Api {
     }
 
     async fn close(&self, request: Request<v1::CloseRequest>) -> Result<Response<v1::CloseReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let parts @ Parts { log, .. } = admitted.behind;
         // Agents speak with the leader alone.
         must_lead(log).await?;
@@ -211,12 +217,12 @@ impl Operator for Api {
         &self,
         request: Request<v1::MetricsRequest>,
     ) -> Result<Response<v1::MetricsReply>, Status> {
-        let (admitted, _) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         Ok(Response::new(v1::MetricsReply { text: admitted.behind.metrics.encode() }))
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
-        let (admitted, _) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let parts @ Parts { log, .. } = admitted.behind;
         let view = log.latest();
         let status = log.node().status().borrow().clone();
@@ -240,7 +246,7 @@ impl Operator for Api {
         let (state, known, file) =
             (view.state.clone(), parts.channels_in_specs.clone(), parts.channels.clone());
         let channels =
-            tokio::task::spawn_blocking(move || courier::alarms(&state, &known, file.as_deref())).await;
+            tokio::task::spawn_blocking(move || notifier::alarms(&state, &known, file.as_deref())).await;
         let channels =
             channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
         let others = [
@@ -274,7 +280,7 @@ impl Operator for Api {
             active_runs: index.active_runs.len() as u64,
             tasks_waiting: waiting,
             tasks_running: index.live() as u64,
-            time_ms: clocks::now().wall.0,
+            time_ms: clock::now().wall.0,
             hold_until_ms: header
                 .hold
                 .map(|hold| hold.until)

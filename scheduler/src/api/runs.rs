@@ -1,3 +1,8 @@
+//! The `Runs` service: reads, lists, watches, cancels and retries runs.
+
+pub(super) mod list;
+mod watch;
+
 use berth_proto::convert::job_spec;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
@@ -11,16 +16,15 @@ use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::jobs::NOTE_BYTES_MAX;
-use super::run_list::{self, FoundRun, Place, Wanted};
-use super::run_named::run_with_prefix;
-use super::watch::{self, Selection};
-use super::{Api, Replies, invalid, key, page, reach, render, unknown};
-use crate::access::{Resource, Scope};
+use super::{Api, Replies, invalid, key, pagination, reach, render, unknown};
+use crate::auth::{Resource, Scope};
+use list::{FoundRun, Place, Wanted, run_with_prefix};
+use watch::Selection;
 
 #[tonic::async_trait]
 impl Runs for Api {
     async fn get(&self, request: Request<v1::GetRunRequest>) -> Result<Response<v1::GetRunReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let run = match run_with_prefix(state, &request.run, admitted.scope())? {
@@ -37,15 +41,15 @@ impl Runs for Api {
         &self,
         request: Request<v1::ListRunsRequest>,
     ) -> Result<Response<v1::ListRunsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let place = Place::from_token(&request.page_token)
             .ok_or_else(|| invalid("page_token", "is not from the reply before"))?;
         let wanted = wanted(state, &request, admitted.scope())?;
-        let (runs, next_page_token) = page::cut(
-            run_list::runs(state, &wanted, place),
-            page::size(request.page_size),
+        let (runs, next_page_token) = pagination::cut(
+            list::runs(state, &wanted, place),
+            pagination::size(request.page_size),
             |(found, _)| render::found_run(state, *found),
             |(_, place)| place.to_string(),
         );
@@ -56,7 +60,7 @@ impl Runs for Api {
         &self,
         request: Request<v1::ListTasksRequest>,
     ) -> Result<Response<v1::ListTasksReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let FoundRun::Kept(run) = run_with_prefix(state, &request.run, admitted.scope())? else {
@@ -71,9 +75,13 @@ impl Runs for Api {
             .filter(|(_, task)| !request.failed_only || has_failed(state, *task))
             .filter_map(|(step, task)| Some((step, render::task(state, step, task, request.with_outputs)?)))
             .filter(|(_, view)| wanted(view));
-        let size = page::size(request.page_size);
-        let (tasks, next_page_token) =
-            page::cut(tasks, size, |(_, view)| view.clone(), |(step, view)| format!("{step}/{}", view.index));
+        let size = pagination::size(request.page_size);
+        let (tasks, next_page_token) = pagination::cut(
+            tasks,
+            size,
+            |(_, view)| view.clone(),
+            |(step, view)| format!("{step}/{}", view.index),
+        );
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -81,7 +89,7 @@ impl Runs for Api {
         &self,
         request: Request<v1::CancelRunRequest>,
     ) -> Result<Response<v1::CancelRunReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = key(&request.key)?;
         let view = admitted.read(false).await?;
         let run = run_to_change(&view.state, &request.run, admitted.scope(), key)?;
@@ -93,7 +101,7 @@ impl Runs for Api {
         &self,
         request: Request<v1::RetryRunRequest>,
     ) -> Result<Response<v1::RetryRunReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = key(&request.key)?;
         let view = admitted.read(false).await?;
         let run = run_to_change(&view.state, &request.run, admitted.scope(), key)?;
@@ -122,7 +130,7 @@ impl Runs for Api {
         &self,
         request: Request<v1::MarkTaskRequest>,
     ) -> Result<Response<v1::MarkTaskReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = key(&request.key)?;
         if request.note.len() > NOTE_BYTES_MAX {
             return Err(invalid("note", "is longer than 1,000 bytes"));
@@ -144,7 +152,7 @@ impl Runs for Api {
         &self,
         request: Request<v1::WatchRunsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(false).await?;
         let selection = Selection::new(&view.state, &request, admitted.scope())?;
         let after = request

@@ -1,3 +1,10 @@
+//! The `Tenants` service. Its submodules serve the queues, tokens, secrets and audit events of tenants.
+
+mod audit;
+mod queue;
+mod secrets;
+mod tokens;
+
 use berth_proto::convert::tenant;
 use berth_proto::v1;
 use berth_proto::v1::tenants_server::Tenants;
@@ -6,8 +13,8 @@ use berth_types::command::Command;
 use berth_types::model::{DAYS_KEPT, Files};
 use tonic::{Request, Response, Status};
 
-use super::{Api, invalid, key, malformed, page, queue, render, tenant_named};
-use crate::access::Resource;
+use super::{Api, invalid, key, malformed, pagination, render, tenant_named};
+use crate::auth::Resource;
 
 #[tonic::async_trait]
 impl Tenants for Api {
@@ -15,7 +22,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ApplyTenantRequest>,
     ) -> Result<Response<v1::ApplyTenantReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = key(&request.key)?;
         let spec = request.tenant.ok_or_else(|| invalid("tenant", "is missing"))?;
         let spec = tenant::from_proto(spec).map_err(malformed)?;
@@ -27,7 +34,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ApplyTenantsRequest>,
     ) -> Result<Response<v1::ApplyTenantReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let tenants = tenant::all_from_proto(request.tenants).map_err(malformed)?;
         let (index, _) = admitted
             .write(key(&request.key)?, Command::ApplyTenants { tenants, force: request.force })
@@ -39,7 +46,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::DeleteTenantRequest>,
     ) -> Result<Response<v1::DeleteTenantReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let (index, _) =
             admitted.write(key(&request.key)?, Command::DeleteTenant { name: request.name }).await?;
         Ok(Response::new(v1::DeleteTenantReply { index }))
@@ -49,7 +56,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::TenantUsageRequest>,
     ) -> Result<Response<v1::TenantUsageReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let days = match request.days.into() {
             0 => 7,
             days @ 1..=DAYS_KEPT => days,
@@ -72,7 +79,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::GetTenantRequest>,
     ) -> Result<Response<v1::GetTenantReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.name))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.name))?;
         let view = admitted.read(request.stale_ok).await?;
         let tenant = Some(render::tenant(&view.state, tenant_named(&view.state, &request.name)?));
         Ok(Response::new(v1::GetTenantReply { tenant, as_of_index: view.applied.index }))
@@ -82,12 +89,12 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ListTenantsRequest>,
     ) -> Result<Response<v1::ListTenantsReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |_| Resource::Visible)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let view = admitted.read(request.stale_ok).await?;
         let named = view.state.index().tenants.range(request.page_token..);
-        let (tenants, next_page_token) = page::cut(
+        let (tenants, next_page_token) = pagination::cut(
             named.filter(|(name, _)| admitted.scope().sees(name)),
-            page::size(request.page_size),
+            pagination::size(request.page_size),
             |(_, handle)| render::tenant(&view.state, **handle),
             |(name, _)| (*name).clone(),
         );
@@ -98,7 +105,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ListQueueRequest>,
     ) -> Result<Response<v1::ListQueueReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let (steps, next_page_token) = queue::list(&view.state, admitted.scope(), &request)?;
         Ok(Response::new(v1::ListQueueReply { steps, next_page_token, as_of_index: view.applied.index }))
@@ -108,7 +115,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> Result<Response<v1::ListVolumesReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
         let volumes = tables.volumes.iter().filter_map(|((tenant, name), volume)| {
@@ -134,7 +141,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::DeleteVolumeRequest>,
     ) -> Result<Response<v1::DeleteVolumeReply>, Status> {
-        let (admitted, request) = self.gate.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let command = Command::DeleteVolume { tenant: request.tenant, volume: request.name };
         let (index, _) = admitted.write(key(&request.key)?, command).await?;
         Ok(Response::new(v1::DeleteVolumeReply { index }))

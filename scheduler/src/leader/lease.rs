@@ -1,3 +1,5 @@
+//! Node leases: how long each node counts as alive after its last heartbeat.
+
 use std::collections::BTreeMap;
 
 use berth_state::State;

@@ -8,7 +8,7 @@ use berth_types::command::reply::{Applied, Refusal, Reply};
 use berth_types::id::NodeEpoch;
 use berth_types::time::Millis;
 
-use super::exchange::{ConnectionId, NotApplied, Ticket};
+use super::protocol::{ConnectionId, NotApplied, Ticket};
 use super::session::Step;
 use super::{Leader, Now, Purpose};
 
@@ -21,8 +21,8 @@ impl Leader {
     ) {
         let Some(purpose) = self.proposed.remove(&ticket) else { return };
         match (purpose, outcome) {
-            (Purpose::Duty(duty), outcome) => {
-                self.duties.outcome(duty, outcome.map(|(entry, _)| entry), now);
+            (Purpose::LeaderTask(task), outcome) => {
+                self.tasks.outcome(task, outcome.map(|(entry, _)| entry), now);
             }
             (Purpose::Registration(connection), Ok((entry, applied))) => {
                 self.registered(connection, entry, &applied.reply, now);
@@ -47,7 +47,7 @@ impl Leader {
         let step = match reply {
             Reply::Registered { node, epoch } => {
                 session.registered(*node, *epoch);
-                self.duties.leases.renew(*node, *epoch, now.steady);
+                self.tasks.leases.renew(*node, *epoch, now.steady);
                 if self.view.applied >= entry {
                     Step::Welcome
                 } else {

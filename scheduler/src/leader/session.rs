@@ -12,9 +12,8 @@ use berth_types::model::{Files, NodeState};
 use berth_types::name::Named;
 use prost::bytes::Bytes;
 
-use super::order::order_for;
-use super::parts::Parts;
-use crate::publish::{Past, View};
+use super::assignments::{Parts, order_for};
+use crate::raft_log::views::{Past, View};
 
 /// The protocol version of this release.
 const PROTOCOL: u32 = 1;

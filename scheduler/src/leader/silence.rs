@@ -1,3 +1,5 @@
+//! Tracks how long lost nodes have been disconnected, and when their attempts must have stopped.
+
 use std::collections::BTreeMap;
 
 use berth_state::State;

@@ -16,8 +16,8 @@ use berth_types::model::{NodeFacts, NodeState};
 use berth_types::time::Timestamp;
 
 use super::*;
-use crate::log::Request;
-use crate::machine::Machine;
+use crate::raft_log::Request;
+use crate::raft_log::state_machine::Machine;
 
 const CLUSTER: ClusterId = ClusterId(77);
 const BUSY: NotApplied = NotApplied::Busy { retry_after: Millis(50) };
@@ -60,9 +60,9 @@ impl Cluster {
         while let Some(input) = inputs.pop_front() {
             for output in self.leader.handle(input, self.now) {
                 match output {
-                    Output::Propose(ticket, command, asker) => {
+                    Output::Propose(ticket, command, proposer) => {
                         self.lost += usize::from(matches!(*command, Command::LoseNode { .. }));
-                        let request = Request { origin: Origin::Leader, ..asker.request(*command) };
+                        let request = Request { origin: Origin::Leader, ..proposer.request(*command) };
                         let (entry, applied) = self.apply(request);
                         let view = Input::View(Arc::new(self.view.clone()));
                         let outcome = Input::Outcome(ticket, Ok((entry, applied)));
@@ -319,8 +319,8 @@ fn while_a_session_is_renewed_its_agent_is_answered_under_the_epoch_that_it_know
     let message = agent::FromAgent { message: Some(other_facts()) };
     let said = Input::Message(ConnectionId(1), Box::new(message));
     let outputs = cluster.leader.handle(said, cluster.now);
-    let [Output::Propose(ticket, command, asker)] = &outputs[..] else { panic!("{outputs:?}") };
-    let request = asker.clone().request((**command).clone());
+    let [Output::Propose(ticket, command, proposer)] = &outputs[..] else { panic!("{outputs:?}") };
+    let request = proposer.clone().request((**command).clone());
     let outcome = cluster.apply(request);
     cluster.handle(Input::Outcome(*ticket, Ok(outcome)));
     cluster.say(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
@@ -432,7 +432,7 @@ fn a_proposal_that_is_not_taken_is_made_again() {
     cluster.pass(4_900);
     cluster.skip(100);
     let lose = |outputs: &[Output]| match outputs {
-        [Output::Propose(ticket, command, Asker::Leader)]
+        [Output::Propose(ticket, command, Proposer::Leader)]
             if matches!(**command, Command::LoseNode { .. }) =>
         {
             Some(*ticket)

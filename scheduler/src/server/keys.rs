@@ -8,7 +8,7 @@ use berth_raft::node;
 use berth_tls::Keys;
 
 use crate::config::{Birth, Config, KEYS};
-use crate::log::Log;
+use crate::raft_log::Log;
 
 /// How often a server looks whether its certificate is old.
 const LOOK_AT_KEYS_EVERY: Duration = Duration::from_secs(600);

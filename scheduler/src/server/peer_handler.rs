@@ -13,25 +13,25 @@ use prost::Message as _;
 use prost::bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use crate::clocks;
-use crate::log::{Log, this_release};
-use crate::pack_offer::PackOffer;
+use crate::clock;
+use crate::logs::segments::SegmentSource;
+use crate::raft_log::{Log, this_release};
 
 /// Handles requests that other members forward to this one. The member needs this value to start, and the log
-/// exists only afterwards; see [`Forwarded::open`].
+/// exists only afterwards; see [`PeerHandler::open`].
 #[derive(Debug, Clone)]
-pub(super) struct Forwarded {
+pub(super) struct PeerHandler {
     /// This member's address for clients and agents.
     address: String,
     has_keys: bool,
-    packs: PackOffer,
+    packs: SegmentSource,
     log: Arc<OnceCell<Log>>,
 }
 
-impl Forwarded {
+impl PeerHandler {
     /// `address` is this member's address for clients and agents.
-    pub(super) fn new(address: String, has_keys: bool, packs: PackOffer) -> Forwarded {
-        Forwarded { address, has_keys, packs, log: Arc::default() }
+    pub(super) fn new(address: String, has_keys: bool, packs: SegmentSource) -> PeerHandler {
+        PeerHandler { address, has_keys, packs, log: Arc::default() }
     }
 
     /// Answers requests from now on.
@@ -55,14 +55,14 @@ impl Forwarded {
 }
 
 #[async_trait]
-impl ForwardHandler for Forwarded {
+impl ForwardHandler for PeerHandler {
     async fn forward(&self, request: Bytes) -> Result<Bytes, tonic::Status> {
         let errand = peer::Errand::decode(request)
             .map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;
         let answer = match errand.errand {
             Some(Errand::Command(bytes)) => self.command(&bytes).await.map_err(|error| to_status(&error))?,
             Some(Errand::AskAddress(_)) => Answer::Address(self.address.clone()),
-            Some(Errand::AskTime(_)) => Answer::TimeMs(clocks::now().wall.0),
+            Some(Errand::AskTime(_)) => Answer::TimeMs(clock::now().wall.0),
             Some(Errand::AskKeys(_)) => Answer::HasKeys(self.has_keys),
             Some(Errand::AskHash(peer::AskHash { index })) => Answer::Hash(self.hash_at(index)),
             Some(Errand::ListPacks(request)) => Answer::Packs(self.packs.list(&request)),

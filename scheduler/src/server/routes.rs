@@ -34,18 +34,21 @@ use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
 use crate::api::{Api, Parts, RequestSpanLayer};
-use crate::door::{AccessLayer, EpochLayer, HandOnLayer, Identify};
+use crate::auth::{AccessLayer, EpochLayer, Identify, LeaderProxyLayer};
 
 /// All services behind the access layer.
 pub(super) type Guarded = Router<
-    Stack<HandOnLayer, Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>>,
+    Stack<
+        LeaderProxyLayer,
+        Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
+    >,
 >;
 
 pub(super) fn routes(
     parts: Parts,
     health: &Health,
     identify: Arc<dyn Identify>,
-    hand_on: HandOnLayer,
+    leader_proxy: LeaderProxyLayer,
 ) -> Guarded {
     let Parts { log, tasks, .. } = &parts;
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -62,7 +65,7 @@ pub(super) fn routes(
         .layer(RequestSpanLayer)
         .layer(epoch)
         .layer(AccessLayer::new(identify))
-        .layer(hand_on)
+        .layer(leader_proxy)
         .add_service(health_service)
         .add_service(reflection)
         .add_service(JobsServer::from_arc(Arc::clone(&api)))

@@ -8,9 +8,9 @@ use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::tenants_client::TenantsClient;
 use berth_proto::v1::{ErrorCode, TenantSpec};
-use berth_scheduler::access::{Action, Caller, METHODS, Role, Scope};
-use berth_scheduler::door::Peer;
-use berth_scheduler::door::Stranger;
+use berth_scheduler::auth::Peer;
+use berth_scheduler::auth::Stranger;
+use berth_scheduler::auth::{Action, Caller, METHODS, Role, Scope};
 use berth_types::command::Origin;
 use http::HeaderMap;
 use prost::Message as _;
@@ -22,7 +22,7 @@ use tonic::{Code, Request, Status};
 use berth_proto::v1::audit_client::AuditClient;
 use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::tokens_client::TokensClient;
-use berth_scheduler::access::Way;
+use berth_scheduler::auth::Way;
 
 use super::*;
 

@@ -9,7 +9,7 @@ use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest};
 use berth_raft::config::Settings;
 use berth_scheduler::config::Config;
-use berth_scheduler::rates::Pace;
+use berth_scheduler::raft_log::rate_limit::Pace;
 use berth_types::job_spec::{Overlap, Pattern, Schedule, When};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};

@@ -4,10 +4,10 @@
 
 use berth_proto::convert::job_spec;
 use berth_proto::v1::{ErrorDetail, SubmitRequest};
-use berth_scheduler::access::{Action, Resource, authorize};
-use berth_scheduler::door::Peer;
-use berth_scheduler::door::{Everyone, Identify};
-use berth_scheduler::log::Bounds;
+use berth_scheduler::auth::Peer;
+use berth_scheduler::auth::{Action, Resource, authorize};
+use berth_scheduler::auth::{Everyone, Identify};
+use berth_scheduler::raft_log::Deadlines;
 use berth_scheduler::server::Server;
 use berth_types::command::Command;
 use berth_types::command::reply::Reply;
@@ -41,5 +41,5 @@ pub(crate) async fn write(
 ) -> Result<(u64, Reply), ErrorDetail> {
     let everyone = Everyone.identify(&http::HeaderMap::new(), Peer::Local { user: 0 }).unwrap();
     let grant = authorize(&everyone, Action::Operate, Resource::Cluster).unwrap();
-    grant.write(server.log(), Bounds::from_now(), key, command).await
+    grant.write(server.log(), Deadlines::from_now(), key, command).await
 }

@@ -11,7 +11,7 @@ use berth_daemon::tasks::Tasks;
 use berth_raft::config::Settings;
 use berth_scheduler::config::{Birth, Config};
 use berth_scheduler::leader;
-use berth_scheduler::rates::Pace;
+use berth_scheduler::raft_log::rate_limit::Pace;
 use berth_scheduler::server::Server;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);

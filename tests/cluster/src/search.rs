@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_logstore::catalog::Catalog;
-use berth_scheduler::task_logs;
+use berth_scheduler::logs;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, READY_WITHIN, with_cluster};
@@ -44,7 +44,7 @@ fn start(cluster: &Cluster, job: &str, count: u32, line: &str) -> Result<()> {
 }
 
 fn catalog(data_dir: &Path) -> Result<Catalog> {
-    Ok(Catalog::read(&data_dir.join(task_logs::DIR))?)
+    Ok(Catalog::read(&data_dir.join(logs::DIR))?)
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn nobody_finds_a_secret_or_another_tenant_and_only_admins_find_deeds() {
             &own.packs().find(|pack| pack.name.to_string().contains("output")).context("a pack")?.name;
         ensure!(
             fs::read(output.path(own.dir()))?
-                == fs::read(output.path(&guarded.place.join("with").join(task_logs::DIR)))?
+                == fs::read(output.path(&guarded.place.join("with").join(logs::DIR)))?
         );
         Ok(())
     });

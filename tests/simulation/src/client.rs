@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_client::round::{GivenUp, Options as Ways, Passed, Round};
-use berth_scheduler::log::Request;
+use berth_scheduler::raft_log::Request;
 use berth_state::State;
 use berth_types::command::reply::{Refusal, Reply};
 use berth_types::command::{

@@ -7,7 +7,7 @@ use berth_raft::driver::ProposeError;
 use berth_raft::entry::EntryId;
 use berth_scheduler::clock::Doubt;
 use berth_scheduler::leader::{Config, ConnectionId, Input, Leader, Now, Output, elsewhere};
-use berth_scheduler::log::Request;
+use berth_scheduler::raft_log::Request;
 use berth_types::command::reply::Applied;
 use berth_types::time::Millis;
 

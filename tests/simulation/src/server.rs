@@ -15,7 +15,7 @@ use berth_raft::sim::member::Member;
 use berth_raft::storage::recovery::Birth;
 use berth_scheduler::clock::{self, Boot, Clock, Frame};
 use berth_scheduler::leader::{ConnectionId, Leader, NotApplied, Ticket};
-use berth_scheduler::publish::{Publisher, Views};
+use berth_scheduler::raft_log::views::{Publisher, Views};
 use berth_types::command::reply::Applied;
 use berth_types::id;
 use berth_types::time::Timestamp;

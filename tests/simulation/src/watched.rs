@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use berth_raft::entry::EntryId;
 use berth_raft::machine::{Observer, RestoreError, StateMachine, TooOld};
-use berth_scheduler::machine::{Machine, StateView};
-use berth_scheduler::publish::Publisher;
+use berth_scheduler::raft_log::state_machine::{Machine, StateView};
+use berth_scheduler::raft_log::views::Publisher;
 use berth_types::command::reply::Applied;
 
 use super::ledger::Ledger;

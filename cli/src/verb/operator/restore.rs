@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use berth_client::RequestKey;
 use berth_daemon::config::Flag;
-use berth_scheduler::restore::{Begun, Error, Plan, read_backup};
+use berth_scheduler::recovery::restore::{Begun, Error, Plan, read_backup};
 use clap::Args;
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use std::{fs, io};
 use berth_logstore::limits::Limits;
 use berth_logstore::pack::PackName;
 use berth_logstore::store::Store;
-use berth_scheduler::task_logs;
+use berth_scheduler::logs;
 
 use crate::failure::Failure;
 use crate::session::Session;
@@ -48,7 +48,7 @@ pub(super) fn find(dir: &Path) -> Result<Vec<PackName>, Failure> {
 
 /// Copies the packs into a data directory. The server lists them at its start.
 pub(super) fn restore(dir: &Path, data_dir: &Path) -> Result<(), Failure> {
-    let (packs, to) = (find(dir)?, data_dir.join(task_logs::DIR));
+    let (packs, to) = (find(dir)?, data_dir.join(logs::DIR));
     let copy = |()| packs.iter().try_for_each(|pack| fs::copy(pack.path(dir), pack.path(&to)).map(drop));
     fs::create_dir_all(&to).and_then(copy).map_err(|error| {
         Failure::other(format!("the state is restored, but not all logs: {error}")).help(format!(

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use berth_client::Error;
-use berth_scheduler::backup::Backup;
-use berth_scheduler::restore::read_backup;
+use berth_scheduler::recovery::backup::Backup;
+use berth_scheduler::recovery::restore::read_backup;
 use berth_types::id::ClusterId;
 use clap::Subcommand;
 use serde_json::json;

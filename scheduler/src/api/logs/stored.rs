@@ -1,4 +1,4 @@
-//! Reads a log from the server's store, when its node cannot give it. Secrets were hidden when it was stored.
+//! Reads a log from the server's store when its node cannot serve it. Secrets were masked when it was stored.
 
 use std::io;
 
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::api::{Replies, unknown};
-use crate::pack_offer::PackOffer;
+use crate::logs::segments::SegmentSource;
 
 /// A gap of this size stands for one of unknown size.
 const UNKNOWN_GAP: u64 = 1;
@@ -93,7 +93,7 @@ impl Stored {
     /// Puts stored bytes into the gaps of a log from a node. A node keeps only the end of a long log.
     pub(super) fn fill_gaps(
         self,
-        packs: PackOffer,
+        packs: SegmentSource,
         chunks: Replies<v1::LogChunk>,
         times: bool,
     ) -> Replies<v1::LogChunk> {

@@ -4,7 +4,7 @@ use berth_types::command::event::Event;
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
 
 use super::{run, run_with_steps, step, summary, task};
-use crate::publish::Past;
+use crate::raft_log::views::Past;
 
 /// Renders an event of a run, with the changed object as it is in `state`. Returns `None` for an event
 /// without a run, or if the run is gone. Leaves out events of tasks and attempts unless `with_tasks` is set.

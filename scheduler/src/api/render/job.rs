@@ -9,8 +9,8 @@ use berth_types::model::{OutcomeKind, RunState};
 use berth_types::time::Timestamp;
 
 use super::found_run;
-use crate::access::Scope;
-use crate::api::run_list::{self, Place, Wanted};
+use crate::api::runs::list::{self, Place, Wanted};
+use crate::auth::Scope;
 
 /// The most backfills that are shown with a job.
 const BACKFILLS_SHOWN: usize = 5;
@@ -91,7 +91,7 @@ fn latest_runs(state: &State, job: JobHandle, most: usize) -> Vec<v1::RunView> {
         since: Timestamp(0),
         until: Timestamp::FAR,
     };
-    let runs = run_list::runs(state, &wanted, Place::START).take(most);
+    let runs = list::runs(state, &wanted, Place::START).take(most);
     runs.map(|(found, _)| found_run(state, found)).collect()
 }
 

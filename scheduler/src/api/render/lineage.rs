@@ -8,7 +8,7 @@ use berth_types::id::StageHandle;
 use berth_types::model::{Made, Read};
 use berth_types::time::window::{format, ranges};
 
-use crate::access::Scope;
+use crate::auth::Scope;
 
 const SPANS_MAX: usize = 200;
 const URIS_MAX: usize = 24;

@@ -10,7 +10,7 @@ use berth_types::model::{RebuildState, Repair, Window};
 use berth_types::time::window::ranges;
 
 use super::lineage::{sees_stage, spans};
-use crate::access::Scope;
+use crate::auth::Scope;
 
 pub(in crate::api) fn planned_repair(
     state: &State,

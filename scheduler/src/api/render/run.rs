@@ -8,7 +8,7 @@ use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
 use berth_types::reason::EndReason;
 
 use super::task::silence;
-use crate::api::run_list::FoundRun;
+use crate::api::runs::list::FoundRun;
 
 /// The most jobs that are listed as held up by a run.
 const HELD_UP_MAX: usize = 20;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use berth_raft::entry::EntryId;
 use berth_raft::machine::{Observer, StateMachine};
-use berth_scheduler::machine::Machine;
-use berth_scheduler::publish::{Publisher, Views};
+use berth_scheduler::raft_log::state_machine::Machine;
+use berth_scheduler::raft_log::views::{Publisher, Views};
 use berth_state::State;
 use berth_types::command::event::Event;
 use berth_types::command::reply::{Applied, Reply};

@@ -11,7 +11,7 @@ use berth_raft::machine::applier::SnapshotJob;
 use berth_raft::machine::{StateMachine, View};
 use berth_raft::membership::Membership;
 use berth_raft::storage::snapshots::{Header, Manifest, SnapshotStore};
-use berth_scheduler::machine::Machine;
+use berth_scheduler::raft_log::state_machine::Machine;
 use berth_state::{State, snapshot};
 use redb::backends::FileBackend;
 

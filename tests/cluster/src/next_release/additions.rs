@@ -27,16 +27,16 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "^Command::RaiseLevel",
         "Command::Relax => self.set_stop_after(self.state.tables.header.stop_after_s * 2),",
     ),
-    ("scheduler/src/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
-    ("scheduler/src/deeds.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),
+    ("scheduler/src/raft_log/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
+    ("scheduler/src/raft_log/audit.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),
     ("proto/proto/berth/v1/upgrades.proto", "^service Upgrades {", "message Relaxed {}"),
     ("proto/proto/berth/v1/upgrades.proto", "service Upgrades {^", "rpc Relax(Relaxed) returns (Relaxed);"),
-    ("scheduler/src/access/methods.rs", "^(\"berth.v1.Upgrades/Status\"", "(\"berth.v1.Upgrades/Relax\", Action::Operate),"),
+    ("scheduler/src/auth/methods.rs", "^(\"berth.v1.Upgrades/Status\"", "(\"berth.v1.Upgrades/Relax\", Action::Operate),"),
     (
-        "scheduler/src/api/upgrades.rs",
+        "scheduler/src/api/operator/upgrades.rs",
         "impl Upgrades for Api {^",
         "async fn relax(&self, request: Request<v1::Relaxed>) -> Result<Response<v1::Relaxed>, Status> {
-             let (admitted, relaxed) = self.gate.admit(request, |_| Resource::Cluster)?;
+             let (admitted, relaxed) = self.auth.admit(request, |_| Resource::Cluster)?;
              admitted.write(None, Command::Relax).await.map(|_| Response::new(relaxed))
          }",
     ),

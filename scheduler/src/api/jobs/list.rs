@@ -1,0 +1,60 @@
+//! Lists jobs by tenant and name, or by their next scheduled time.
+
+use std::collections::BinaryHeap;
+
+use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{JobHandle, TenantHandle};
+
+use crate::api::{pagination, render};
+use crate::auth::Scope;
+
+/// The most runs that are shown with each job.
+const RUNS_MAX: u32 = 20;
+
+/// One page, and the token of the next.
+pub(in crate::api) fn list(
+    state: &State,
+    scope: &Scope,
+    request: &v1::ListJobsRequest,
+) -> (Vec<v1::JobView>, String) {
+    let (tenant, job) = request.page_token.split_once('/').unwrap_or_default();
+    let tenants =
+        state.index().tenants.iter().filter(|(name, _)| scope.sees(name) && name.as_str() >= tenant);
+    let jobs =
+        tenants.flat_map(|(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }));
+    let jobs = jobs.filter(|handle| {
+        let job = state.job(*handle);
+        job.name.contains(&request.name_contains) && (!request.failing_only || job.failing.is_some())
+    });
+    let size = pagination::size(request.page_size);
+    let view = |job: &JobHandle| render::job(state, *job, request.runs.clamp(1, RUNS_MAX) as usize, false);
+    if request.firing_next {
+        return (firing_next(state, jobs, size).iter().map(view).collect(), String::new());
+    }
+    pagination::cut(jobs, size, view, |handle| {
+        let job = state.job(*handle);
+        format!("{}/{}", state.tenant(job.tenant).name, job.name)
+    })
+}
+
+/// The jobs of a tenant, ordered by name, beginning with the name `first`.
+pub(in crate::api) fn jobs_of(
+    state: &State,
+    owner: TenantHandle,
+    first: &str,
+) -> impl Iterator<Item = JobHandle> {
+    let jobs = state.index().jobs.range((owner, first.to_owned())..);
+    jobs.take_while(move |((tenant, _), _)| *tenant == owner).map(|(_, handle)| *handle)
+}
+
+fn firing_next(state: &State, jobs: impl Iterator<Item = JobHandle>, most: usize) -> Vec<JobHandle> {
+    let mut soonest = BinaryHeap::new();
+    for handle in jobs {
+        soonest.extend(state.job(handle).next_fire().map(|at| (at, handle)));
+        if soonest.len() > most {
+            soonest.pop();
+        }
+    }
+    soonest.into_sorted_vec().into_iter().map(|(_, handle)| handle).collect()
+}

@@ -1,0 +1,52 @@
+//! Parses spec text for clients in other languages, so that there is only one parser (`docs/adr/0037`).
+
+use berth_proto::convert::job_spec;
+use berth_proto::v1::{self};
+use berth_spec::{Diagnostic, Severity};
+use tonic::Status;
+
+use crate::api::{BlockingQueue, invalid};
+
+/// The report repeats the name for each mistake.
+const NAME_BYTES_MAX: usize = 4_096;
+
+pub(in crate::api) async fn parse(
+    lane: &BlockingQueue,
+    request: v1::ParseRequest,
+) -> Result<v1::ParseReply, Status> {
+    if request.name.len() > NAME_BYTES_MAX {
+        return Err(invalid("name", "is too long: write at most 4,096 bytes"));
+    }
+    lane.run(move || reply(request)).await
+}
+
+fn reply(request: v1::ParseRequest) -> v1::ParseReply {
+    let (spec, report) = match berth_spec::parse(request.text.as_bytes(), &request.name) {
+        Ok(mut parsed) => {
+            if !parsed.says("tenant") && !request.tenant.is_empty() {
+                parsed.job.tenant = request.tenant;
+            }
+            (Some(job_spec::to_proto(&parsed.job)), parsed.report([]))
+        }
+        Err(report) => (None, report),
+    };
+    v1::ParseReply {
+        spec,
+        report: if report.diagnostics.is_empty() { String::new() } else { report.render(false) },
+        violations: report.diagnostics.into_iter().map(violation).collect(),
+    }
+}
+
+fn violation(found: Diagnostic) -> v1::FieldViolation {
+    let severity = match found.severity {
+        Severity::Error => v1::Severity::Error,
+        Severity::Warning => v1::Severity::Warning,
+    };
+    v1::FieldViolation {
+        path: found.path,
+        code: found.code.to_string(),
+        message: found.message,
+        help: found.help.unwrap_or_default(),
+        severity: severity.into(),
+    }
+}

@@ -1,0 +1,94 @@
+//! The `Upgrades` service: reports releases and raises the feature level.
+
+use berth_proto::v1::upgrades_server::Upgrades;
+use berth_proto::v1::{self, ErrorCode, MemberRelease};
+use berth_raft::membership::MemberId;
+use berth_types::command::Command;
+use berth_types::encoding::level;
+use berth_types::model::Node;
+use tonic::{Request, Response, Status};
+
+use crate::api::{Api, unknown};
+use crate::auth::Resource;
+
+/// Why the level cannot be raised.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error("server {0} does not answer; start it, or remove it with `berth operator remove {0}`")]
+    Silent(MemberId),
+    #[error("server {id} knows feature level {knows}, and another knows {highest}; upgrade it first")]
+    Older { id: MemberId, knows: u32, highest: u32 },
+}
+
+#[tonic::async_trait]
+impl Upgrades for Api {
+    async fn status(
+        &self,
+        request: Request<v1::UpgradeStatusRequest>,
+    ) -> Result<Response<v1::UpgradeStatusReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let view = admitted.read(false).await?;
+        let members = admitted.behind.log.releases().await;
+        let (possible_level, obstacle) = match common_level(&members) {
+            Ok(level) => (level, String::new()),
+            Err(obstacle) => (0, obstacle.to_string()),
+        };
+        let tables = view.state.tables();
+        let nodes = tables.nodes.iter().filter(|(_, node)| node.has_its_name());
+        let mut nodes: Vec<_> = nodes.map(|(_, node)| release_of(node)).collect();
+        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        let feature_level = tables.header.feature_level;
+        Ok(Response::new(v1::UpgradeStatusReply { feature_level, members, nodes, possible_level, obstacle }))
+    }
+
+    async fn finalize(
+        &self,
+        request: Request<v1::FinalizeRequest>,
+    ) -> Result<Response<v1::FinalizeReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let before = admitted.read(false).await?.state.tables().header.feature_level;
+        let level = common_level(&admitted.behind.log.releases().await)
+            .map_err(|obstacle| unknown(ErrorCode::Membership, obstacle.to_string()))?;
+        if level > before {
+            admitted.write(None, Command::RaiseLevel(level)).await?;
+        }
+        Ok(Response::new(v1::FinalizeReply { feature_level: level.max(before) }))
+    }
+}
+
+/// The level of the members, if all answer and know the same.
+fn common_level(members: &[MemberRelease]) -> Result<u32, Obstacle> {
+    let level_of = |member: &MemberRelease| Some(member.release.as_ref()?.feature_level);
+    let highest = members.iter().filter_map(level_of).max().unwrap_or(level::BASE);
+    for member in members {
+        let knows = level_of(member).ok_or(Obstacle::Silent(member.id))?;
+        if knows < highest {
+            return Err(Obstacle::Older { id: member.id, knows, highest });
+        }
+    }
+    Ok(highest)
+}
+
+fn release_of(node: &Node) -> v1::NodeRelease {
+    let version = node.facts.attributes.get(level::VERSION_ATTRIBUTE).cloned().unwrap_or_default();
+    let release = v1::Release { feature_level: node.facts.level(), version };
+    v1::NodeRelease { name: node.name.clone(), release: Some(release) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(levels: [Option<u32>; 3]) -> Result<u32, Obstacle> {
+        let release = |feature_level| v1::Release { feature_level, version: String::new() };
+        let members = (1..).zip(levels).map(|(id, level)| MemberRelease { id, release: level.map(release) });
+        common_level(&members.collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_level_rises_only_when_all_members_answer_and_know_it() {
+        assert_eq!(of([Some(3), Some(3), Some(3)]), Ok(3));
+        assert_eq!(of([Some(3), None, Some(3)]), Err(Obstacle::Silent(2)));
+        assert_eq!(of([Some(2), Some(2), Some(3)]), Err(Obstacle::Older { id: 1, knows: 2, highest: 3 }));
+    }
+}

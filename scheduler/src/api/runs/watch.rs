@@ -1,0 +1,271 @@
+//! Watches runs: sends the current runs first, then every change. It reports a gap if changes are no longer available.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_proto::v1::{self, watch_runs_reply::Message};
+use berth_state::State;
+use berth_types::command::event::EventId;
+use berth_types::id::{JobHandle, RunHandle, RunId};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::list::run_with_prefix;
+use crate::api::{Replies, render, sees_job};
+use crate::auth::Scope;
+use crate::raft_log::views::{View, Views};
+
+/// How often an idle watch sends a mark, so that both sides know that the connection is alive.
+const MARK_EVERY: Duration = Duration::from_secs(5);
+/// The most events that are rendered before the first of them is sent.
+const EVENTS_AT_ONCE: usize = 256;
+
+/// The runs that a watch includes.
+#[derive(Debug, Clone)]
+pub(in crate::api) struct Selection {
+    scope: Scope,
+    job: Option<JobHandle>,
+    run: Option<RunId>,
+    with_tasks: bool,
+}
+
+impl Selection {
+    pub(in crate::api) fn new(
+        state: &State,
+        request: &v1::WatchRunsRequest,
+        scope: &Scope,
+    ) -> Result<Selection, Status> {
+        let run = match request.run.is_empty() {
+            true => None,
+            false => Some(run_with_prefix(state, &request.run, scope)?.id(state)),
+        };
+        let job = match request.job.is_empty() {
+            true => None,
+            false => Some(crate::api::jobs::job_named(state, scope, &request.job)?),
+        };
+        Ok(Selection { scope: scope.clone(), job, run, with_tasks: request.with_tasks })
+    }
+
+    fn holds_job(&self, state: &State, job: JobHandle) -> bool {
+        self.job.is_none_or(|wanted| wanted == job) && sees_job(&self.scope, state, job)
+    }
+
+    fn holds(&self, state: &State, id: RunId) -> bool {
+        if self.run.is_some_and(|wanted| wanted != id) {
+            return false;
+        }
+        let kept = state.run_with_id(id).map(|handle| state.run(handle).job);
+        let job = kept.or_else(|| state.tables().summaries.get(&id).map(|summary| summary.job));
+        job.is_some_and(|job| self.holds_job(state, job))
+    }
+
+    /// The active runs with which the watch begins, oldest first.
+    fn active(&self, state: &State) -> VecDeque<RunHandle> {
+        let active = state.index().active_runs.iter().filter(|(job, _)| self.holds_job(state, *job));
+        let mut runs: Vec<RunHandle> = active.map(|(_, run)| *run).collect();
+        runs.sort_unstable();
+        runs.into()
+    }
+}
+
+pub(in crate::api) fn stream(
+    views: Views,
+    selection: Selection,
+    after: Option<EventId>,
+) -> Replies<v1::WatchRunsReply> {
+    let watch = Watch { views, selection, seen: after, beginning: None, queue: VecDeque::new() };
+    Box::pin(futures_util::stream::unfold(watch, |mut watch| async move {
+        let message = watch.next().await?;
+        Some((Ok(v1::WatchRunsReply { message: Some(message) }), watch))
+    }))
+}
+
+struct Watch {
+    views: Views,
+    selection: Selection,
+    /// The last event that was sent or skipped; `None` before the beginning.
+    seen: Option<EventId>,
+    beginning: Option<Beginning>,
+    queue: VecDeque<Message>,
+}
+
+/// The active runs at one event that are not yet sent. Each is sent as it is at that moment, so a slow
+/// watcher keeps no old state in memory. Later changes follow as events.
+struct Beginning {
+    as_of: EventId,
+    runs: VecDeque<RunHandle>,
+}
+
+impl Watch {
+    /// The next message; `None` when the server stops.
+    async fn next(&mut self) -> Option<Message> {
+        loop {
+            if let Some(message) = self.queue.pop_front().or_else(|| self.go_on_beginning()) {
+                return Some(message);
+            }
+            let view = self.views.latest();
+            let more = self.take(&view);
+            if !more && self.queue.is_empty() && self.beginning.is_none() {
+                match timeout(MARK_EVERY, self.views.changed()).await {
+                    Ok(changed) => drop(changed?),
+                    Err(_) => return self.seen.map(|seen| Message::Mark(v1::Mark { as_of: Some(id(seen)) })),
+                }
+            }
+        }
+    }
+
+    /// Adds some events to the queue; `true` if there may be more.
+    fn take(&mut self, view: &Arc<View>) -> bool {
+        let Some(seen) = self.seen else {
+            self.begin(view);
+            return true;
+        };
+        let Ok(events) = view.events_after(seen) else {
+            self.queue.push_back(Message::Gap(v1::Gap { after: Some(id(seen)) }));
+            self.begin(view);
+            return true;
+        };
+        let with_tasks = self.selection.with_tasks;
+        let (mut taken, mut last) = (0, seen);
+        for past in events.take(EVENTS_AT_ONCE) {
+            (taken, last) = (taken + 1, past.id);
+            if let Some((run, event)) = render::run_event(&view.state, past, with_tasks)
+                && self.selection.holds(&view.state, run)
+            {
+                self.queue.push_back(Message::Event(event));
+            }
+        }
+        let more = taken == EVENTS_AT_ONCE;
+        self.seen = Some(if more { last } else { view.last_event().max(seen) });
+        more
+    }
+
+    /// Begins the watch with the selected run, or with all active runs.
+    fn begin(&mut self, view: &Arc<View>) {
+        let (state, as_of) = (&view.state, view.last_event());
+        self.seen = Some(as_of);
+        let Some(run) = self.selection.run else {
+            self.beginning = Some(Beginning { as_of, runs: self.selection.active(state) });
+            return;
+        };
+        let kept = state.run_with_id(run).map(|handle| render::run_with_steps(state, handle));
+        let old = || state.tables().summaries.get(&run).map(|record| render::summary(state, run, record));
+        self.queue.extend(kept.or_else(old).map(|run| snapshot(as_of, run)));
+        self.queue.push_back(Message::Mark(v1::Mark { as_of: Some(id(as_of)) }));
+    }
+
+    fn go_on_beginning(&mut self) -> Option<Message> {
+        let beginning = self.beginning.as_mut()?;
+        let as_of = beginning.as_of;
+        let view = self.views.latest();
+        let state = &view.state;
+        // If the run is gone, its events follow and say so.
+        let there = |run: &RunHandle| state.tables().runs.get(*run).is_some_and(|record| !record.collapsing);
+        while let Some(run) = beginning.runs.pop_front() {
+            if there(&run) {
+                return Some(snapshot(as_of, render::run_with_steps(state, run)));
+            }
+        }
+        self.beginning = None;
+        Some(Message::Mark(v1::Mark { as_of: Some(id(as_of)) }))
+    }
+}
+
+fn snapshot(as_of: EventId, run: v1::RunView) -> Message {
+    Message::Snapshot(v1::RunSnapshot { as_of: Some(id(as_of)), run: Some(run) })
+}
+
+fn id(event: EventId) -> v1::EventId {
+    v1::EventId { index: event.index, ordinal: event.ordinal }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_raft::entry::EntryId;
+    use berth_types::command::{Command, Origin, Submit};
+    use berth_types::fixtures::{a_job, a_task};
+    use berth_types::id::RequestId;
+    use berth_types::time::Timestamp;
+
+    use super::*;
+    use crate::raft_log::Request;
+    use crate::raft_log::state_machine::Machine;
+    use crate::raft_log::views::Publisher;
+    use berth_raft::machine::{Observer, StateMachine};
+
+    struct Cluster {
+        machine: Machine,
+        publisher: Publisher,
+        index: u64,
+    }
+
+    impl Cluster {
+        fn apply(&mut self, command: Command) {
+            self.index += 1;
+            let entry = EntryId { term: 1, index: self.index };
+            let request = Request {
+                key: None,
+                actor: "ann".into(),
+                origin: Origin::Client,
+                command,
+                from: String::new(),
+            };
+            let time = Timestamp(1_000_000);
+            let bytes = request.into_envelope(self.machine.state(), 1, time).encode();
+            let applied = self.machine.apply(entry, &bytes).unwrap();
+            self.publisher.on_batch(&self.machine, entry, &[(entry, applied)]);
+        }
+
+        fn start(&mut self, key: u128) {
+            let spec = a_job("j", vec![a_task("a", &[])]);
+            let (tenant, job) = (spec.tenant.clone(), spec.name.clone());
+            let start = Some(RequestId(key));
+            self.apply(Command::Submit(Submit {
+                tenant,
+                job,
+                spec: Some(Arc::new(spec)),
+                start,
+                ..Submit::default()
+            }));
+        }
+    }
+
+    fn cluster() -> (Cluster, Views) {
+        let (publisher, views) = Publisher::new();
+        (Cluster { machine: Machine::new(), publisher, index: 0 }, views)
+    }
+
+    fn watch(views: Views, seen: Option<EventId>) -> Watch {
+        let selection = Selection { scope: Scope::Everything, job: None, run: None, with_tasks: false };
+        Watch { views, selection, seen, beginning: None, queue: VecDeque::new() }
+    }
+
+    #[tokio::test]
+    async fn a_watch_renders_a_run_when_its_turn_comes_and_tells_what_has_happened_since() {
+        let (mut cluster, views) = cluster();
+        cluster.start(1);
+        cluster.start(2);
+        let mut watch = watch(views, None);
+        assert!(matches!(watch.next().await, Some(Message::Snapshot(_))));
+        let second = cluster.machine.state().index().active_runs.iter().map(|(_, run)| *run).max().unwrap();
+        let run = cluster.machine.state().run(second).id;
+        cluster.apply(Command::CancelRun { run });
+        let Some(Message::Snapshot(snapshot)) = watch.next().await else { panic!("a second run") };
+        assert_eq!(snapshot.run.unwrap().state(), v1::RunState::Ended);
+        assert!(matches!(watch.next().await, Some(Message::Mark(_))));
+        let Some(Message::Event(event)) = watch.next().await else { panic!("the end of the run") };
+        assert_eq!(event.run, run.to_string());
+    }
+
+    #[tokio::test]
+    async fn a_watch_that_goes_on_from_what_has_not_happened_here_gets_a_gap() {
+        let (mut cluster, views) = cluster();
+        cluster.start(1);
+        let mut watch = watch(views, Some(EventId { index: 1_000, ordinal: 0 }));
+        assert!(matches!(watch.next().await, Some(Message::Gap(_))));
+        assert!(matches!(watch.next().await, Some(Message::Snapshot(_))));
+        let Some(Message::Mark(mark)) = watch.next().await else { panic!("the end of the beginning") };
+        assert_eq!(mark.as_of.unwrap().index, 1);
+    }
+}

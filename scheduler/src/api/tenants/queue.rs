@@ -1,0 +1,58 @@
+//! Lists the queues of tenants, in the order that placement uses.
+
+use berth_proto::v1;
+use berth_state::{QueueKey, State};
+use berth_types::id::StepHandle;
+use tonic::Status;
+
+use crate::api::{invalid, pagination, render};
+use crate::auth::Scope;
+
+/// One page, and the token of the next.
+pub(in crate::api) fn list(
+    state: &State,
+    scope: &Scope,
+    request: &v1::ListQueueRequest,
+) -> Result<(Vec<v1::QueuedStep>, String), Status> {
+    let (first, place) = from_token(&request.page_token)
+        .ok_or_else(|| invalid("page_token", "is not from the reply before"))?;
+    let tenants = state.index().tenants.iter().filter(|(name, _)| scope.sees(name) && name.as_str() >= first);
+    let keys = tenants.flat_map(|(name, &tenant)| {
+        let (behind, step) = if name == first { place } else { FRONT };
+        state
+            .index()
+            .queue
+            .range(QueueKey { tenant, behind, step }..)
+            .take_while(move |key| key.tenant == tenant)
+    });
+    let token = |key: &&QueueKey| format!("{}/{}/{}", state.tenant(key.tenant).name, key.behind, key.step.0);
+    Ok(pagination::cut(keys, pagination::size(request.page_size), |key| queued(state, key), token))
+}
+
+/// A place in the queue of one tenant.
+type Place = (u8, StepHandle);
+
+const FRONT: Place = (0, StepHandle(0));
+
+fn from_token(token: &str) -> Option<(&str, Place)> {
+    if token.is_empty() {
+        return Some(("", FRONT));
+    }
+    let mut parts = token.split('/');
+    Some((parts.next()?, (parts.next()?.parse().ok()?, StepHandle(parts.next()?.parse().ok()?))))
+}
+
+fn queued(state: &State, key: &QueueKey) -> v1::QueuedStep {
+    let run = state.run(state.step(key.step).run);
+    let step = render::step(state, key.step);
+    v1::QueuedStep {
+        tenant: state.tenant(key.tenant).name.clone(),
+        job: state.job(run.job).name.clone(),
+        run: run.id.to_string(),
+        task: step.name,
+        ready: step.ready,
+        priority: state.spec(run.spec).priority.into(),
+        created_ms: run.created.0,
+        wait: step.wait,
+    }
+}

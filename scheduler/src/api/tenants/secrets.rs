@@ -1,0 +1,99 @@
+//! The `Secrets` service.
+
+use berth_proto::v1::secrets_server::Secrets;
+use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_types::command::Command;
+use berth_types::job_spec::CONNECTIONS;
+use berth_types::model::Secret;
+use tonic::{Request, Response, Status};
+
+use crate::api::jobs::list::jobs_of;
+use crate::api::lineage::facts;
+use crate::api::{Api, invalid, key, unknown};
+use crate::auth::Resource;
+
+/// The most jobs that are named because they use a secret.
+const USERS_MAX: usize = 10;
+/// The longest value of a secret, in bytes.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// The jobs of a tenant that use a secret, some of them if there are many.
+fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
+    let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
+    let uses = jobs_of(state, owner, "").filter(|job| {
+        let spec = state.spec(state.job(*job).spec);
+        spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
+    });
+    uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
+}
+
+#[tonic::async_trait]
+impl Secrets for Api {
+    async fn set(
+        &self,
+        request: Request<v1::SetSecretRequest>,
+    ) -> Result<Response<v1::SetSecretReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        admitted.must_be_private()?;
+        let v1::SetSecretRequest { tenant, name, value, key: request_key } = request;
+        if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
+            return Err(invalid("value", "has 1 to 65536 bytes, and none of them is zero"));
+        }
+        let vault = admitted.behind.vault.as_ref().ok_or_else(|| {
+            let why = "this cluster was begun without keys, so it cannot keep secrets: docs/access.md says how it gets some";
+            unknown(ErrorCode::Membership, why)
+        })?;
+        let sealed = vault.seal(&tenant, &name, &value, &request_key);
+        let store = facts::changed_store(&admitted.read(false).await?.state, vault, &tenant, &name, &sealed);
+        let (index, _) =
+            admitted.write(key(&request_key)?, Command::SetSecret { tenant, name, sealed, store }).await?;
+        Ok(Response::new(v1::SetSecretReply { index }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListSecretsRequest>,
+    ) -> Result<Response<v1::ListSecretsReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let secrets = view
+            .state
+            .tables()
+            .secrets
+            .iter()
+            .map(|((tenant, name), secret)| (&view.state.tenant(*tenant).name, name, secret));
+        let settings = |tenant: &str, name: &str, secret: &Secret| {
+            let vault = admitted.behind.vault.as_ref().filter(|_| name.starts_with(CONNECTIONS));
+            vault.map(|vault| vault.settings(tenant, name, &secret.sealed)).unwrap_or_default()
+        };
+        let mut secrets: Vec<v1::SecretView> = secrets
+            .filter(|(tenant, ..)| admitted.scope().sees(tenant))
+            .map(|(tenant, name, secret)| v1::SecretView {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                version: secret.version,
+                changed_ms: secret.changed.0,
+                by: secret.by.clone(),
+                settings: settings(tenant, name, secret),
+            })
+            .collect();
+        secrets.sort_by(|one, other| (&one.tenant, &one.name).cmp(&(&other.tenant, &other.name)));
+        Ok(Response::new(v1::ListSecretsReply { secrets, as_of_index: view.applied.index }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteSecretRequest>,
+    ) -> Result<Response<v1::DeleteSecretReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let users = users(&admitted.read(false).await?.state, &request.tenant, &request.name);
+        if !users.is_empty() && !request.force {
+            let why = format!("jobs use it: {}; --force deletes it all the same", users.join(", "));
+            return Err(unknown(ErrorCode::JobBusy, why));
+        }
+        let command = Command::DeleteSecret { tenant: request.tenant, name: request.name };
+        let (index, _) = admitted.write(key(&request.key)?, command).await?;
+        Ok(Response::new(v1::DeleteSecretReply { index }))
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds the owner of a part of a log batch. A node can append only to the logs of attempts that were placed on it.
+
+use berth_logstore::chunk::{Kind, Source};
+use berth_proto::agent::LogPart;
+use berth_proto::v1::LogStream;
+use berth_state::State;
+use berth_types::id::{IdPrefix, RunHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::AttemptState;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
+
+/// The most runs that are tried for the first digits of an id.
+const RUNS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Owner<'a> {
+    pub(super) tenant: &'a str,
+    pub(super) run: RunHandle,
+    pub(super) placed: Timestamp,
+    /// The program has ended with an exit code other than 0.
+    pub(super) has_failed: bool,
+    pub(super) source: Source,
+}
+
+impl<'a> Owner<'a> {
+    /// `None` if the state has no such attempt on this node.
+    pub(super) fn of(state: &'a State, node: &str, part: &LogPart) -> Option<Owner<'a>> {
+        // The handle alone does not find the finished tasks of arrays.
+        let [run, task, index, number] = part.name.split('.').collect::<Vec<_>>()[..] else { return None };
+        let (ids, index, number): (IdPrefix, u32, u32) =
+            (run.parse().ok()?, index.parse().ok()?, number.parse().ok()?);
+        state.index().runs.range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
+            let (run, tables) = (state.run(handle), state.tables());
+            let (job, (place, spec)) = (state.job(run.job), state.spec(run.spec).task(task)?);
+            let step = tables.steps.get(run.step(place)).filter(|step| index < step.size)?;
+            let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
+            let is_own = attempt.0 == part.attempt && tables.nodes.get(placed_on)?.name == node;
+            let record = tables.attempts.get(attempt);
+            let has_failed = record.is_some_and(|attempt| {
+                matches!(attempt.state, AttemptState::Ended { reason: EndReason::FailedExit(_), .. })
+            });
+            let placed = record.map(|attempt| attempt.placed);
+            let placed = placed.or_else(|| Some(state.done_task(step, index)?.span(run).0))?;
+            let source = Source {
+                kind: if part.stream() == LogStream::Stderr { Kind::Stderr } else { Kind::Stdout }.into(),
+                job: job.name.clone(),
+                run: id.to_string(),
+                task: spec.name.clone(),
+                index: (spec.count != Count::Single).then_some(index),
+                attempt: number,
+                attempt_handle: attempt.0,
+                node: node.to_owned(),
+            };
+            is_own.then(|| Owner {
+                tenant: &state.tenant(job.tenant).name,
+                run: handle,
+                has_failed,
+                placed,
+                source,
+            })
+        })
+    }
+}

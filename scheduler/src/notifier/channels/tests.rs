@@ -1,0 +1,64 @@
+use std::fs::{self, Permissions};
+
+use super::*;
+
+const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+
+/// Reads the channel `ops` from a file with this text.
+fn ops(text: &str, mode: u32) -> Result<Webhook, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("channels.toml");
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+    let found = Channels::read(Some(&path)).and_then(|channels| channels.get("ops"));
+    match found.map_err(|error| error.to_string())? {
+        Channel::Webhook(webhook) => Ok(webhook),
+        Channel::Email(mail) => panic!("{mail:?}"),
+    }
+}
+
+#[test]
+fn a_channel_has_an_address_and_if_wanted_secrets_and_headers() {
+    let text = format!(
+        "[other]\nkind = 5\n[ops]\nkind = \"webhook\"\nurl = \"https://example.org/hook?a=b\"\nsecret = [\"{SECRET}\", \"{SECRET}\"]\n\
+         headers = {{ Authorization = \"Bearer x\" }}\n"
+    );
+    let webhook = ops(&text, 0o600).unwrap();
+    assert_eq!(webhook.url.to_string(), "https://example.org/hook?a=b");
+    assert_eq!((webhook.secrets.len(), webhook.private), (2, false));
+    assert_eq!(webhook.headers["authorization"], "Bearer x");
+    assert!(!format!("{webhook:?}").contains("Bearer"), "secrets are not shown");
+}
+
+#[test]
+fn a_file_that_others_can_read_is_refused_with_the_command_that_mends_it() {
+    for mode in [0o640, 0o604, 0o644] {
+        let error = ops("", mode).unwrap_err();
+        assert!(error.contains("run `chmod 600 /"), "{error}");
+    }
+    assert!(ops("", 0o400).unwrap_err().contains("add a section `[ops]`"));
+}
+
+#[test]
+fn what_is_wrong_with_a_channel_is_said_without_its_secrets() {
+    let webhook = |rest: &str| format!("[ops]\nkind = \"webhook\"\n{rest}\n");
+    for (text, part) in [
+        ("\n[ops]\nkind = \"hidden\n".to_owned(), "channels.toml:3"),
+        ("[ops]\nkind = \"hidden\"".to_owned(), "write `kind = \"webhook\"`"),
+        ("ops = \"hidden\"".to_owned(), "below `[NAME]`"),
+        (webhook(""), "needs a text `url`"),
+        (webhook("url = \"hidden\""), "does not begin with https:"),
+        (webhook("url = \"/hidden\""), "needs a host"),
+        (webhook("url = \"ftp://example.org/hidden\""), "does not begin with https:"),
+        (webhook("url = \"http://example.org/hidden\""), "`private = true`"),
+        (webhook("url = \"https://me:hidden@example.org\""), "`headers`"),
+        (webhook("url = \"https://example.org\"\nsecret = \"hidden\""), "openssl rand"),
+        (webhook("url = \"https://example.org\"\nsecret = \"whsec_aGlkZGVu\""), "at least 24 bytes"),
+        (webhook("url = \"https://example.org\"\nheaders = { \"a b\" = \"hidden\" }"), "header `a b`"),
+        (webhook("url = \"https://example.org\"\ntoken = \"hidden\""), "no key `token`"),
+    ] {
+        let error = ops(&text, 0o600).unwrap_err();
+        assert!(error.contains(part) && !error.contains("hidden"), "{text}: {error}");
+    }
+    assert!(ops(&webhook("url = \"http://10.0.0.1\"\nprivate = true"), 0o600).is_ok());
+}

@@ -1,0 +1,6 @@
+//! Disaster recovery: the backup file format, restoring a cluster into a new epoch, and fencing off the servers of the
+//! previous epoch (`docs/adr/0030`).
+
+pub mod backup;
+pub mod epoch_fencing;
+pub mod restore;
