@@ -1,12 +1,8 @@
 //! A real server with its log on disk, used over gRPC. A client submits a job. The test plays an agent, which
 //! receives the order and reports, and the run ends. Callers with limited rights see only what they may.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod access;
 mod refusals;
-#[path = "../support/requests.rs"]
-mod requests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +31,7 @@ use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::template::Template;
 use berth_types::model::NodeFacts;
 
-use requests::{a_job, submission};
+use crate::requests::{a_job, submission};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 

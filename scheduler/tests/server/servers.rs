@@ -1,7 +1,5 @@
 //! Servers in this process: their configurations, start, leader and stop.
 
-#![allow(dead_code, reason = "each test program uses its part of it")]
-
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

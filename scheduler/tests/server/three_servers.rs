@@ -1,12 +1,5 @@
 //! Three real servers in one process.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "support/requests.rs"]
-mod requests;
-#[path = "support/servers.rs"]
-mod servers;
-
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -24,8 +17,8 @@ use berth_types::command::{Command, Envelope, TenantSpec};
 use berth_types::id::RequestId;
 use redb::backends::FileBackend;
 
-use requests::{a_job, submission, write};
-use servers::{DEADLINE, Running, leader, start_all, three_configs};
+use crate::requests::{a_job, submission, write};
+use crate::servers::{DEADLINE, Running, leader, start_all, three_configs};
 
 /// How long clients wait for the answer of one server.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);

@@ -14,8 +14,8 @@ use berth_types::job_spec::{Overlap, Pattern, Schedule, When};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use super::{Cluster, DEADLINE, Played, cluster, cluster_with, wait_for_leader};
 use crate::requests::{a_job, submission};
-use crate::{Cluster, DEADLINE, Played, cluster, cluster_with, wait_for_leader};
 
 const JOBS: u8 = 100;
 

@@ -1,7 +1,5 @@
 //! Requests of the tests: jobs, their submission, and commands in a client's name.
 
-#![allow(dead_code, reason = "each test program uses its part of it")]
-
 use berth_proto::convert::job_spec;
 use berth_proto::v1::{ErrorDetail, SubmitRequest};
 use berth_scheduler::auth::Peer;

@@ -1,12 +1,7 @@
 //! A server on a small disk that runs full. The test needs root to mount the disk. Without root it says so
 //! and passes.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test program, which says when it is skipped")]
-
-#[path = "support/requests.rs"]
-mod requests;
-#[path = "support/servers.rs"]
-mod servers;
+#![allow(clippy::print_stderr, reason = "a test reports when it is skipped")]
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -25,7 +20,7 @@ use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::template::Template;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use servers::{DEADLINE, Running, alone_config, leader, start_all, three_configs};
+use crate::servers::{DEADLINE, Running, alone_config, leader, start_all, three_configs};
 
 /// Large, because the log grows by whole megabytes, and one such step should be only a small share of the
 /// disk.
@@ -93,7 +88,7 @@ async fn start(dir: &Path) -> Running {
 
 /// A job whose spec takes much space in the log.
 fn a_large_job(name: &str) -> JobSpec {
-    let mut spec = JobSpec { tenant: "t".into(), name: name.into(), ..requests::a_job(&["a"]) };
+    let mut spec = JobSpec { tenant: "t".into(), name: name.into(), ..crate::requests::a_job(&["a"]) };
     spec.tasks[0].env = vec![("FILLER".into(), Template::parse(&"x".repeat(60_000)).unwrap())];
     spec
 }
@@ -123,7 +118,7 @@ fn submit(key: u128) -> Request {
 }
 
 async fn write(server: &Server, request: Request) -> Result<(u64, Reply), ErrorDetail> {
-    requests::write(server, request.key, request.command).await
+    crate::requests::write(server, request.key, request.command).await
 }
 
 async fn status(server: &Server) -> StatusReply {
