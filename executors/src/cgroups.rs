@@ -72,8 +72,8 @@ pub enum Error {
     Create { path: PathBuf, source: io::Error },
     #[error("the control group {path} exists already")]
     Exists { path: PathBuf },
-    #[error("cannot set the {limit} limit of the control group {path}: {cause}")]
-    Limit { limit: &'static str, path: PathBuf, cause: String },
+    #[error("cannot set the {limit} limit of the control group {path}: {source}")]
+    Limit { limit: &'static str, path: PathBuf, source: io::Error },
     /// A directory could not be removed, for another reason than that it is in use.
     #[error("cannot remove the control group {path}: {source}")]
     Remove { path: PathBuf, source: io::Error },

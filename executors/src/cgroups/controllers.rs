@@ -1,75 +1,124 @@
-//! Sets limits: which value goes into which file of a group.
+//! Sets cgroup limits with the controllers of `cgroups-rs` (`docs/adr/0057`). See cgroups(7).
+//!
+//! Each controller is constructed directly on the cgroup's directory. The library's `Cgroup` would read `mountinfo` for
+//! every task, and its `apply` discards errors.
 
-use std::fs;
-use std::path::Path;
+use std::error::Error as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use berth_shim::group::Groups;
+use cgroups_rs::fs::MaxValue;
+use cgroups_rs::fs::blkio::BlkIoController;
+use cgroups_rs::fs::cpu::CpuController;
+use cgroups_rs::fs::error::Error as LibraryError;
+use cgroups_rs::fs::memory::MemController;
+use cgroups_rs::fs::pid::PidController;
 
 use super::{Error, GroupLimits};
 
-/// The period for which a hard share of processor time is counted, in microseconds.
+/// The CFS bandwidth period, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
 
 pub(super) fn limit(groups: &Groups, limits: &GroupLimits) -> Result<(), Error> {
-    let of = |controller| groups.of(controller).expect("each mode has these controllers");
     let v2 = groups.v1.is_empty();
-    cpu(of("cpu"), v2, limits)?;
-    memory(of("memory"), v2, limits)?;
+    let cgroup =
+        |controller| Cgroup { path: groups.of(controller).expect("each mode has these controllers"), v2 };
+    cgroup("cpu").limit_cpu(limits)?;
+    cgroup("memory").limit_memory(limits)?;
     if v2 {
-        io(of("io"), limits);
-        // When the kernel kills one process of a task for want of memory, it kills the whole task, so that no
-        // task goes on without a part.
-        set(of("memory"), "memory", "memory.oom.group", 1)?;
+        cgroup("io").limit_io(limits)?;
     }
-    set(of("pids"), "pids", "pids.max", limits.pids_max)
+    cgroup("pids").limit_pids(limits)
 }
 
-/// Sets the memory limit of the group at `path`.
-fn memory(path: &Path, v2: bool, limits: &GroupLimits) -> Result<(), Error> {
-    let Some(bytes) = limits.memory_max else { return Ok(()) };
-    let file = if v2 { "memory.max" } else { "memory.limit_in_bytes" };
-    set(path, "memory", file, bytes)?;
-    // v2 limits swap by itself, v1 memory and swap together. A machine without swap accounting does not have
-    // the file, and sets no limit.
-    let (file, swap) = if v2 { ("memory.swap.max", 0) } else { ("memory.memsw.limit_in_bytes", bytes) };
-    match set(path, "swap", file, swap) {
-        Err(_) if !path.join(file).exists() => Ok(()),
-        result => result,
+/// Resets the peak memory usage of a v1 cgroup.
+pub(super) fn reset_memory_peak(path: &Path) -> io::Result<()> {
+    Cgroup { path, v2: false }.controller(MemController::new).reset_max_usage().map_err(to_io_error)
+}
+
+/// The directory of a cgroup in one hierarchy.
+struct Cgroup<'a> {
+    path: &'a Path,
+    v2: bool,
+}
+
+impl Cgroup<'_> {
+    fn limit_cpu(&self, limits: &GroupLimits) -> Result<(), Error> {
+        let cpu = self.controller(CpuController::new);
+        // The default stands for one core: a weight of 100 in v2, 1024 shares in v1.
+        let shares = if self.v2 {
+            (limits.cpu_milli / 10).clamp(1, 10_000)
+        } else {
+            (limits.cpu_milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
+        };
+        self.check("cpu", cpu.set_shares(shares))?;
+        let Some(max) = limits.cpu_max else { return Ok(()) };
+        // The kernel rejects a quota below one millisecond.
+        let quota = (max.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
+        self.check("cpu", cpu.set_cfs_quota_and_period(Some(signed(quota)), Some(CPU_PERIOD_US)))
+    }
+
+    fn limit_memory(&self, limits: &GroupLimits) -> Result<(), Error> {
+        if self.v2 {
+            // An OOM kill ends the whole task, so that it never continues without one of its processes.
+            self.write("memory", "memory.oom.group", 1)?;
+        }
+        let Some(bytes) = limits.memory_max.map(signed) else { return Ok(()) };
+        let memory = self.controller(MemController::new);
+        self.check("memory", memory.set_limit(bytes))?;
+        // v2 limits swap alone, v1 the sum of memory and swap. The file is missing without swap accounting.
+        let (file, swap) =
+            if self.v2 { ("memory.swap.max", 0) } else { ("memory.memsw.limit_in_bytes", bytes) };
+        self.if_supported(file, self.check("swap", memory.set_memswap_limit(swap)))
+    }
+
+    /// Sets the v2 I/O weight in proportion to the CPU weight, for both iocost and BFQ. A kernel may have neither.
+    fn limit_io(&self, limits: &GroupLimits) -> Result<(), Error> {
+        let weight = limits.cpu_milli / 10;
+        self.if_supported("io.weight", self.write("io", "io.weight", weight.clamp(1, 10_000)))?;
+        let bfq = self.controller(BlkIoController::new).set_weight(weight.clamp(1, 1_000));
+        self.if_supported("io.bfq.weight", self.check("io", bfq))
+    }
+
+    fn limit_pids(&self, limits: &GroupLimits) -> Result<(), Error> {
+        let max = MaxValue::Value(signed(limits.pids_max));
+        self.check("pids", self.controller(PidController::new).set_pid_max(max))
+    }
+
+    fn controller<C>(&self, new: fn(PathBuf, PathBuf, bool) -> C) -> C {
+        // The setters do not use the second argument, the root of the mount.
+        new(self.path.to_owned(), PathBuf::new(), self.v2)
+    }
+
+    /// Writes a file for which the library has no setter.
+    fn write(&self, limit: &'static str, file: &str, value: u64) -> Result<(), Error> {
+        fs::write(self.path.join(file), value.to_string()).map_err(|source| self.error(limit, source))
+    }
+
+    /// Accepts a failed write only if the kernel does not provide the file.
+    fn if_supported(&self, file: &str, result: Result<(), Error>) -> Result<(), Error> {
+        result.or_else(|error| if self.path.join(file).exists() { Err(error) } else { Ok(()) })
+    }
+
+    fn check(&self, limit: &'static str, result: Result<(), LibraryError>) -> Result<(), Error> {
+        result.map_err(|error| self.error(limit, to_io_error(error)))
+    }
+
+    fn error(&self, limit: &'static str, source: io::Error) -> Error {
+        Error::Limit { limit, path: self.path.to_owned(), source }
     }
 }
 
-/// Sets the share of processor time of the group at `path`.
-fn cpu(path: &Path, v2: bool, limits: &GroupLimits) -> Result<(), Error> {
-    // An untouched group has the share of a whole core: weight 100 in v2, 1024 shares in v1.
-    if v2 {
-        set(path, "cpu", "cpu.weight", (limits.cpu_milli / 10).clamp(1, 10_000))?;
-    } else {
-        let shares = (limits.cpu_milli.saturating_mul(1024) / 1000).clamp(2, 262_144);
-        set(path, "cpu", "cpu.shares", shares)?;
-    }
-    let Some(max) = limits.cpu_max else { return Ok(()) };
-    // The kernel refuses less than a millisecond in each period.
-    let quota = (max.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
-    if v2 {
-        return set(path, "cpu", "cpu.max", format!("{quota} {CPU_PERIOD_US}"));
-    }
-    set(path, "cpu", "cpu.cfs_period_us", CPU_PERIOD_US)?;
-    set(path, "cpu", "cpu.cfs_quota_us", quota)
+/// Recovers the errno, which the library prints only in its `Debug` form.
+fn to_io_error(error: LibraryError) -> io::Error {
+    let errno = error.source().and_then(|source| source.downcast_ref::<io::Error>()?.raw_os_error());
+    errno.map_or_else(|| io::Error::other(error), io::Error::from_raw_os_error)
 }
 
-/// Gives the v2 group at `path` the same share of the disks as of the processors. The kernel has two ways to divide a
-/// disk, each with a file of its own. Where it has neither, tasks run without a share.
-fn io(path: &Path, limits: &GroupLimits) {
-    for (file, most) in [("io.weight", 10_000), ("io.bfq.weight", 1_000)] {
-        let _ = set(path, "io", file, (limits.cpu_milli / 10).clamp(1, most));
-    }
-}
-
-/// Writes a value into a file of the group at `path`; `limit` names it in an error.
-fn set(path: &Path, limit: &'static str, file: &str, value: impl ToString) -> Result<(), Error> {
-    let refused =
-        |error: std::io::Error| Error::Limit { limit, path: path.to_owned(), cause: error.to_string() };
-    fs::write(path.join(file), value.to_string()).map_err(refused)
+/// Saturates, because the library takes a negative value to mean "unlimited".
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 /// Enables controllers for the groups below `path`, unless they are enabled already.
@@ -81,7 +130,7 @@ pub(super) fn hand_down(path: &Path, wanted: &[&str]) -> Result<(), Error> {
     }
     let wish = format!("+{}", wanted.join(" +"));
     fs::write(&file, wish).map_err(|error| {
-        let hint = if error.kind() == std::io::ErrorKind::ResourceBusy {
+        let hint = if error.kind() == io::ErrorKind::ResourceBusy {
             "; processes in it have to move to a group below it (in a systemd unit: Delegate=yes and DelegateSubgroup=)"
         } else {
             ""

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use berth_shim::group::Groups;
 use berth_types::reason::EndReason;
 
-use super::{Cgroups, Error, GroupLimits, Mode, make, names_in};
+use super::{Cgroups, Error, GroupLimits, Mode, controllers, make, names_in};
 use crate::executor::{Array, End};
 
 /// How long spares wait.
@@ -51,11 +51,8 @@ impl Cgroups {
     /// Gives the groups of a spare to an attempt. If that fails, nothing is left of either.
     fn take_over(&self, spare: &str, groups: &Groups) -> Result<bool, Error> {
         let made = groups.unified.iter().try_for_each(|group| make(group));
-        let has_new_peak = || {
-            groups
-                .of("memory")
-                .is_some_and(|group| fs::write(group.join("memory.max_usage_in_bytes"), "0").is_ok())
-        };
+        let has_new_peak =
+            || groups.of("memory").is_some_and(|group| controllers::reset_memory_peak(group).is_ok());
         if made.is_ok() && rename(&self.groups(spare), groups) && has_new_peak() {
             return Ok(true);
         }

@@ -83,6 +83,41 @@ fn v1_limits_are_written_in_each_hierarchy() {
 }
 
 #[test]
+fn a_cpu_quota_is_written_in_the_format_of_each_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let read = |file| fs::read_to_string(dir.path().join(file)).unwrap();
+    let limits = GroupLimits { cpu_max: Some(1500), ..LIMITS };
+    let mut groups = Groups { unified: Some(dir.path().into()), ..Groups::default() };
+    fs::write(dir.path().join("cpu.max"), "max 50000\n").unwrap();
+    controllers::limit(&groups, &limits).unwrap();
+    assert_eq!(read("cpu.max"), "150000 100000");
+    groups.v1 = NEEDED.map(|controller| (controller.to_owned(), dir.path().into())).into();
+    controllers::limit(&groups, &limits).unwrap();
+    assert_eq!(read("cpu.cfs_quota_us"), "150000");
+    assert_eq!(read("cpu.cfs_period_us"), "100000");
+}
+
+#[test]
+fn every_rejected_limit_is_reported_with_its_errno() {
+    for (file, expected) in [
+        ("cpu.weight", "cpu"),
+        ("memory.max", "memory"),
+        ("memory.oom.group", "memory"),
+        ("memory.swap.max", "swap"),
+        ("io.weight", "io"),
+        ("io.bfq.weight", "io"),
+        ("pids.max", "pids"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.path().join(file)).unwrap();
+        let groups = Groups { unified: Some(dir.path().into()), ..Groups::default() };
+        let result = controllers::limit(&groups, &LIMITS);
+        let Err(Error::Limit { limit, source, .. }) = result else { panic!("{file}: {result:?}") };
+        assert_eq!((limit, source.raw_os_error()), (expected, Some(nix::libc::ENOSPC)), "{file}");
+    }
+}
+
+#[test]
 fn a_group_is_made_only_once() {
     let (_dir, cgroups) = v2();
     cgroups.create("t", &LIMITS).unwrap();
