@@ -12,7 +12,7 @@ use crate::life::be_shim;
 use crate::nursery::{self, NURSERY};
 use crate::probe::Probe;
 use crate::record::VolumeOrder;
-use crate::{SHIM, sys, view, visit};
+use crate::{SHIM, filter, sys, view, visit};
 
 /// Stands in place of the directory: the process only tests what a shim can do here. The next argument is an empty
 /// directory for the root directories of tasks. The one after that, if there is one, is a group of the cgroup v2 tree
@@ -40,6 +40,8 @@ pub fn main(args: &[OsString]) -> ExitCode {
         return Probe::here(Path::new(root), args.get(4).map(Path::new)).exit_code();
     }
     if dir == NURSERY {
+        // Compiled once here, so that every forked shim inherits it.
+        filter::program();
         return if nursery::run(be_shim).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if dir == VOLUME {

@@ -1,33 +1,39 @@
-//! The system calls that a task cannot make.
+//! Seccomp filter for tasks: a deny list, compiled to BPF by `seccompiler`. See seccomp(2) and `docs/adr/0021`.
 //!
-//! The list names what programs do not need and attackers do: calls that change the machine, look into other
-//! processes, make new namespaces, or reach much code of the kernel. Everything else is allowed.
+//! The list has the system calls that attackers need and ordinary programs do not: those that reconfigure the host, inspect
+//! other processes, create namespaces, or expose much kernel code. All others are allowed.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use libc::sock_filter;
+use nix::errno::Errno;
+use seccompiler::{
+    BackendError, BpfProgram, BpfProgramRef, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
+    SeccompFilter, SeccompRule, TargetArch, sock_filter,
+};
 
-/// The machine's own way to make system calls. Other ways would have other numbers.
+/// A system call through any other ABI kills the process, because its numbers differ.
 #[cfg(target_arch = "x86_64")]
-const OWN_ARCH: u32 = 0xC000_003E;
+const NATIVE_ARCH: TargetArch = TargetArch::x86_64;
 #[cfg(target_arch = "aarch64")]
-const OWN_ARCH: u32 = 0xC000_00B7;
-/// Numbers from here on are those of x32, a third way on x86.
+const NATIVE_ARCH: TargetArch = TargetArch::aarch64;
+/// `__X32_SYSCALL_BIT`: the x32 ABI reports the architecture x86-64, and has the numbers from here on.
 #[cfg(target_arch = "x86_64")]
-const X32: u32 = 0x4000_0000;
+const X32: i64 = 0x4000_0000;
 
-/// Flags of `clone` that make namespaces.
-const NAMESPACES: i32 = libc::CLONE_NEWCGROUP
-    | libc::CLONE_NEWIPC
-    | libc::CLONE_NEWNET
-    | libc::CLONE_NEWNS
-    | libc::CLONE_NEWPID
-    | libc::CLONE_NEWUSER
-    | libc::CLONE_NEWUTS;
-/// `personality` with this value only asks.
-const ASK: u32 = 0xFFFF_FFFF;
-/// A call of Linux 6.15, with the same number on all architectures.
+/// The flags of `clone` that create namespaces.
+const NAMESPACE_FLAGS: [i32; 7] = [
+    libc::CLONE_NEWCGROUP,
+    libc::CLONE_NEWIPC,
+    libc::CLONE_NEWNET,
+    libc::CLONE_NEWNS,
+    libc::CLONE_NEWPID,
+    libc::CLONE_NEWUSER,
+    libc::CLONE_NEWUTS,
+];
+/// With this argument, `personality` only returns the current value.
+const PERSONALITY_QUERY: u64 = 0xFFFF_FFFF;
+/// Added in Linux 6.15, with the same number on all architectures.
 const OPEN_TREE_ATTR: i64 = 467;
 
 /// The calls that fail with `EPERM`.
@@ -99,133 +105,142 @@ const DENIED: &[i64] = &[
     libc::SYS__sysctl,
 ];
 
-/// Where the kernel's description of a call has its parts.
-const NUMBER: u32 = 0;
-const ARCH: u32 = 4;
-const FIRST_ARGUMENT: u32 = 16;
+/// The offset of `nr` in `struct seccomp_data`.
+const NUMBER_OFFSET: u32 = 0;
 
 const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
-const EQUALS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
+const JUMP: u32 = libc::BPF_JMP | libc::BPF_JA;
 const AT_LEAST: u32 = libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K;
-const HAS_ANY: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
-const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
 
-/// What the filter does with a call. The order is that of the last parts of the filter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
-    ByCloneFlags,
-    ByPersonality,
-    BySocketFamily,
-    Allow,
-    Deny,
-    Absent,
-    Kill,
+/// `seccompiler` tests rules one by one, and the kernel evaluates a new filter for every system call number to fill its
+/// cache. Short ranges therefore speed up the start of each task.
+const RULES_PER_RANGE: usize = 6;
+
+/// The treatment of a range of system call numbers.
+enum Range {
+    /// Denied if a rule matches, otherwise allowed.
+    Rules,
+    Always(SeccompAction),
 }
 
-impl Verdict {
-    /// How many steps lie between the end of the search and those of this verdict. A look at an argument takes two.
-    fn place(self) -> usize {
-        self as usize + (self as usize).min(Verdict::Allow as usize)
-    }
-}
-
-/// The filter, in the form that the kernel takes.
-pub(crate) fn program() -> &'static [sock_filter] {
-    static PROGRAM: LazyLock<Vec<sock_filter>> = LazyLock::new(make);
+/// The compiled filter. The first call allocates, so it must precede the clone.
+pub(crate) fn program() -> BpfProgramRef<'static> {
+    static PROGRAM: LazyLock<BpfProgram> =
+        LazyLock::new(|| compile().expect("the rules are constant and valid"));
     &PROGRAM
 }
 
-fn make() -> Vec<sock_filter> {
-    let search = search(&ranges(), 0);
-    let mut program = vec![
-        step(LOAD, 0, 0, ARCH),
-        step(EQUALS, 0, over(1 + search.len() + Verdict::Kill.place()), OWN_ARCH),
-        step(LOAD, 0, 0, NUMBER),
-    ];
-    program.extend(search);
-    for (verdict, test, value, if_so, if_not) in [
-        (Verdict::ByCloneFlags, HAS_ANY, NAMESPACES.unsigned_abs(), Verdict::Deny, Verdict::Allow),
-        (Verdict::ByPersonality, EQUALS, ASK, Verdict::Allow, Verdict::Deny),
-        // Such a socket leads to the host of a virtual machine, past all rules of the network.
-        (Verdict::BySocketFamily, EQUALS, libc::AF_VSOCK.unsigned_abs(), Verdict::Deny, Verdict::Allow),
-    ] {
-        let to = |other: Verdict| over(other.place() - verdict.place() - 2);
-        program.extend([step(LOAD, 0, 0, FIRST_ARGUMENT), step(test, to(if_so), to(if_not), value)]);
-    }
-    let error = |number: i32| libc::SECCOMP_RET_ERRNO | number.unsigned_abs();
-    let answers =
-        [libc::SECCOMP_RET_ALLOW, error(libc::EPERM), error(libc::ENOSYS), libc::SECCOMP_RET_KILL_PROCESS];
-    program.extend(answers.map(|answer| step(RETURN, 0, 0, answer)));
-    program
+/// Installs a filter for this thread and its future children.
+///
+/// Runs between clone and exec: allocates nothing.
+pub(crate) fn install(program: BpfProgramRef<'_>) -> Result<(), Errno> {
+    seccompiler::apply_filter(program).map_err(|error| match error {
+        seccompiler::Error::Prctl(error) | seccompiler::Error::Seccomp(error) => {
+            error.raw_os_error().map_or(Errno::EINVAL, Errno::from_raw)
+        }
+        _ => Errno::EINVAL,
+    })
 }
 
-/// Divides all numbers into ranges with one verdict, each named by its first number.
-fn ranges() -> Vec<(u32, Verdict)> {
-    let special = [
-        // A filter cannot read the flags of `clone3`. Without it, programs use `clone`.
-        (libc::SYS_clone3, Verdict::Absent),
-        (libc::SYS_clone, Verdict::ByCloneFlags),
-        (libc::SYS_personality, Verdict::ByPersonality),
-        (libc::SYS_socket, Verdict::BySocketFamily),
-    ];
-    let mut starts = BTreeMap::from([(0, Verdict::Allow)]);
-    for (call, verdict) in DENIED.iter().map(|call| (*call, Verdict::Deny)).chain(special) {
-        starts.insert(number(call), verdict);
-        starts.entry(number(call) + 1).or_insert(Verdict::Allow);
-    }
+/// Compiles one filter for each range of system call numbers, and joins them. Each filter checks the architecture.
+///
+/// A single filter would not do: `seccompiler` has one action for all its rules, and does not check for x32.
+fn compile() -> Result<BpfProgram, BackendError> {
+    let mut rules = rules()?;
+    let mut ranges = BTreeMap::from([(0, Range::Rules)]);
+    ranges.extend(rules.keys().step_by(RULES_PER_RANGE).map(|first| (*first, Range::Rules)));
+    // A filter cannot read the flags of `clone3`. On `ENOSYS`, the C library falls back to `clone`.
+    ranges.insert(libc::SYS_clone3, Range::Always(fail_with(libc::ENOSYS)));
+    ranges.insert(libc::SYS_clone3 + 1, Range::Rules);
     #[cfg(target_arch = "x86_64")]
-    starts.insert(X32, Verdict::Kill);
-    let mut ranges = Vec::from_iter(starts);
-    ranges.dedup_by_key(|(_, verdict)| *verdict);
-    ranges
+    ranges.insert(X32, Range::Always(SeccompAction::KillProcess));
+
+    let mut filters = Vec::new();
+    for (first, range) in ranges.into_iter().rev() {
+        let (rules, otherwise) = match range {
+            Range::Rules => (rules.split_off(&first), SeccompAction::Allow),
+            Range::Always(action) => (BTreeMap::new(), action),
+        };
+        let filter = SeccompFilter::new(rules, otherwise, fail_with(libc::EPERM), NATIVE_ARCH)?;
+        filters.push((first, BpfProgram::try_from(filter)?));
+    }
+    filters.reverse();
+    Ok([vec![instruction(LOAD, 0, NUMBER_OFFSET)], dispatch(&filters)].concat())
 }
 
-/// A binary search that jumps to the verdict of a range. It has one step less than there are ranges, and `later` more
-/// steps of the search follow it. At the start of each task the kernel runs the filter for every call that there is. So
-/// the search halves the calls, and not the ranges.
-fn search(ranges: &[(u32, Verdict)], later: usize) -> Vec<sock_filter> {
-    let [(first, _), .., (last, _)] = ranges else { return Vec::new() };
-    let middle = first.midpoint(*last.min(&number(OPEN_TREE_ATTR)));
-    let nearest = (1..ranges.len()).min_by_key(|at| ranges[*at].0.abs_diff(middle)).unwrap_or(1);
-    let (low, high) = ranges.split_at(nearest);
-    let to = |ranges: &[(u32, Verdict)], before: usize| match ranges {
-        [(_, verdict)] => over(low.len() - 1 + high.len() - 1 + later + verdict.place()),
-        _ => over(before),
+/// The system calls that fail with `EPERM`: always if they have no rules, otherwise if any rule matches.
+fn rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
+    // The kernel ignores the upper half of these arguments, so a 64-bit comparison could be bypassed.
+    let first_argument = |operator, value| {
+        SeccompRule::new(vec![SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value)?])
     };
-    let first = step(AT_LEAST, to(high, low.len() - 1), to(low, 0), high[0].0);
-    [vec![first], search(low, high.len() - 1 + later), search(high, later)].concat()
+    let namespace_flags = NAMESPACE_FLAGS
+        .iter()
+        .map(|flag| u64::from(flag.unsigned_abs()))
+        .map(|flag| first_argument(SeccompCmpOp::MaskedEq(flag), flag));
+    let mut rules: BTreeMap<_, _> = DENIED.iter().map(|call| (*call, Vec::new())).collect();
+    rules.insert(libc::SYS_clone, namespace_flags.collect::<Result<_, _>>()?);
+    rules.insert(libc::SYS_personality, vec![first_argument(SeccompCmpOp::Ne, PERSONALITY_QUERY)?]);
+    // A vsock reaches the hypervisor and bypasses the firewall.
+    let vsock = first_argument(SeccompCmpOp::Eq, libc::AF_VSOCK.unsigned_abs().into())?;
+    rules.insert(libc::SYS_socket, vec![vsock]);
+    Ok(rules)
 }
 
-fn over(steps: usize) -> u8 {
-    u8::try_from(steps).expect("the filter is short enough for one jump")
+/// A binary search for the filter whose range has the loaded number. Each filter comes with the first number of its range.
+fn dispatch(filters: &[(i64, BpfProgram)]) -> BpfProgram {
+    if let [(_, only)] = filters {
+        return only.clone();
+    }
+    let (low, high) = filters.split_at(filters.len() / 2);
+    let boundary = u32::try_from(high[0].0).expect("system call numbers have 32 bits");
+    let low = dispatch(low);
+    let skip_low = instruction(JUMP, 0, u32::try_from(low.len()).expect("a filter is short"));
+    [vec![instruction(AT_LEAST, 1, boundary), skip_low], low, dispatch(high)].concat()
 }
 
-fn step(code: u32, jt: u8, jf: u8, k: u32) -> sock_filter {
-    sock_filter { code: u16::try_from(code).expect("operations are small numbers"), jt, jf, k }
+fn fail_with(errno: i32) -> SeccompAction {
+    SeccompAction::Errno(errno.unsigned_abs())
 }
 
-fn number(call: i64) -> u32 {
-    u32::try_from(call).expect("numbers of calls are small")
+fn instruction(code: u32, skip_if_false: u8, k: u32) -> sock_filter {
+    sock_filter { code: u16::try_from(code).expect("opcodes have 16 bits"), jt: 0, jf: skip_if_false, k }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Runs the filter as the kernel does.
-    fn answer(arch: u32, call: i64, argument: u32) -> u32 {
+    const AUDIT_ARCH_X86_64: u32 = 0xC000_003E;
+    const AUDIT_ARCH_AARCH64: u32 = 0xC000_00B7;
+    const AUDIT_ARCH_I386: u32 = 0x4000_0003;
+    const AUDIT_ARCH_ARM: u32 = 0x4000_0028;
+    const NATIVE: u32 = if cfg!(target_arch = "x86_64") { AUDIT_ARCH_X86_64 } else { AUDIT_ARCH_AARCH64 };
+
+    const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
+    const KILL: u32 = libc::SECCOMP_RET_KILL_PROCESS;
+    const EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs();
+    const ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();
+
+    /// Interprets the filter as the kernel does.
+    fn evaluate(arch: u32, call: i64, argument: u64) -> u32 {
+        const AND: u32 = libc::BPF_ALU | libc::BPF_AND | libc::BPF_K;
+        const EQUALS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
+        const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
         let (program, mut at, mut value) = (program(), 0, 0);
         loop {
             let sock_filter { code, jt, jf, k } = program[at];
             let jump = |holds| usize::from(if holds { jt } else { jf });
             at += 1;
             match (u32::from(code), k) {
-                (LOAD, NUMBER) => value = number(call),
-                (LOAD, ARCH) => value = arch,
-                (LOAD, FIRST_ARGUMENT) => value = argument,
+                (LOAD, 0) => value = u32::try_from(call).unwrap(),
+                (LOAD, 4) => value = arch,
+                (LOAD, 16) => value = u32::try_from(argument & 0xFFFF_FFFF).unwrap(),
+                (LOAD, 20) => value = u32::try_from(argument >> 32).unwrap(),
+                (AND, _) => value &= k,
+                (JUMP, _) => at += usize::try_from(k).unwrap(),
                 (EQUALS, _) => at += jump(value == k),
                 (AT_LEAST, _) => at += jump(value >= k),
-                (HAS_ANY, _) => at += jump(value & k != 0),
                 (RETURN, _) => return k,
                 other => panic!("{other:?}"),
             }
@@ -234,22 +249,46 @@ mod tests {
 
     #[test]
     fn exactly_the_listed_calls_are_denied() {
-        for (argument, also) in [(0, libc::SYS_personality), (ASK, libc::SYS_clone)] {
+        for (argument, also) in [(0, libc::SYS_personality), (PERSONALITY_QUERY, libc::SYS_clone)] {
             for call in 0..1024 {
-                let is_denied = DENIED.contains(&call) || [also, libc::SYS_clone3].contains(&call);
-                assert_eq!(answer(OWN_ARCH, call, argument) != libc::SECCOMP_RET_ALLOW, is_denied, "{call}");
-                assert_eq!(answer(3, call, argument), libc::SECCOMP_RET_KILL_PROCESS);
+                let expected = match call {
+                    libc::SYS_clone3 => ENOSYS,
+                    _ if call == also || DENIED.contains(&call) => EPERM,
+                    _ => ALLOW,
+                };
+                assert_eq!(evaluate(NATIVE, call, argument), expected, "{call}");
             }
         }
     }
 
     #[test]
-    fn each_kind_of_call_gets_its_own_answer() {
-        let error = |number: i32| libc::SECCOMP_RET_ERRNO | number.unsigned_abs();
-        assert_eq!(answer(OWN_ARCH, libc::SYS_clone3, 0), error(libc::ENOSYS));
-        assert_eq!(answer(OWN_ARCH, libc::SYS_mount, 0), error(libc::EPERM));
-        assert_eq!(answer(OWN_ARCH, libc::SYS_socket, libc::AF_VSOCK.unsigned_abs()), error(libc::EPERM));
-        #[cfg(target_arch = "x86_64")]
-        assert_eq!(answer(OWN_ARCH, i64::from(X32) + 1, 0), libc::SECCOMP_RET_KILL_PROCESS);
+    fn other_abis_are_killed() {
+        for call in 0..1024 {
+            for arch in [AUDIT_ARCH_X86_64, AUDIT_ARCH_AARCH64, AUDIT_ARCH_I386, AUDIT_ARCH_ARM] {
+                assert!(arch == NATIVE || evaluate(arch, call, 0) == KILL, "{arch:#x} {call}");
+            }
+            #[cfg(target_arch = "x86_64")]
+            assert_eq!(evaluate(NATIVE, 0x4000_0000 + call, 0), KILL, "x32 {call}");
+        }
+    }
+
+    #[test]
+    fn argument_rules_ignore_the_upper_half() {
+        for upper in [0, 1 << 32] {
+            let verdict = |call, argument: u32| evaluate(NATIVE, call, upper | u64::from(argument));
+            assert_eq!(verdict(libc::SYS_socket, libc::AF_VSOCK.unsigned_abs()), EPERM);
+            assert_eq!(verdict(libc::SYS_socket, libc::AF_INET.unsigned_abs()), ALLOW);
+            assert_eq!(verdict(libc::SYS_personality, libc::ADDR_NO_RANDOMIZE.unsigned_abs()), EPERM);
+            assert_eq!(verdict(libc::SYS_personality, u32::MAX), ALLOW);
+            for flag in (0..32).map(|bit| 1 << bit) {
+                // All `CLONE_NEW*` flags that `clone` accepts, from <linux/sched.h>.
+                let expected = if flag & 0x7E02_0000 == 0 { ALLOW } else { EPERM };
+                assert_eq!(
+                    verdict(libc::SYS_clone, flag | libc::SIGCHLD.unsigned_abs()),
+                    expected,
+                    "{flag:#x}"
+                );
+            }
+        }
     }
 }

@@ -13,6 +13,7 @@ use nix::sys::prctl::{set_keepcaps, set_no_new_privs};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, chdir, getegid, geteuid, setgroups, setresgid, setresuid, setsid, write};
+use seccompiler::BpfProgramRef;
 
 use crate::base::Base;
 use crate::record::{SandboxOrder, ShimOrder};
@@ -80,7 +81,7 @@ pub(crate) struct Rights {
     /// The shim has dropped all capabilities for its children.
     inherits_none: bool,
     /// `None` if no system call is denied.
-    filter: Option<&'static [libc::sock_filter]>,
+    filter: Option<BpfProgramRef<'static>>,
 }
 
 impl<'a> Sandbox<'a> {
@@ -232,7 +233,7 @@ pub(crate) fn enter(work_dir: &CStr, rights: Option<&Rights>) -> Result<(), (Ste
     }
     chdir(work_dir).map_err(|error| (Step::WorkDir, error))?;
     match rights.and_then(|rights| rights.filter) {
-        Some(filter) => sys::set_filter(filter).map_err(|error| (Step::Filter, error)),
+        Some(program) => filter::install(program).map_err(|error| (Step::Filter, error)),
         None => Ok(()),
     }
 }

@@ -358,15 +358,6 @@ pub(crate) fn leave_keys() {
     unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>()) };
 }
 
-/// Puts a filter of system calls on this process and all that follow.
-pub(crate) fn set_filter(program: &[libc::sock_filter]) -> Result<(), Errno> {
-    let length = u16::try_from(program.len()).map_err(|_| Errno::E2BIG)?;
-    let filter = libc::sock_fprog { len: length, filter: program.as_ptr().cast_mut() };
-    // SAFETY: the program is alive during the call, has the given length, and the kernel only reads it.
-    let result = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) };
-    Errno::result(result).map(drop)
-}
-
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
