@@ -1,6 +1,6 @@
 //! Makes, limits and removes control groups.
 //!
-//! Tasks run in `<root>/attempts/<attempt name>`, and their shims in `<root>/shims`. [`berth_shim::group`]
+//! Tasks run in `<root>/attempts/<attempt name>`, and their shims in `<root>/shims`. [`berth_shim::cgroup`]
 //! reads, freezes and kills groups, because shims do that too.
 //!
 //! With cgroup v2 a task has one group. With v1 it has one in each hierarchy that limits it, and on a hybrid machine
@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 
 pub use mounts::Mounts;
 use mounts::NEEDED;
@@ -89,7 +89,7 @@ pub enum Error {
 pub struct Cgroups {
     mode: Mode,
     /// The agent's own group in each hierarchy.
-    roots: Groups,
+    roots: CgroupSet,
     spares: Mutex<Spares>,
 }
 
@@ -105,7 +105,7 @@ pub fn detect(root: &str) -> Result<Cgroups, Error> {
 
 impl Cgroups {
     pub(crate) fn new(mode: Mode, mounts: &Mounts, root: &str) -> Result<Cgroups, Error> {
-        let mut all = Groups { unified: mounts.unified.clone(), v1: mounts.v1.clone() };
+        let mut all = CgroupSet { unified: mounts.unified.clone(), v1: mounts.v1.clone() };
         all.v1.retain(|name, _| match mode {
             Mode::V2 => false,
             // The v2 tree is better at counting and freezing.
@@ -141,7 +141,7 @@ impl Cgroups {
     /// # Errors
     /// [`Error::Exists`] when the attempt has a group already. Otherwise the kernel refused something, and
     /// nothing is left behind.
-    pub fn create(&self, name: &str, limits: &GroupLimits) -> Result<Groups, Error> {
+    pub fn create(&self, name: &str, limits: &GroupLimits) -> Result<CgroupSet, Error> {
         let groups = self.groups(name);
         // Controllers that are mounted together have one directory. The v2 group comes first, or the others would count as spares.
         let made = groups
@@ -162,7 +162,7 @@ impl Cgroups {
     }
 
     /// The directories of an attempt's group, whether or not they exist.
-    pub fn groups(&self, name: &str) -> Groups {
+    pub fn groups(&self, name: &str) -> CgroupSet {
         below(&self.roots, &Path::new(TASKS).join(name))
     }
 
@@ -231,14 +231,14 @@ fn names_in<'a>(roots: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String
     Ok(names)
 }
 
-fn below(groups: &Groups, path: &Path) -> Groups {
-    Groups {
+fn below(groups: &CgroupSet, path: &Path) -> CgroupSet {
+    CgroupSet {
         unified: groups.unified.as_ref().map(|group| group.join(path)),
         v1: groups.v1.iter().map(|(controller, group)| (controller.clone(), group.join(path))).collect(),
     }
 }
 
-fn remove(groups: &Groups) -> Result<bool, Error> {
+fn remove(groups: &CgroupSet) -> Result<bool, Error> {
     let mut removed = true;
     for path in groups.paths() {
         match fs::remove_dir(path) {

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use berth_shim::clock;
-use berth_shim::durable::{self, OUTPUT_MAX};
+use berth_shim::record::fsync::{self, OUTPUT_MAX};
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_types::model::Progress;
 use berth_types::reason::{EndReason, Fault};
@@ -83,7 +83,7 @@ fn fault_of(fault: record::Fault) -> Fault {
 /// What the task wrote. Empty when it wrote nothing, or made something other than a file; `None` when it is
 /// more than 64 KiB.
 fn output(dir: &Path) -> Option<Vec<u8>> {
-    let Some(mut file) = durable::open_output(dir) else { return Some(Vec::new()) };
+    let Some(mut file) = fsync::open_output(dir) else { return Some(Vec::new()) };
     let mut bytes = Vec::new();
     let Ok(length) = file.by_ref().take(OUTPUT_MAX + 1).read_to_end(&mut bytes) else {
         return Some(Vec::new());
@@ -109,7 +109,7 @@ pub(crate) fn record_not_started(dir: &Path, cause: &str, fault: record::Fault) 
 
 /// Writes an exit record into the attempt's directory.
 pub(crate) fn write(dir: &Path, record: &ExitRecord) {
-    durable::sync_output(dir);
+    fsync::sync_output(dir);
     if let Err(error) = record.write_atomically(&dir.join(EXIT_FILE)) {
         // The event that follows still reports the end, unless the agent restarts before it is acknowledged.
         tracing::error!(dir = %dir.display(), %error, "an exit record cannot be written");

@@ -18,9 +18,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use berth_shim::nursery::Nursery;
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
+use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
 
@@ -110,7 +110,7 @@ struct Machine {
     boot_id: String,
     stuck: Stuck,
     /// Starts shims faster than this process could; `None` if it cannot be used.
-    nursery: Option<Nursery>,
+    nursery: Option<ForkServer>,
     free_shims: FreeShims,
 }
 
@@ -160,7 +160,7 @@ impl ExecExecutor {
             }
         };
         let launchers = config.launchers.max(1);
-        let nursery = Nursery::start(&config.shim_program)
+        let nursery = ForkServer::start(&config.shim_program)
             .inspect_err(|error| tracing::warn!(%error, "tasks start more slowly"))
             .ok();
         let launches: [Arc<Queue>; 2] = Default::default();

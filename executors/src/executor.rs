@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use berth_shim::record::LeashOrder;
+use berth_shim::record::DisconnectSpec;
 use berth_types::id::{AttemptHandle, ClusterId, NodeEpoch};
 use berth_types::model::{Progress, UserIds};
 use berth_types::reason::{EndReason, Fault};
@@ -74,9 +74,9 @@ impl Launch {
     }
 
     /// What a process must know to stop the attempt for want of contact; `None` without a leash.
-    pub(crate) fn leash_order(&self) -> Option<LeashOrder> {
+    pub(crate) fn leash_order(&self) -> Option<DisconnectSpec> {
         let (span, grace_ms) = (self.what.leash?, self.what.grace_of_leash().0);
-        Some(LeashOrder { span_ms: span.0, grace_ms, contact: self.contact.clone() })
+        Some(DisconnectSpec { span_ms: span.0, grace_ms, contact: self.contact.clone() })
     }
 }
 

@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_shim::launch::secrets::{SecretDir, Values, names_some};
 use berth_shim::record::Fault;
-use berth_shim::secrets::{SecretDir, Values, names_some};
 use berth_types::assignment::{FileSource, Launch as Order};
 use berth_types::id::AttemptHandle;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

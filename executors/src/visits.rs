@@ -3,12 +3,12 @@
 use std::fmt;
 use std::path::Path;
 
-use berth_shim::group::LiveUsage;
+use berth_shim::cgroup::LiveUsage;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::{Receiver, Sender};
 
+pub use berth_shim::exec::{ExecSpec, Frame, Size};
 pub use berth_shim::log::Stream;
-pub use berth_shim::visit::{Frame, Size, VisitOrder};
 
 /// A running attempt.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ pub struct Talk {
 /// the visitor waits for it.
 pub trait Visits: fmt::Debug + Send + Sync {
     /// Runs a program beside an attempt, until the program has ended or the visitor is gone.
-    fn exec(&self, place: Place<'_>, order: VisitOrder, talk: Talk) -> BoxFuture<'static, ()>;
+    fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()>;
 
     /// What an attempt uses now; `None` when that cannot be measured.
     fn usage(&self, place: Place<'_>) -> BoxFuture<'static, Option<LiveUsage>>;

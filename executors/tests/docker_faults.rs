@@ -5,10 +5,10 @@
 
 #[path = "support/attacks.rs"]
 mod attacks;
-#[path = "support/docker_ground.rs"]
-mod docker_ground;
 #[path = "behaviour/containers.rs"]
 mod containers;
+#[path = "support/docker_ground.rs"]
+mod docker_ground;
 
 use std::fs;
 use std::io::Read;
@@ -22,7 +22,7 @@ use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_EVERY, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Found, Health, Home, Launch, Program};
 use berth_executors::policy::Policy;
-use berth_executors::visits::{Frame, Place, Talk, VisitOrder};
+use berth_executors::visits::{ExecSpec, Frame, Place, Talk};
 use berth_shim::clock;
 use berth_shim::log::{Chunk, LOG_DIR, Reader, Stream, UNKNOWN_GAP};
 use berth_shim::process::{Process, boot_id};
@@ -794,7 +794,7 @@ fn a_visitor_runs_a_program_in_the_container_and_sees_what_it_uses() {
         let ((typed, input), (output, mut told)) =
             (tokio::sync::mpsc::channel(4), tokio::sync::mpsc::channel(64));
         let command = ["sh", "-c", "cat note -; echo oops >&2; exit 7"].map(str::to_owned).into();
-        let order = VisitOrder { command, environment: Vec::new(), terminal: None };
+        let order = ExecSpec { command, environment: Vec::new(), terminal: None };
         let visit = visits.exec(place, order, Talk { input, output });
         typed.send(Frame::Input(b"typed\n".to_vec())).await.unwrap();
         typed.send(Frame::EndOfInput).await.unwrap();
@@ -824,7 +824,7 @@ fn a_visitor_runs_a_program_in_the_container_and_sees_what_it_uses() {
         let ((_typed, input), (output, mut told)) =
             (tokio::sync::mpsc::channel(4), tokio::sync::mpsc::channel(64));
         let command = ["sh", "-c", "sleep 1000 | cat; true"].map(str::to_owned).into();
-        let order = VisitOrder { command, environment: Vec::new(), terminal: None };
+        let order = ExecSpec { command, environment: Vec::new(), terminal: None };
         let leaving = async {
             assert_eq!(told.recv().await, Some(Frame::Begun));
             drop(told);

@@ -6,16 +6,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_executors::visits::{Frame, Place, Size, Stream, Talk, VisitOrder, Visits};
+use berth_executors::visits::{ExecSpec, Frame, Place, Size, Stream, Talk, Visits};
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::agent::visit_answer::Message as Answer;
 use berth_proto::agent::visit_error::Code;
 use berth_proto::agent::visit_open::Purpose;
 use berth_proto::agent::{Exec, Files, InputTaken, Measure, Measured, VisitAnswer, VisitError, VisitOpen};
+use berth_proto::v1::exec_input::Message as Typed;
 use berth_proto::v1::exec_output::Message as Written;
-use berth_proto::v1::{self, exec_input::Message as Typed};
-use berth_proto::v1::{ExecBegun, ExecInput, ExecOutput, FilePart, TerminalSize, Usage};
-use berth_shim::group::LiveUsage;
+use berth_proto::v1::{self, ExecBegun, ExecInput, ExecOutput, FilePart, TerminalSize, Usage};
+use berth_shim::cgroup::LiveUsage;
 use berth_shim::progress::Progress;
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ExecutorKind;
@@ -120,7 +120,7 @@ impl Reception {
     ) -> Result<(), VisitError> {
         let (located, host) = self.running(exec.attempt).await?;
         let open = exec.open.unwrap_or_default();
-        let order = VisitOrder {
+        let order = ExecSpec {
             command: open.command,
             environment: open.environment.into_iter().collect(),
             terminal: open.terminal.map(size),

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use berth_shim::durable;
+use berth_shim::record::fsync;
 
 use super::trash;
 use super::{Disk, Durability, NewDir};
@@ -59,7 +59,7 @@ fn written_in_place(path: &Path, bytes: &[u8]) -> io::Result<bool> {
 /// commits. Measured on ext4 under other load, for each of 64 files: 4.3 ms in turn, 0.54 ms with 16 threads.
 fn sync_all(files: &[(File, PathBuf)]) -> io::Result<()> {
     let sync_some =
-        |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| durable::sync_new(file, path));
+        |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| fsync::sync_new(file, path));
     if let [_] | [] = files {
         return sync_some(files);
     }

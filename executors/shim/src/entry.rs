@@ -7,12 +7,13 @@ use std::process::ExitCode;
 
 use nix::unistd::setsid;
 
-use crate::leashes::{self, LEASHES};
-use crate::life::be_shim;
-use crate::nursery::{self, NURSERY};
-use crate::probe::Probe;
-use crate::record::VolumeOrder;
-use crate::{SHIM, filter, sys, view, visit};
+use crate::disconnect::containers::{self, LEASHES};
+use crate::record::VolumeSpec;
+use crate::sandbox::probe::Probe;
+use crate::sandbox::{idmap, seccomp};
+use crate::supervisor::fork_server::{self, NURSERY};
+use crate::supervisor::lifecycle::be_shim;
+use crate::{SHIM, exec, sys};
 
 /// Stands in place of the directory: the process only tests what a shim can do here. The next argument is an empty
 /// directory for the root directories of tasks. The one after that, if there is one, is a group of the cgroup v2 tree
@@ -41,21 +42,21 @@ pub fn main(args: &[OsString]) -> ExitCode {
     }
     if dir == NURSERY {
         // Compiled once here, so that every forked shim inherits it.
-        filter::program();
-        return if nursery::run(be_shim).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        seccomp::program();
+        return if fork_server::run(be_shim).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if dir == VOLUME {
         return show_volume(&args[3..]);
     }
-    if dir == visit::VISIT {
+    if dir == exec::VISIT {
         let Some(dir) = args.get(3) else { return ExitCode::from(2) };
-        return if visit::receive(Path::new(dir)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return if exec::receive(Path::new(dir)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if dir == LEASHES {
         let (Some(dir), Some(socket)) = (args.get(3), args.get(4)) else { return ExitCode::from(2) };
         // This process leaves the agent's session, because it must work when the agent is gone.
         let _ = setsid();
-        return if leashes::keep(Path::new(dir), Path::new(socket)).is_ok() {
+        return if containers::keep(Path::new(dir), Path::new(socket)).is_ok() {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
@@ -72,8 +73,8 @@ fn show_volume(args: &[OsString]) -> ExitCode {
     };
     let number = |text: &OsString| text.to_str().and_then(|text| text.parse().ok());
     let (Some(user), Some(group)) = (number(user), number(group)) else { return ExitCode::from(2) };
-    let order = VolumeOrder { from: from.into(), at: at.into(), read_only: false };
-    match view::show(&order, (user, group), owner.and_then(number)) {
+    let order = VolumeSpec { from: from.into(), at: at.into(), read_only: false };
+    match idmap::show(&order, (user, group), owner.and_then(number)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "{error}");

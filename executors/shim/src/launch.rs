@@ -1,7 +1,14 @@
-//! Starts the task. Almost everything is prepared before the clone, because nothing may be allocated between
-//! clone and exec.
+//! Starts the process of a task. Almost everything is prepared before the clone, because nothing may allocate between clone
+//! and exec.
+//!
+//! The submodules provide the task's inputs: its executable (`program`), inline [`files`], files fetched over HTTP (`download`),
+//! [`secrets`], and the directory of its run ([`run_dir`]).
 
+pub(crate) mod download;
+pub mod files;
 mod program;
+pub mod run_dir;
+pub mod secrets;
 
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
@@ -21,13 +28,12 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
 
-use crate::base::Base;
-use crate::control::{Reply, Request, Server};
-use crate::leash::Leash;
-use crate::record::{Fault, FileOrder, ShimOrder};
-use crate::sandbox::{self, Sandbox, Step};
+use crate::disconnect::DisconnectTimeout;
+use crate::record::{Fault, FileSpec, LaunchSpec};
+use crate::sandbox::warm::WarmSandbox;
+use crate::sandbox::{self, Sandbox, Step, init};
+use crate::supervisor::control::{Reply, Request, Server};
 use crate::sys::{self, ExecStrings, Namespaces};
-use crate::{fetch, init, run_dir};
 
 pub(crate) use program::find;
 
@@ -78,7 +84,7 @@ pub(crate) enum Error {
     #[error("the task's secrets are gone: {0}")]
     Secrets(io::Error),
     #[error("{}", .0.text)]
-    Fetch(fetch::Failure),
+    Fetch(download::Failure),
     #[error("`{0}` holds a NUL character")]
     Nul(String),
     #[error("cannot {what}: {source}")]
@@ -122,7 +128,7 @@ pub(crate) struct Strings {
 
 impl Strings {
     /// The program of an order, which was found at a path.
-    pub(crate) fn of(order: &ShimOrder, program: &Path, work_dir: &Path) -> Result<Strings, Error> {
+    pub(crate) fn of(order: &LaunchSpec, program: &Path, work_dir: &Path) -> Result<Strings, Error> {
         Ok(Strings {
             program: c_string(program.as_os_str().as_bytes())?,
             arguments: strings(order.command.iter().cloned())?,
@@ -152,7 +158,7 @@ struct Prepared<'a> {
     joins: Vec<File>,
     sandbox: Option<Sandbox<'a>>,
     /// Those of its files that come from elsewhere.
-    downloads: Vec<FileOrder>,
+    downloads: Vec<FileSpec>,
     /// The variables of the task that say how to reach servers.
     proxies: Vec<(String, String)>,
 }
@@ -160,9 +166,9 @@ struct Prepared<'a> {
 /// Starts the task of an order in the attempt's directory `dir`, and waits until its program has begun. Meanwhile it
 /// listens to `control`.
 pub(crate) fn launch(
-    order: &ShimOrder,
+    order: &LaunchSpec,
     dir: &Path,
-    base: Option<&Base>,
+    base: Option<&WarmSandbox>,
     control: &mut Server,
 ) -> Result<Task, Error> {
     let prepare = |what: &str| {
@@ -229,7 +235,7 @@ pub(crate) fn launch(
     if let Some(why) = unwanted(&failure, order, control) {
         let _ = kill(child, Signal::SIGKILL);
         let _ = waitpid(child, None);
-        return Err(Error::Fetch(fetch::Failure { text: why.to_owned(), elsewhere: true }));
+        return Err(Error::Fetch(download::Failure { text: why.to_owned(), elsewhere: true }));
     }
     if let Some(error) = read_failure(failure, order) {
         // The child ends right after its report.
@@ -308,7 +314,7 @@ impl Prepared<'_> {
             // A change of the user before this would have undone it.
             let _ = set_pdeathsig(Signal::SIGKILL);
             sys::set_variables(&self.proxies);
-            let Err(failure) = fetch::all(&self.downloads) else { return 0 };
+            let Err(failure) = download::all(&self.downloads) else { return 0 };
             self.report(Step::Fetch, if failure.elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
             let _ = write(&self.failure, failure.text.as_bytes());
             1
@@ -361,11 +367,11 @@ pub(crate) fn yield_to_others(open_files: Option<u64>) {
 
 /// Waits until the child has something to say or its program has begun. Files may take long to fetch, and meanwhile somebody
 /// may stop the task, or its leash may be over, so that another node runs it. Then this returns why it must not begin.
-fn unwanted(failure: &OwnedFd, order: &ShimOrder, control: &mut Server) -> Option<&'static str> {
-    if !order.files.iter().any(FileOrder::is_download) {
+fn unwanted(failure: &OwnedFd, order: &LaunchSpec, control: &mut Server) -> Option<&'static str> {
+    if !order.files.iter().any(FileSpec::is_download) {
         return None;
     }
-    let mut leash = order.leash.clone().map(|leash| Leash::new(leash, order.boot_id.clone()));
+    let mut leash = order.leash.clone().map(|leash| DisconnectTimeout::new(leash, order.boot_id.clone()));
     let mut fds = [PollFd::new(failure.as_fd(), PollFlags::POLLIN)];
     while poll(&mut fds, LOOK_EVERY_MS).is_ok_and(|ready| ready == 0) {
         let mut stopped = false;
@@ -379,7 +385,7 @@ fn unwanted(failure: &OwnedFd, order: &ShimOrder, control: &mut Server) -> Optio
         if stopped {
             return Some("it was stopped while its files were fetched");
         }
-        if leash.as_mut().is_some_and(Leash::is_over) {
+        if leash.as_mut().is_some_and(DisconnectTimeout::is_over) {
             return Some("its files were not there when the node had lost the servers for too long");
         }
     }
@@ -388,7 +394,7 @@ fn unwanted(failure: &OwnedFd, order: &ShimOrder, control: &mut Server) -> Optio
 
 /// Waits until the program has begun, or until the child has reported an error. `None` means that it has
 /// begun.
-fn read_failure(failure: OwnedFd, order: &ShimOrder) -> Option<Error> {
+fn read_failure(failure: OwnedFd, order: &LaunchSpec) -> Option<Error> {
     let (mut bytes, mut failure) = ([0; 8], File::from(failure));
     if failure.read_exact(&mut bytes).is_err() {
         return None;
@@ -413,7 +419,7 @@ fn read_failure(failure: OwnedFd, order: &ShimOrder) -> Option<Error> {
             let mut text = Vec::new();
             let _ = failure.take(FAILURE_TEXT_MAX).read_to_end(&mut text);
             let text = String::from_utf8_lossy(&text).into_owned();
-            return Some(Error::Fetch(fetch::Failure { text, elsewhere: errno == Errno::EAGAIN }));
+            return Some(Error::Fetch(download::Failure { text, elsewhere: errno == Errno::EAGAIN }));
         }
         Some(Step::Session) | None => "prepare the task's process".to_owned(),
     };
@@ -431,7 +437,7 @@ pub(crate) fn open_dir(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(path)
 }
 
-pub(crate) fn open_joins(order: &ShimOrder) -> io::Result<Vec<File>> {
+pub(crate) fn open_joins(order: &LaunchSpec) -> io::Result<Vec<File>> {
     let open = |group: &PathBuf| OpenOptions::new().write(true).open(group.join("tasks"));
     order.groups.v1.values().map(open).collect()
 }

@@ -10,12 +10,13 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::clock;
+use crate::launch::secrets::Values;
 use crate::record::{Error, Fields, Record};
-use crate::secrets::Values;
 
 pub use marks::Marks;
 
 mod marks;
+pub(crate) mod socket;
 #[cfg(test)]
 mod tests;
 

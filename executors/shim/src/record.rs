@@ -1,19 +1,22 @@
-//! The small files in which shim and agent tell each other what happened. They also serve after a crash.
+//! The small files through which shim and agent exchange an attempt's launch spec, start and exit. They survive a crash of either.
+//!
+//! `format` is their encoding, `preallocated` reserves their disk space, and [`fsync`] makes them durable.
 
-pub use crate::fields::{Error, Fields, Record};
-pub use contact::Contact;
-pub use container_leash::ContainerLeash;
+pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, Fault, LogEnds, Outcome};
-pub use order::{FileOrder, FileSource, LeashOrder, LogSizes, ShimOrder};
+pub use format::{Error, Fields, Record};
+pub use launch_spec::{DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes};
 pub use run::RunRecord;
-pub use sandbox::{SandboxOrder, VolumeOrder};
+pub use sandbox_spec::{SandboxSpec, VolumeSpec};
 
-mod contact;
-mod container_leash;
+mod disconnect;
 mod exit;
-mod order;
+pub(crate) mod format;
+pub mod fsync;
+mod launch_spec;
+pub(crate) mod preallocated;
 mod run;
-mod sandbox;
+mod sandbox_spec;
 #[cfg(test)]
 mod tests;
 

@@ -1,4 +1,9 @@
-//! Limits what a task can reach: its root directory shows little of the machine, and its user has no rights on it.
+//! The sandbox of a task: namespaces, a private root filesystem, an unprivileged user and a seccomp filter. See namespaces(7)
+//! and `docs/adr/0021`.
+//!
+//! This module plans a sandbox before the clone and enters it afterwards. `rootfs` builds the root filesystem from the host or an
+//! [`image`], with volumes from `idmap`. `init` is PID 1, and `seccomp` has the deny list. `warm` keeps part of a sandbox for the
+//! next task of an array. `probe` detects which of these the host supports.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -15,11 +20,18 @@ use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, chdir, getegid, geteuid, setgroups, setresgid, setresuid, setsid, write};
 use seccompiler::BpfProgramRef;
 
-use crate::base::Base;
-use crate::record::{SandboxOrder, ShimOrder};
-use crate::root::{OwnPlaces, Root, RootFor};
-use crate::sys::Namespaces;
-use crate::{filter, sys};
+use crate::record::{LaunchSpec, SandboxSpec};
+use crate::sys::{self, Namespaces};
+use rootfs::{OwnPlaces, Root, RootFor};
+use warm::WarmSandbox;
+
+pub(crate) mod idmap;
+pub mod image;
+pub(crate) mod init;
+pub(crate) mod probe;
+pub(crate) mod rootfs;
+pub(crate) mod seccomp;
+pub(crate) mod warm;
 
 /// The step at which a child failed. The parent gets it as a number, together with the error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +79,7 @@ pub(crate) struct Sandbox<'a> {
 #[derive(Debug)]
 enum RootDir<'a> {
     Own(Root),
-    OnBase(&'a Base, OwnPlaces),
+    OnBase(&'a WarmSandbox, OwnPlaces),
 }
 
 /// Who a task is on the machine, and what it may ask of the kernel.
@@ -90,9 +102,9 @@ impl<'a> Sandbox<'a> {
     /// # Errors
     /// A path cannot be used.
     pub(crate) fn plan(
-        order: &ShimOrder,
+        order: &LaunchSpec,
         dir: &Path,
-        base: Option<&'a Base>,
+        base: Option<&'a WarmSandbox>,
     ) -> io::Result<Option<Sandbox<'a>>> {
         let Some(wanted) = &order.sandbox else { return Ok(None) };
         let root = match base {
@@ -178,13 +190,13 @@ impl Identity {
 }
 
 impl Rights {
-    pub(crate) fn of(wanted: &SandboxOrder) -> Rights {
+    pub(crate) fn of(wanted: &SandboxSpec) -> Rights {
         Rights {
             user: wanted.user,
             groups: wanted.groups.iter().copied().map(Gid::from_raw).collect(),
             capabilities: wanted.capabilities.clone(),
             inherits_none: false,
-            filter: (!wanted.all_system_calls).then(filter::program),
+            filter: (!wanted.all_system_calls).then(seccomp::program),
         }
     }
 
@@ -233,7 +245,7 @@ pub(crate) fn enter(work_dir: &CStr, rights: Option<&Rights>) -> Result<(), (Ste
     }
     chdir(work_dir).map_err(|error| (Step::WorkDir, error))?;
     match rights.and_then(|rights| rights.filter) {
-        Some(program) => filter::install(program).map_err(|error| (Step::Filter, error)),
+        Some(program) => seccomp::install(program).map_err(|error| (Step::Filter, error)),
         None => Ok(()),
     }
 }

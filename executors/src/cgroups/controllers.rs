@@ -7,7 +7,7 @@ use std::error::Error as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 use cgroups_rs::fs::MaxValue;
 use cgroups_rs::fs::blkio::BlkIoController;
 use cgroups_rs::fs::cpu::CpuController;
@@ -20,7 +20,7 @@ use super::{Error, GroupLimits};
 /// The CFS bandwidth period, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
 
-pub(super) fn limit(groups: &Groups, limits: &GroupLimits) -> Result<(), Error> {
+pub(super) fn limit(groups: &CgroupSet, limits: &GroupLimits) -> Result<(), Error> {
     let v2 = groups.v1.is_empty();
     let cgroup =
         |controller| Cgroup { path: groups.of(controller).expect("each mode has these controllers"), v2 };

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 use berth_types::reason::EndReason;
 
 use super::{Cgroups, Error, GroupLimits, Mode, controllers, make, names_in};
@@ -30,7 +30,12 @@ pub(super) struct Spares {
 
 impl Cgroups {
     /// As [`Cgroups::create`], for a task of an array.
-    pub(crate) fn create_for(&self, array: Array, name: &str, limits: &GroupLimits) -> Result<Groups, Error> {
+    pub(crate) fn create_for(
+        &self,
+        array: Array,
+        name: &str,
+        limits: &GroupLimits,
+    ) -> Result<CgroupSet, Error> {
         // The time at a hard limit of the processor cannot be counted anew.
         if self.mode != Mode::Hybrid || limits.cpu_max.is_some() {
             return self.create(name, limits);
@@ -49,7 +54,7 @@ impl Cgroups {
     }
 
     /// Gives the groups of a spare to an attempt. If that fails, nothing is left of either.
-    fn take_over(&self, spare: &str, groups: &Groups) -> Result<bool, Error> {
+    fn take_over(&self, spare: &str, groups: &CgroupSet) -> Result<bool, Error> {
         let made = groups.unified.iter().try_for_each(|group| make(group));
         let has_new_peak =
             || groups.of("memory").is_some_and(|group| controllers::reset_memory_peak(group).is_ok());
@@ -109,7 +114,7 @@ impl Cgroups {
 }
 
 /// Renames the v1 groups. If it returns false, some may have the new name.
-fn rename(from: &Groups, to: &Groups) -> bool {
+fn rename(from: &CgroupSet, to: &CgroupSet) -> bool {
     // Controllers that are mounted together have one directory.
     let pairs: BTreeSet<(&PathBuf, &PathBuf)> = from.v1.values().zip(to.v1.values()).collect();
     pairs.into_iter().all(|(from, to)| fs::rename(from, to).is_ok())

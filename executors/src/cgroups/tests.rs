@@ -87,7 +87,7 @@ fn a_cpu_quota_is_written_in_the_format_of_each_version() {
     let dir = tempfile::tempdir().unwrap();
     let read = |file| fs::read_to_string(dir.path().join(file)).unwrap();
     let limits = GroupLimits { cpu_max: Some(1500), ..LIMITS };
-    let mut groups = Groups { unified: Some(dir.path().into()), ..Groups::default() };
+    let mut groups = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
     fs::write(dir.path().join("cpu.max"), "max 50000\n").unwrap();
     controllers::limit(&groups, &limits).unwrap();
     assert_eq!(read("cpu.max"), "150000 100000");
@@ -110,7 +110,7 @@ fn every_rejected_limit_is_reported_with_its_errno() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/dev/full", dir.path().join(file)).unwrap();
-        let groups = Groups { unified: Some(dir.path().into()), ..Groups::default() };
+        let groups = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
         let result = controllers::limit(&groups, &LIMITS);
         let Err(Error::Limit { limit, source, .. }) = result else { panic!("{file}: {result:?}") };
         assert_eq!((limit, source.raw_os_error()), (expected, Some(nix::libc::ENOSPC)), "{file}");

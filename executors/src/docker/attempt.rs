@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shim::clock;
-use berth_shim::leashes::DISCONNECTED_FILE;
+use berth_shim::disconnect::containers::DISCONNECTED_FILE;
 use berth_shim::record::{ExitRecord, Fault, Outcome};
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;

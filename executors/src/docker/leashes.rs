@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use berth_shim::leashes::{self, LEASHES};
+use berth_shim::disconnect::containers::{self, LEASHES};
 use berth_shim::process::Process;
-use berth_shim::record::{ContainerLeash, Record};
+use berth_shim::record::{ContainerTimeout, Record};
 
 use crate::executor::Launch;
 
@@ -24,15 +24,16 @@ impl LeashConfig {
     /// Writes the leash of a container that is about to start, and once more when its first process is known.
     pub(super) fn put_on(&self, launch: &Launch, container: &str, init: Option<Process>) -> io::Result<()> {
         let Some(order) = launch.leash_order() else { return Ok(()) };
-        let leash = ContainerLeash { container: container.to_owned(), dir: launch.dir.clone(), init, order };
-        leash.write_atomically(&leashes::file_of(&self.dir, container))
+        let leash =
+            ContainerTimeout { container: container.to_owned(), dir: launch.dir.clone(), init, order };
+        leash.write_atomically(&containers::file_of(&self.dir, container))
     }
 
     /// Removes the leash of a container that is over.
     pub(super) fn take_off(&self, container: &str) {
         // If the file stays, the process that keeps it removes it once the engine does not know the
         // container.
-        let _ = fs::remove_file(leashes::file_of(&self.dir, container));
+        let _ = fs::remove_file(containers::file_of(&self.dir, container));
     }
 }
 
@@ -50,7 +51,7 @@ impl LeashKeeper {
         if let Err(error) = fs::create_dir_all(&config.dir) {
             return tracing::error!(%error, "leashes of containers cannot be kept");
         }
-        if leashes::are_kept(&config.dir) {
+        if containers::are_kept(&config.dir) {
             return;
         }
         let started = Command::new(&config.shim_program)

@@ -10,10 +10,10 @@ use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use berth_shim::launch::secrets::Values;
 use berth_shim::log::{LOG_DIR, Stream, Writer};
 use berth_shim::progress::{Marks, Tracker};
 use berth_shim::record::{Error as RecordError, Fields, LogEnds, LogSizes, Record};
-use berth_shim::secrets::Values;
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;
 use futures_util::StreamExt;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use berth_shim::group::{LiveUsage, Usage};
+use berth_shim::cgroup::{LiveUsage, Usage};
 use bollard::container::LogOutput;
 use bollard::exec::{CreateExecOptions, ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ContainerStatsResponse;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::engine::{Engine, Error};
 use super::trace::Trace;
-use crate::visits::{Frame, Place, Size, Stream, Talk, VisitOrder, Visits};
+use crate::visits::{ExecSpec, Frame, Place, Size, Stream, Talk, Visits};
 
 /// How often the engine is asked for the process of a program that begins, and how long after each other.
 const LOOKS_MAX: u32 = 40;
@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(super) struct DockerVisits(pub(super) Engine);
 
 impl Visits for DockerVisits {
-    fn exec(&self, place: Place<'_>, order: VisitOrder, talk: Talk) -> BoxFuture<'static, ()> {
+    fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()> {
         let (engine, trace) = (self.0.clone(), Trace::find(place.dir).flatten());
         Box::pin(async move {
             let output = talk.output.clone();
@@ -47,7 +47,7 @@ impl Visits for DockerVisits {
     }
 }
 
-async fn receive(engine: &Engine, container: &str, order: VisitOrder, mut talk: Talk) -> Result<i32, Error> {
+async fn receive(engine: &Engine, container: &str, order: ExecSpec, mut talk: Talk) -> Result<i32, Error> {
     let (client, tty) = (engine.client()?, order.terminal.is_some());
     let env = order.environment.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let wanted = CreateExecOptions {

@@ -5,8 +5,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use berth_shim::secrets::SecretDir;
-use berth_shim::{OWN_DIR, TMP_DIR, WORK_DIR, run_dir};
+use berth_shim::launch::run_dir;
+use berth_shim::launch::secrets::SecretDir;
+use berth_shim::{OWN_DIR, TMP_DIR, WORK_DIR};
 use berth_types::assignment::LaunchFile;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use nix::unistd::{Gid, Uid, chown};
@@ -102,7 +103,7 @@ impl Writable {
         user.write_list(&self.users(), &self.work())
             .map_err(|source| Error::Make { path: self.users(), source })?;
         let to_user = self.owner.map(|_| (user.id, user.group));
-        berth_shim::files::place(&self.work(), &files::orders(files), to_user, secrets)
+        berth_shim::launch::files::place(&self.work(), &files::orders(files), to_user, secrets)
             .map_err(|source| Error::Make { path: self.work(), source })?;
         let Some(run) = &self.run else { return Ok(()) };
         run_dir::make(run, self.needs_run, self.owner)?;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_shim::nursery::Line;
 use berth_shim::process::Pidfd;
+use berth_shim::supervisor::fork_server::ShimChannel;
 
 use crate::executor::Array;
 
@@ -18,7 +18,7 @@ const SHIMS_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct Stay {
     pub(super) array: Array,
-    pub(super) line: Line,
+    pub(super) line: ShimChannel,
 }
 
 /// The one that has waited longest comes first.

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use berth_shim::image::Image;
-use berth_shim::record::{ORDER_FILE, ShimOrder};
+use berth_shim::record::{LaunchSpec, ORDER_FILE};
+use berth_shim::sandbox::image::Image;
 
 use super::{Machine, lost};
 use crate::executor::{Launch, Program};
@@ -29,7 +29,7 @@ pub(super) fn of(machine: &Machine, launch: &Launch) -> Result<Option<Image>, St
 /// have torn.
 pub(super) fn remove_unused(machine: &Machine, known: &[Launch]) {
     let Ok(unpacked) = fs::read_dir(&machine.config.unpacked) else { return };
-    let image = |launch: &Launch| lost::read::<ShimOrder>(&launch.dir, ORDER_FILE)?.sandbox?.image;
+    let image = |launch: &Launch| lost::read::<LaunchSpec>(&launch.dir, ORDER_FILE)?.sandbox?.image;
     let used: Vec<PathBuf> =
         known.iter().filter(|launch| launch.boot_id == machine.boot_id).filter_map(image).collect();
     for entry in unpacked.flatten().filter(|entry| !used.iter().any(|path| path.ends_with(entry.file_name())))

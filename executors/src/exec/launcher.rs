@@ -9,10 +9,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use berth_shim::image::Image;
-use berth_shim::nursery::Born;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{Fault, ORDER_FILE, Record};
+use berth_shim::sandbox::image::Image;
+use berth_shim::supervisor::fork_server::ForkedShim;
 use berth_types::reason::EndReason;
 use nix::poll::{PollFd, PollFlags, poll};
 
@@ -58,7 +58,7 @@ enum Error {
     #[error("{0}")]
     Group(#[from] cgroups::Error),
     #[error("cannot make {ORDER_FILE}: {0}")]
-    ShimOrder(io::Error),
+    LaunchSpec(io::Error),
     #[error("cannot write {ORDER_FILE}: {0}")]
     Write(io::Error),
     #[error("cannot start the supervisor: {0}")]
@@ -80,7 +80,7 @@ impl Error {
             | Error::Network(_)
             | Error::Upload(_)
             | Error::Group(_)
-            | Error::ShimOrder(_)
+            | Error::LaunchSpec(_)
             | Error::Write(_)
             | Error::Spawn(_) => Fault::Node,
         }
@@ -153,7 +153,7 @@ impl Launcher {
         // If the file exists, this attempt was started before. The lock is held from here until the shim is
         // gone, because it belongs to the open file, which the shim inherits.
         let mut file = create_order(launch)?;
-        file.lock().map_err(Error::ShimOrder)?;
+        file.lock().map_err(Error::LaunchSpec)?;
         let devices = self.machine.config.devices.take(Kind::Exec, launch.attempt, &launch.what.resources)?;
         order.environment.extend(devices.variables);
         if let Some(sandbox) = &mut order.sandbox {
@@ -197,7 +197,7 @@ impl Launcher {
                     return Ok(Spawned { pid: None, shim, said, stay: Some(stay) });
                 }
             }
-            if let Some(Born { shim, line }) = nursery.bear(&dir, &order, &says, array.is_some())? {
+            if let Some(ForkedShim { shim, line }) = nursery.bear(&dir, &order, &says, array.is_some())? {
                 let stay = array.zip(line).map(|(array, line)| Stay { array, line });
                 return Ok(Spawned { pid: None, shim, said, stay });
             }
@@ -233,7 +233,7 @@ fn create_order(launch: &Launch) -> Result<File, Error> {
     match OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Error::StartedBefore),
-        Err(error) => Err(Error::ShimOrder(error)),
+        Err(error) => Err(Error::LaunchSpec(error)),
     }
 }
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::clock;
-use berth_shim::group::Groups;
 use berth_shim::process::Process;
-use berth_shim::record::{ExitRecord, Fault, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord, ShimOrder};
+use berth_shim::record::{ExitRecord, Fault, LaunchSpec, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use nix::sys::signal::{Signal, kill};
@@ -24,7 +24,7 @@ const KILL_PATIENCE: Duration = Duration::from_millis(200);
 /// Returns the boot of the machine in which an attempt was begun, if its records tell it. The order may not
 /// have reached the disk before the power failed, and `run.rec` says the same.
 pub(super) fn boot_of(dir: &Path) -> Option<String> {
-    let order = read::<ShimOrder>(dir, ORDER_FILE).map(|order| order.boot_id);
+    let order = read::<LaunchSpec>(dir, ORDER_FILE).map(|order| order.boot_id);
     order.or_else(|| read::<RunRecord>(dir, RUN_FILE).map(|run| run.boot_id))
 }
 
@@ -44,7 +44,7 @@ pub(super) fn lost(
     fault: Fault,
 ) -> End {
     let run = read::<RunRecord>(dir, RUN_FILE);
-    let groups = read::<ShimOrder>(dir, ORDER_FILE).map(|order| order.groups);
+    let groups = read::<LaunchSpec>(dir, ORDER_FILE).map(|order| order.groups);
     let groups = groups.or_else(|| run.as_ref().map(|run| run.groups.clone())).unwrap_or_default();
     // Pids of another boot belong to unrelated processes now.
     let leftover = !end_rest(&groups, run.as_ref().filter(|run| run.boot_id == boot_id));
@@ -92,7 +92,7 @@ pub(super) fn read<R: Record>(dir: &Path, file: &str) -> Option<R> {
 }
 
 /// Kills what is left. Returns false when something may still be there.
-fn end_rest(groups: &Groups, run: Option<&RunRecord>) -> bool {
+fn end_rest(groups: &CgroupSet, run: Option<&RunRecord>) -> bool {
     if groups.is_empty() {
         if let Some(run) = run {
             kill_session(run.task);

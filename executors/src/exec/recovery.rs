@@ -20,9 +20,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_shim::clock;
-use berth_shim::control::Client;
 use berth_shim::process::Pidfd;
-use berth_shim::record::{ExitRecord, Fault, ORDER_FILE, RUN_FILE, RunRecord, ShimOrder};
+use berth_shim::record::{ExitRecord, Fault, LaunchSpec, ORDER_FILE, RUN_FILE, RunRecord};
+use berth_shim::supervisor::control::Client;
 use berth_types::time::Timestamp;
 
 use super::request::{Request, WatcherHandle};
@@ -89,7 +89,7 @@ fn shim_lives(dir: &Path) -> io::Result<bool> {
 pub(super) fn recover(machine: &Machine, watcher: &WatcherHandle, known: Vec<Launch>) -> Vec<Found> {
     if let Some(networks) = &machine.isolation.networks {
         let network = |launch: &Launch| {
-            let order = lost::read::<ShimOrder>(&launch.dir, ORDER_FILE)?;
+            let order = lost::read::<LaunchSpec>(&launch.dir, ORDER_FILE)?;
             let sandbox = order.sandbox?;
             Some((launch.name.clone(), (sandbox.network?, sandbox.user?)))
         };

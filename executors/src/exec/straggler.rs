@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Timestamp;
 
@@ -56,7 +56,7 @@ impl Straggler {
 
     /// Returns true when something of the attempt is still there. Kills it again at intervals, and logs once
     /// that it is stuck.
-    fn is_there(&mut self, groups: &Groups, now: Instant) -> bool {
+    fn is_there(&mut self, groups: &CgroupSet, now: Instant) -> bool {
         let seen = if now >= self.kill_at {
             self.kill_at = now + KILL_EVERY;
             groups.kill(Duration::ZERO).map(|gone| !gone)

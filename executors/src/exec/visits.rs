@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shim::group::LiveUsage;
-use berth_shim::visit::{HEAD, VISIT};
+use berth_shim::cgroup::LiveUsage;
+use berth_shim::exec::{HEAD, VISIT};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::OwnedReadHalf;
@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::Machine;
-use crate::visits::{Frame, Place, Talk, VisitOrder, Visits};
+use crate::visits::{ExecSpec, Frame, Place, Talk, Visits};
 
 /// How long the process of a visit may take to end its program.
 const LEAVING: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ const LEAVING: Duration = Duration::from_secs(2);
 pub(super) struct ExecVisits(pub(super) Arc<Machine>);
 
 impl Visits for ExecVisits {
-    fn exec(&self, place: Place<'_>, order: VisitOrder, talk: Talk) -> BoxFuture<'static, ()> {
+    fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()> {
         let (program, dir) = (self.0.config.shim_program.clone(), place.dir.to_owned());
         Box::pin(async move {
             let output = talk.output.clone();
@@ -43,7 +43,7 @@ impl Visits for ExecVisits {
     }
 }
 
-async fn receive(program: PathBuf, dir: &Path, order: VisitOrder, mut talk: Talk) -> io::Result<()> {
+async fn receive(program: PathBuf, dir: &Path, order: ExecSpec, mut talk: Talk) -> io::Result<()> {
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut process = Command::new(program)

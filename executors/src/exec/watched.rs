@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_shim::control::{Client, Request};
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::Pidfd;
+use berth_shim::supervisor::control::{Client, Request};
 use berth_types::time::{Millis, Timestamp};
 
 use super::free_shims::Stay;
@@ -130,7 +130,7 @@ impl Watched {
     }
 
     /// Uses force if it is due.
-    pub(super) fn force(&mut self, groups: Option<Groups>, now: Instant) {
+    pub(super) fn force(&mut self, groups: Option<CgroupSet>, now: Instant) {
         let Some((at, force)) = self.force else { return };
         if at > now {
             return;

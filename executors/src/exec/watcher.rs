@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
-use berth_shim::nursery::Heard;
 use berth_shim::record::Fault;
+use berth_shim::supervisor::fork_server::ShimMessage;
 use berth_types::id::AttemptHandle;
 use berth_types::reason::EndReason;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -37,7 +37,7 @@ const WAKE: u64 = 0;
 enum Source {
     Said(AttemptHandle),
     Shim(AttemptHandle),
-    Line(AttemptHandle),
+    ShimChannel(AttemptHandle),
 }
 
 #[derive(Debug)]
@@ -104,7 +104,7 @@ impl Watcher {
                 let result = match source {
                     Some(Source::Said(attempt)) => self.hear(event.data(), attempt),
                     Some(Source::Shim(attempt)) => self.reap(event.data(), attempt),
-                    Some(Source::Line(attempt)) => self.hear_line(event.data(), attempt),
+                    Some(Source::ShimChannel(attempt)) => self.hear_line(event.data(), attempt),
                     None => Ok(()),
                 };
                 if result.is_err() {
@@ -138,7 +138,7 @@ impl Watcher {
             }
             Request::Spawned { attempt, spawned: Spawned { pid, shim, said, stay } } => {
                 let heard = match &stay {
-                    Some(stay) => self.watch(&stay.line, Source::Line(attempt)),
+                    Some(stay) => self.watch(&stay.line, Source::ShimChannel(attempt)),
                     None => {
                         self.watch(&said, Source::Said(attempt)) && self.watch(&shim, Source::Shim(attempt))
                     }
@@ -210,9 +210,9 @@ impl Watcher {
     fn hear_line(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), Unheard> {
         let stay = self.attempts.get(&attempt).and_then(|watched| watched.stay.as_ref());
         let is_free = match stay.map(|stay| stay.line.hear()) {
-            Some(Heard::Running) => return self.tell_start(attempt),
-            Some(Heard::Free) => true,
-            Some(Heard::Closed) | None => false,
+            Some(ShimMessage::Running) => return self.tell_start(attempt),
+            Some(ShimMessage::Free) => true,
+            Some(ShimMessage::Closed) | None => false,
         };
         self.sources.remove(&token);
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };

@@ -4,13 +4,12 @@ use std::fs;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use berth_executors::cgroups;
 use berth_executors::devices::Devices;
 use berth_executors::exec::{Config, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{End, Event, Executor, Health, Isolation, Launch, Limits, Program};
-use berth_executors::networks;
 use berth_executors::policy::Policy;
-use berth_shim::group::Groups;
+use berth_executors::{cgroups, networks};
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
 use berth_types::assignment;
@@ -95,7 +94,7 @@ impl Run {
         }
     }
 
-    fn groups(&self) -> Groups {
+    fn groups(&self) -> CgroupSet {
         cgroups::detect(&root()).unwrap().groups("case")
     }
 

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use berth_executors::cgroups::{self, Cgroups, GroupLimits, Mode};
-use berth_shim::group::Groups;
+use berth_shim::cgroup::CgroupSet;
 
 use crate::{Case, deeds, root, wait_for};
 
@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Group {
     cgroups: Cgroups,
     name: &'static str,
-    groups: Groups,
+    groups: CgroupSet,
 }
 
 impl Group {

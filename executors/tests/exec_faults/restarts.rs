@@ -9,7 +9,7 @@ use berth_executors::exec::IsolationChoice::{Best, Plain};
 use berth_executors::executor::{Event, Executor, Found};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::{
-    EXIT_FILE, ExitRecord, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord, ShimOrder,
+    EXIT_FILE, ExitRecord, LaunchSpec, ORDER_FILE, Outcome, RUN_FILE, Record, RunRecord,
 };
 use berth_types::reason::{EndReason, Fault};
 
@@ -52,8 +52,8 @@ fn fifty_tasks_keep_their_true_exits_across_a_restart() {
     }
 }
 
-fn an_order(boot_id: String) -> ShimOrder {
-    ShimOrder {
+fn an_order(boot_id: String) -> LaunchSpec {
+    LaunchSpec {
         attempt: 1,
         name: "n".into(),
         boot_id,

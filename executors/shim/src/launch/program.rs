@@ -5,13 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::{DEFAULT_PATH, Error};
-use crate::image;
-use crate::record::ShimOrder;
-use crate::sandbox::Sandbox;
+use crate::record::LaunchSpec;
+use crate::sandbox::{Sandbox, image};
 
 /// Returns the program's path: the given one when it has a slash, else the first match in the task's `PATH`.
 pub(crate) fn find(
-    order: &ShimOrder,
+    order: &LaunchSpec,
     work_dir: &Path,
     sandbox: Option<&Sandbox<'_>>,
 ) -> Result<PathBuf, Error> {

@@ -1,7 +1,7 @@
 //! `run.rec`: the task runs.
 
 use super::{Error, Fields, Record};
-use crate::group::Groups;
+use crate::cgroup::CgroupSet;
 use crate::process::Process;
 
 /// What is known once the task runs.
@@ -12,7 +12,7 @@ pub struct RunRecord {
     pub task: Process,
     /// The boot to which these pids belong.
     pub boot_id: String,
-    pub groups: Groups,
+    pub groups: CgroupSet,
     /// When the program began, wall clock, in milliseconds since the epoch.
     pub started_ms: u64,
     /// The same instant on the boot clock.
@@ -40,7 +40,7 @@ impl Record for RunRecord {
             shim: Process { pid: fields.need("shim_pid")?, start_ticks: fields.need("shim_ticks")? },
             task: Process { pid: fields.need("task_pid")?, start_ticks: fields.need("task_ticks")? },
             boot_id: fields.need("boot")?,
-            groups: Groups::take(fields),
+            groups: CgroupSet::take(fields),
             started_ms: fields.need("started")?,
             started_boot_ms: fields.need("started_boot")?,
         })

@@ -1,18 +1,18 @@
 use std::fs;
 
 use super::*;
-use crate::group::Groups;
+use crate::cgroup::CgroupSet;
 use crate::process::Process;
 
-fn an_order() -> ShimOrder {
-    ShimOrder {
+fn an_order() -> LaunchSpec {
+    LaunchSpec {
         attempt: 7,
         name: "run.step.0.1".into(),
         boot_id: "b".into(),
         command: vec!["sh".into(), "-c".into(), "echo 'a\nb' \\n".into(), String::new()],
         environment: vec![("A".into(), "x=y\nz".into()), ("EMPTY".into(), String::new())],
         namespaces: true,
-        sandbox: Some(SandboxOrder {
+        sandbox: Some(SandboxSpec {
             root: "/data/root".into(),
             shows: vec!["/srv/a b".into()],
             shares: vec!["/data/in".into(), "/data/out".into()],
@@ -28,12 +28,12 @@ fn an_order() -> ShimOrder {
             devices: vec!["/dev/fuse".into()],
             image: Some("/images/a b".into()),
             all_system_calls: true,
-            volumes: vec![VolumeOrder { from: "/v/a.b.1".into(), at: "/data".into(), read_only: true }],
+            volumes: vec![VolumeSpec { from: "/v/a.b.1".into(), at: "/data".into(), read_only: true }],
         }),
-        groups: Groups { unified: Some("/g/u".into()), v1: [("memory".to_owned(), "/g/m".into())].into() },
+        groups: CgroupSet { unified: Some("/g/u".into()), v1: [("memory".to_owned(), "/g/m".into())].into() },
         files: vec![
-            FileOrder { path: "a b".into(), executable: true, source: FileSource::Text("".into()) },
-            FileOrder {
+            FileSpec { path: "a b".into(), executable: true, source: FileSource::Text("".into()) },
+            FileSpec {
                 path: "c".into(),
                 executable: false,
                 source: FileSource::Download { url: "http://x".into(), sha256: "0a".into(), unpack: true },
@@ -43,9 +43,9 @@ fn an_order() -> ShimOrder {
         needs_run_dir: true,
         shim_groups: vec!["/g/shims".into()],
         end_with: Some(Process { pid: 3, start_ticks: 9 }),
-        leash: Some(LeashOrder { span_ms: 30_000, grace_ms: 500, contact: "/data/contact".into() }),
+        leash: Some(DisconnectSpec { span_ms: 30_000, grace_ms: 500, contact: "/data/contact".into() }),
         open_files: Some(1024),
-        secrets: Some(crate::secrets::SecretDir("/m/a b".into())),
+        secrets: Some(crate::launch::secrets::SecretDir("/m/a b".into())),
         log: LogSizes::default(),
     }
 }
@@ -53,7 +53,7 @@ fn an_order() -> ShimOrder {
 #[test]
 fn a_record_reads_back_what_was_written() {
     let order = an_order();
-    assert_eq!(ShimOrder::decode(&order.encode()).unwrap(), order);
+    assert_eq!(LaunchSpec::decode(&order.encode()).unwrap(), order);
     let exit = ExitRecord {
         outcome: Outcome::NotStarted { cause: "no such\nfile".into(), fault: Fault::Lacking },
         oom: false,
@@ -76,7 +76,7 @@ fn a_record_reads_back_what_was_written() {
 fn a_carriage_return_stays_where_it_was() {
     let mut order = an_order();
     order.command = vec!["printf".into(), "a\r".into(), "\r\n".into(), "\\r".into(), "\\\r".into()];
-    assert_eq!(ShimOrder::decode(&order.encode()).unwrap(), order);
+    assert_eq!(LaunchSpec::decode(&order.encode()).unwrap(), order);
 }
 
 #[test]
@@ -86,10 +86,10 @@ fn a_record_cut_anywhere_counts_as_absent() {
     let path = dir.path().join("order.rec");
     for length in 0..bytes.len() {
         fs::write(&path, &bytes[..length]).unwrap();
-        assert!(ShimOrder::read(&path).unwrap().is_none(), "{length}");
+        assert!(LaunchSpec::read(&path).unwrap().is_none(), "{length}");
     }
     fs::remove_file(&path).unwrap();
-    assert!(ShimOrder::read(&path).unwrap().is_none());
+    assert!(LaunchSpec::read(&path).unwrap().is_none());
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_flipped_bit_is_noticed() {
     for place in 0..bytes.len() {
         let mut broken = bytes.clone();
         broken[place] ^= 1;
-        assert!(ShimOrder::decode(&broken).is_err(), "{place}");
+        assert!(LaunchSpec::decode(&broken).is_err(), "{place}");
     }
 }
 

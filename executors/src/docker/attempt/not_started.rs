@@ -2,8 +2,8 @@
 
 use std::io;
 
+use berth_shim::launch::run_dir;
 use berth_shim::record::Fault;
-use berth_shim::run_dir;
 
 use super::super::writable;
 use super::super::{engine, images, layout, volumes};

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use berth_shim::group::Groups;
-use berth_shim::image::Image;
-use berth_shim::record::{SandboxOrder, ShimOrder, VolumeOrder};
+use berth_shim::cgroup::CgroupSet;
+use berth_shim::record::{LaunchSpec, SandboxSpec, VolumeSpec};
+use berth_shim::sandbox::image::Image;
 use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
@@ -15,7 +15,7 @@ use crate::networks::Networks;
 use crate::{files, uploads};
 
 impl Launcher {
-    pub(super) fn order(&self, launch: &Launch, image: Option<Image>) -> Result<ShimOrder, Error> {
+    pub(super) fn order(&self, launch: &Launch, image: Option<Image>) -> Result<LaunchSpec, Error> {
         let transfer = &self.machine.config.transfer_program;
         let command = match (&launch.what.program, transfer) {
             (executor::Program::Exec { command, .. }, _) => command.clone(),
@@ -53,7 +53,7 @@ impl Launcher {
             return Err(Error::no_sandbox("volumes need an agent that is root and"));
         }
         let (network, no_network) = self.network(launch)?;
-        let volumes = launch.what.volumes.iter().map(|volume| VolumeOrder {
+        let volumes = launch.what.volumes.iter().map(|volume| VolumeSpec {
             from: config.volumes.join(&volume.dir),
             at: PathBuf::from(&volume.path),
             read_only: volume.read_only,
@@ -61,7 +61,7 @@ impl Launcher {
         let upload = upload.transpose().map_err(Error::Upload)?;
         let own_program =
             transfer.iter().filter(|_| matches!(launch.what.program, executor::Program::Transfer));
-        let sandbox = self.machine.isolation.sandbox.then(|| SandboxOrder {
+        let sandbox = self.machine.isolation.sandbox.then(|| SandboxSpec {
             no_network,
             upload,
             name_servers: network
@@ -84,7 +84,7 @@ impl Launcher {
             all_system_calls: launch.what.rights.all_system_calls,
         });
         let environment = environment(launch, dir, sandbox.is_some(), image);
-        Ok(ShimOrder {
+        Ok(LaunchSpec {
             attempt: launch.attempt.0,
             name: launch.name.clone(),
             boot_id: self.machine.boot_id.clone(),
@@ -96,7 +96,7 @@ impl Launcher {
             sandbox,
             files: files::orders(&launch.what.files),
             secrets: None,
-            groups: Groups::default(),
+            groups: CgroupSet::default(),
             shim_groups: Vec::new(),
             end_with: config.end_with,
             leash: launch.leash_order(),
