@@ -17,11 +17,11 @@ use berth_shim::cgroup::CgroupSet;
 
 pub use mounts::Mounts;
 use mounts::NEEDED;
-use spares::Spares;
+use pool::CgroupPool;
 
 mod controllers;
 mod mounts;
-mod spares;
+mod pool;
 #[cfg(test)]
 mod tests;
 
@@ -90,7 +90,7 @@ pub struct Cgroups {
     mode: Mode,
     /// The agent's own group in each hierarchy.
     roots: CgroupSet,
-    spares: Mutex<Spares>,
+    spares: Mutex<CgroupPool>,
 }
 
 /// Uses the control groups of this machine, below the group `root` (a path below the mount, such as `berth`).

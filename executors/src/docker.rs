@@ -1,7 +1,7 @@
 //! The docker executor: attempts as containers of a Docker engine on this machine.
 //!
 //! ```text
-//! start, stop, remove, recover --> keeper thread --one task per attempt-> engine's socket
+//! start, stop, remove, recover --> monitor thread -one task per attempt-> engine's socket
 //!                                    |  probes the engine, sweeps by label      |
 //!  agent <--Started, Ended ----------+      log/stdout.N, log/stderr.N <--------+
 //! ```
@@ -23,7 +23,7 @@
 //! directory of the same node in the same cluster has left behind (`docs/adr/0013`).
 //!
 //! A slow or silent engine delays only what it is asked for. No call of the executor waits for it longer than
-//! half a second, and the keeper goes on with its requests meanwhile.
+//! half a second, and the monitor keeps serving requests meanwhile.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -40,41 +40,31 @@ use tokio::sync::{Notify, watch};
 
 use crate::devices::Devices;
 use crate::executor::{EventSink, Executor, Found, Health, Home, Kind, Launch};
+use crate::inspect::Inspector;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
-use crate::visits::Visits;
 
+use container::path_checks::Layouts;
 use engine::Engine;
 use images::Images;
-use keeper::{Keeper, Request};
-use layout::Layouts;
-use visits::DockerVisits;
+use inspect::DockerInspector;
+use monitor::{Monitor, Request};
 
-pub use leashes::LeashConfig;
-pub use pulled::ImageConfig;
-pub use volumes::VolumeConfig;
+use container::volumes;
+pub use container::volumes::VolumeConfig;
+pub use disconnect::DisconnectConfig;
+pub use images::gc::ImageConfig;
 
 mod attempt;
 mod container;
+mod disconnect;
 mod engine;
-mod host_paths;
 mod images;
-mod keeper;
-mod layout;
-mod leashes;
-mod left_behind;
+mod inspect;
+mod monitor;
+mod orphans;
 mod output_log;
-mod ports;
-mod program;
-mod pulled;
 mod recovery;
-mod phase;
-mod trace;
-mod usage;
-mod user;
-mod visits;
-mod volumes;
-mod writable;
 
 /// The usual socket of an engine.
 const USUAL_SOCKET: &str = "/var/run/docker.sock";
@@ -111,7 +101,7 @@ pub struct Config {
     /// Where the folders are that came along with specs.
     pub uploads: PathBuf,
     /// How leashes hold while no agent runs; `None` when they do not.
-    pub leashes: Option<LeashConfig>,
+    pub leashes: Option<DisconnectConfig>,
     /// The limits of the logs. The engine's own copy has the same limits.
     pub log: LogSizes,
     /// How often all containers are listed, in case a wait misses something. A container of no known attempt
@@ -174,7 +164,7 @@ impl DockerExecutor {
             sink,
             boot_id: boot_id().ok(),
         });
-        let keeper = Keeper::new(shared, connection, queue, Arc::clone(&wake), told);
+        let keeper = Monitor::new(shared, connection, queue, Arc::clone(&wake), told);
         let keeper = thread::Builder::new()
             .name("docker-keep".to_owned())
             .spawn(move || keeper.run(probed))
@@ -211,8 +201,8 @@ impl Executor for DockerExecutor {
         self.health.borrow().clone()
     }
 
-    fn visits(&self) -> Option<Arc<dyn Visits>> {
-        Some(Arc::new(DockerVisits(self.engine.clone())))
+    fn visits(&self) -> Option<Arc<dyn Inspector>> {
+        Some(Arc::new(DockerInspector(self.engine.clone())))
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Found> {

@@ -27,31 +27,28 @@ use berth_types::time::Millis;
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;
 use crate::executor::{EventSink, Executor, Found, Health, Kind, Launch, Program};
+use crate::inspect::Inspector;
 use crate::networks;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
-use crate::visits::Visits;
 
-use free_shims::FreeShims;
+use idle_shims::IdleShims;
+use inspect::ExecInspector;
 use isolation::Isolation;
 use launcher::Launcher;
-use queue::Queue;
-use request::{Request, WatcherHandle};
+use request::{Queue, Request, WatcherHandle};
 use straggler::Stuck;
-use visits::ExecVisits;
 use watcher::Watcher;
 
-mod free_shims;
+mod idle_shims;
 mod images;
+mod inspect;
 mod isolation;
 mod launcher;
 mod lost;
-mod queue;
 mod recovery;
 mod request;
 mod straggler;
-mod visits;
-mod watched;
 mod watcher;
 
 /// The most rogues that wait to be killed. Further ones are skipped, and the next check names them again.
@@ -111,7 +108,7 @@ struct Machine {
     stuck: Stuck,
     /// Starts shims faster than this process could; `None` if it cannot be used.
     nursery: Option<ForkServer>,
-    free_shims: FreeShims,
+    free_shims: IdleShims,
 }
 
 impl Machine {
@@ -170,7 +167,7 @@ impl ExecExecutor {
             boot_id: boot_id.unwrap_or_default(),
             stuck: Stuck::default(),
             nursery,
-            free_shims: FreeShims::default(),
+            free_shims: IdleShims::default(),
         });
         let (watcher, handle) = Watcher::new(Arc::clone(&machine), sink);
         spawn("exec-watch", move || watcher.run());
@@ -269,8 +266,8 @@ impl Executor for ExecExecutor {
         isolation::try_out(&self.machine.config, groups.and_then(Cgroups::trial_group)).map(drop)
     }
 
-    fn visits(&self) -> Option<Arc<dyn Visits>> {
-        Some(Arc::new(ExecVisits(Arc::clone(&self.machine))))
+    fn visits(&self) -> Option<Arc<dyn Inspector>> {
+        Some(Arc::new(ExecInspector(Arc::clone(&self.machine))))
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Found> {

@@ -12,7 +12,7 @@ use berth_types::reason::{EndReason, Fault};
 use berth_types::time::{Millis, Timestamp};
 use nix::unistd::Uid;
 
-use crate::visits::Visits;
+use crate::inspect::Inspector;
 
 /// What an attempt runs, and what it may use.
 pub use berth_types::assignment::{Labels, Limits, Program};
@@ -22,6 +22,8 @@ pub use berth_types::job_spec::ExecutorKind as Kind;
 pub use berth_types::model::Isolation;
 /// Ports of the node that lead to an attempt.
 pub use berth_types::model::Published;
+
+pub(crate) mod exit;
 
 /// An attempt to start. Its directory exists, and its order is on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,7 +197,7 @@ pub trait Executor: Send {
     }
 
     /// Receives visitors of the attempts; `None` if there can be none.
-    fn visits(&self) -> Option<Arc<dyn Visits>> {
+    fn visits(&self) -> Option<Arc<dyn Inspector>> {
         None
     }
 

@@ -10,17 +10,17 @@
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::Duration;
 
+use berth_shim::clock;
 use berth_types::id::AttemptHandle;
-use berth_types::time::Millis;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::executor::{EventSink, Executor, Found, Health, Kind, Launch};
-
 pub use world::{Lived, World};
 
 #[cfg(test)]
 mod tests;
-mod timer;
 mod world;
 
 /// Runs attempts without real work. The world stays as it is when the executor is dropped.
@@ -47,7 +47,7 @@ impl FakeExecutor {
         let clock = world.clone();
         thread::Builder::new()
             .name("fake-timer".to_owned())
-            .spawn(move || timer::run(&clock, seat))
+            .spawn(move || run_timer(&clock, seat))
             .expect("threads can be started at start-up");
         FakeExecutor { world, seat }
     }
@@ -82,5 +82,25 @@ impl Executor for FakeExecutor {
 impl Drop for FakeExecutor {
     fn drop(&mut self) {
         self.world.detach(self.seat);
+    }
+}
+
+/// How long the thread sleeps when nothing is due.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
+
+/// Ends what is due and sends events, until the world has another executor or none.
+fn run_timer(world: &World, seat: u64) {
+    loop {
+        world.advance(Timestamp(clock::wall_ms()));
+        let Some((sink, events)) = world.events(seat) else { return };
+        for event in events {
+            // If the agent is gone, nothing needs the events.
+            if sink.send(event).is_err() {
+                return;
+            }
+        }
+        let now = Timestamp(clock::wall_ms());
+        let sleep = world.next_end().map_or(SLEEP_MAX, |end| Duration::from(end.since(now)).min(SLEEP_MAX));
+        world.wait(seat, sleep);
     }
 }

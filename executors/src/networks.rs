@@ -13,20 +13,23 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use berth_shim::DEFAULT_PATH;
+use berth_shim::process::Pidfd;
 use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::Signal;
 
-use program::run;
-pub(crate) use rules::guard_containers;
-use rules::{guard_all, set_rules};
+pub(crate) use firewall::guard_containers;
+use firewall::{guard_all, set_rules};
 
-mod program;
-mod rules;
+mod firewall;
 
 /// Where the kernel's networks have names.
 const DIR: &str = "/run/netns";
@@ -193,7 +196,7 @@ impl Networks {
 pub fn remove(owner: &str) {
     let prefix = prefix(owner);
     delete(&names().filter(|name| name.starts_with(&prefix)).collect::<Vec<String>>());
-    rules::remove(&prefix);
+    firewall::remove(&prefix);
 }
 
 /// The file with the name servers that tasks reach, if it is not the machine's own. That one may name a server on the
@@ -297,7 +300,35 @@ fn address(number: u32) -> Ipv4Addr {
 }
 
 fn ip(arguments: &[&str], lines: &str) -> Result<(), String> {
-    run("ip", &[arguments, &["-batch", "-"]].concat(), lines).map(drop)
+    run_tool("ip", &[arguments, &["-batch", "-"]].concat(), lines).map(drop)
+}
+
+/// How long `ip` or `iptables` may take.
+const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs a program with this input, and returns its output. The error is a text for people.
+fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+    let mut command = Command::new(program);
+    command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let missing = |error| format!("`{program}` cannot be run ({error}); install iproute2 and iptables");
+    let mut child = command.stdin(Stdio::piped()).spawn().map_err(missing)?;
+    let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
+    let (ended, end) = mpsc::sync_channel(1);
+    let input = input.to_owned();
+    thread::spawn(move || {
+        // A program that does not read its input says why.
+        let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+        let _ = ended.send(child.wait_with_output());
+    });
+    let Ok(done) = end.recv_timeout(TOOL_TIMEOUT) else {
+        let _ = handle.map(|program| program.signal(Signal::SIGKILL as i32));
+        return Err(format!("`{program}` does not end"));
+    };
+    let done = done.map_err(missing)?;
+    if done.status.success() {
+        return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
+    }
+    Err(format!("`{program}` fails: {}", String::from_utf8_lossy(&done.stderr).trim()))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_executors::visits::{ExecSpec, Frame, Place, Size, Stream, Talk, Visits};
+use berth_executors::inspect::{ExecSpec, Frame, Inspector, Place, Size, Stream, Talk};
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::agent::visit_answer::Message as Answer;
 use berth_proto::agent::visit_error::Code;
@@ -47,7 +47,7 @@ const QUEUE: usize = 16;
 #[derive(Debug, Clone)]
 pub(super) struct Reception {
     pub(super) handle: AgentHandle,
-    pub(super) hosts: BTreeMap<ExecutorKind, Arc<dyn Visits>>,
+    pub(super) hosts: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
     /// The directory that holds the directories of runs.
     pub(super) run_dirs: PathBuf,
     room: Arc<Semaphore>,
@@ -60,7 +60,7 @@ type Answers = mpsc::Sender<VisitAnswer>;
 impl Reception {
     pub(super) fn new(
         handle: AgentHandle,
-        hosts: BTreeMap<ExecutorKind, Arc<dyn Visits>>,
+        hosts: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
         run_dirs: PathBuf,
     ) -> Reception {
         let room = |size| Arc::new(Semaphore::new(size));
@@ -102,7 +102,7 @@ impl Reception {
     }
 
     /// The place of an attempt that runs, and who receives its visitors.
-    async fn running(&self, attempt: u64) -> Result<(Located, Arc<dyn Visits>), VisitError> {
+    async fn running(&self, attempt: u64) -> Result<(Located, Arc<dyn Inspector>), VisitError> {
         let located = self.handle.locate(AttemptHandle(attempt)).await.filter(|located| !located.over);
         let error =
             || VisitError { code: Code::NotRunning.into(), message: "the task does not run now".to_owned() };

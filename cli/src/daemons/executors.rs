@@ -5,7 +5,7 @@ use std::thread;
 use berth_agent::journal;
 use berth_daemon::open_files;
 use berth_executors::devices::Devices;
-use berth_executors::docker::{self, DockerExecutor, ImageConfig, LeashConfig, VolumeConfig};
+use berth_executors::docker::{self, DisconnectConfig, DockerExecutor, ImageConfig, VolumeConfig};
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{self, EventSink, Executor};
 use berth_executors::fake::{FakeExecutor, World};
@@ -86,7 +86,8 @@ fn docker_config(
     name: &str,
     journal: JournalId,
 ) -> Result<docker::Config, Failure> {
-    let leashes = LeashConfig { shim_program: std::env::current_exe()?, dir: config.data_dir.join(LEASHES) };
+    let leashes =
+        DisconnectConfig { shim_program: std::env::current_exe()?, dir: config.data_dir.join(LEASHES) };
     Ok(docker::Config {
         secrets,
         leashes: Some(leashes),

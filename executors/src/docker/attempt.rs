@@ -1,7 +1,10 @@
-//! The life of one attempt: from the image to the exit record.
+//! The lifecycle of one attempt, from the image pull to the exit record. `start` creates and starts the container, `record`
+//! prevents a second start, and `usage` samples its resource usage.
 
-mod not_started;
-mod starting;
+pub(super) mod record;
+mod start;
+mod start_error;
+pub(super) mod usage;
 
 use std::future::pending;
 use std::os::unix::net::UnixDatagram;
@@ -17,13 +20,12 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::engine::phase::{Over, Phase, see};
 use super::output_log::OutputLog;
-use super::phase::{Over, Phase, see};
-use super::trace::Trace;
-use super::usage::Usage;
 use super::{Shared, engine};
-use crate::ending;
-use crate::executor::{End, Event, Home, Kind, Launch, Published};
+use crate::executor::{End, Event, Home, Kind, Launch, Published, exit};
+use record::ContainerRecord;
+use usage::Usage;
 
 /// How soon a call that must succeed in the end is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -59,9 +61,9 @@ pub(super) struct Attempt {
 pub(super) struct Unheard;
 
 impl Attempt {
-    fn trace(&self, started: Option<Timestamp>) -> Trace {
+    fn trace(&self, started: Option<Timestamp>) -> ContainerRecord {
         let (container, boot_id) = (self.container.clone(), self.shared.boot_id.clone());
-        Trace { container, boot_id, started, stopped: self.stopped, ports: self.ports.clone() }
+        ContainerRecord { container, boot_id, started, stopped: self.stopped, ports: self.ports.clone() }
     }
 
     /// Follows an attempt that the agent takes for running to its end. `began` is when it began, if that is
@@ -213,8 +215,8 @@ async fn conclude(
         stopped,
         log_ends: log.ends(),
     };
-    ending::write(&launch.dir, &record);
-    ending::end(&launch.dir, record)
+    exit::write(&launch.dir, &record);
+    exit::end(&launch.dir, record)
 }
 
 /// Returns the end of an attempt whose container was removed from outside. An engine removes a running
@@ -238,8 +240,8 @@ pub(super) fn vanished(launch: &Launch, started: Option<Timestamp>, mut log: Out
         log_ends: log.ends(),
         ..ExitRecord::bare(outcome, finished_ms)
     };
-    ending::write(&launch.dir, &record);
-    ending::end(&launch.dir, record)
+    exit::write(&launch.dir, &record);
+    exit::end(&launch.dir, record)
 }
 
 /// Whether a signal has reached a container.

@@ -1,4 +1,7 @@
-//! Builds containers, with the options that are always set.
+//! Builds the configuration of a container, with the options that are always set.
+//!
+//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`) and its `ports`, and validate its image
+//! (`path_checks`, `program`).
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,10 +13,16 @@ use bollard::models::{
 };
 
 use super::Config;
-use super::trace::Trace;
-use super::user::User;
-use super::writable::Writable;
+use super::attempt::record::ContainerRecord;
 use crate::executor::Launch;
+use permissions::{User, Writable};
+
+pub(super) mod host_paths;
+pub(super) mod path_checks;
+pub(super) mod permissions;
+pub(super) mod ports;
+pub(super) mod program;
+pub(super) mod volumes;
 
 /// Processor shares of one core.
 const SHARES_OF_CORE: u64 = 1024;
@@ -42,7 +51,7 @@ pub(super) fn labels_of_attempt(config: &Config, launch: &Launch) -> Vec<String>
 /// The name of the container of an attempt that may have been begun: the recorded one, or else the one that
 /// it would get now.
 pub(super) fn of_attempt(config: &Config, launch: &Launch) -> String {
-    let noted = Trace::find(&launch.dir).flatten().map(|trace| trace.container);
+    let noted = ContainerRecord::find(&launch.dir).flatten().map(|trace| trace.container);
     noted.unwrap_or_else(|| name(config, &launch.name))
 }
 

@@ -29,6 +29,8 @@ use super::socket_of;
 use crate::executor::{Health, Isolation};
 use crate::networks;
 
+pub(super) mod phase;
+
 /// The deadline of calls that only read.
 const ASKING: Duration = Duration::from_secs(10);
 /// The deadline of calls that change something. A busy engine takes seconds for a container.

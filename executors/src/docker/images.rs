@@ -14,7 +14,9 @@ use tokio::sync::Mutex as Turn;
 use tokio::time::{Instant, sleep};
 
 use super::engine::{self, Engine, PullProgress};
-use super::pulled::ImageConfig;
+use gc::ImageConfig;
+
+pub(super) mod gc;
 
 /// How often a pull is tried when the registry or the network fails.
 const TRIES: u32 = 3;

@@ -20,8 +20,8 @@ use futures_util::StreamExt;
 use tokio::net::UnixDatagram;
 use tokio::time::{sleep, timeout};
 
+use super::container::permissions::said;
 use super::engine::Engine;
-use super::writable::said;
 
 /// How often the cursor is written, at most.
 const CURSOR_EVERY: Duration = Duration::from_secs(2);

@@ -30,13 +30,12 @@ use berth_types::time::Timestamp;
 use bollard::models::ContainerSummaryStateEnum as State;
 use tokio::time::{Instant, timeout_at};
 
+use super::attempt::record::ContainerRecord;
 use super::attempt::vanished;
+use super::engine::phase::{Phase, see};
 use super::output_log::OutputLog;
-use super::phase::{Phase, see};
-use super::trace::Trace;
 use super::{Shared, container};
-use crate::ending;
-use crate::executor::{End, Found, Launch};
+use crate::executor::{End, Found, Launch, exit};
 
 /// What became of one attempt.
 #[derive(Debug, Default)]
@@ -86,12 +85,12 @@ pub(super) fn without_engine(launch: &Launch, boot_id: Option<&str>) -> Answer {
 }
 
 fn noted(launch: &Launch, boot_id: Option<&str>) -> Noted {
-    if let Some(end) = ending::recorded(&launch.dir) {
+    if let Some(end) = exit::recorded(&launch.dir) {
         return Noted::Over(end);
     }
-    match Trace::find(&launch.dir) {
+    match ContainerRecord::find(&launch.dir) {
         Some(Some(trace)) if is_of_another_boot(&trace, boot_id) => {
-            let end = End { started: trace.started, ..ending::not_started(EndReason::NodeLost, Fault::Task) };
+            let end = End { started: trace.started, ..exit::not_started(EndReason::NodeLost, Fault::Task) };
             Noted::Over(end)
         }
         Some(trace) => Noted::Begun { started: trace.and_then(|trace| trace.started) },
@@ -99,7 +98,7 @@ fn noted(launch: &Launch, boot_id: Option<&str>) -> Noted {
     }
 }
 
-fn is_of_another_boot(trace: &Trace, boot_id: Option<&str>) -> bool {
+fn is_of_another_boot(trace: &ContainerRecord, boot_id: Option<&str>) -> bool {
     trace.boot_id.as_deref().zip(boot_id).is_some_and(|(then, now)| then != now)
 }
 
@@ -159,8 +158,8 @@ async fn look(shared: &Shared, launch: &Launch, noted: Option<Timestamp>) -> Ans
                     return unseen(launch, None);
                 }
                 let cause = "the agent ended before it started the container";
-                ending::record_not_started(&launch.dir, cause, Fault::Restart);
-                ending::recorded(&launch.dir).unwrap_or_else(|| vanished(launch, None, log()))
+                exit::record_not_started(&launch.dir, cause, Fault::Restart);
+                exit::recorded(&launch.dir).unwrap_or_else(|| vanished(launch, None, log()))
             }
         },
         Err(error) if error.is_absent() => vanished(launch, noted, log()),
@@ -176,7 +175,7 @@ async fn look(shared: &Shared, launch: &Launch, noted: Option<Timestamp>) -> Ans
 /// before the trace reached the disk.
 fn untouched(launch: &Launch, boot_id: Option<&str>) -> Answer {
     match boot_id == Some(&launch.boot_id) {
-        true => ended(launch, ending::never_begun()),
+        true => ended(launch, exit::never_begun()),
         false => Answer::default(),
     }
 }
@@ -188,7 +187,7 @@ fn ended(launch: &Launch, end: End) -> Answer {
 /// The answer for an attempt that counts as running, because nothing says otherwise.
 fn unseen(launch: &Launch, began: Option<Timestamp>) -> Answer {
     let started = began.unwrap_or(Timestamp(clock::wall_ms()));
-    let ports = Trace::find(&launch.dir).flatten().map(|trace| trace.ports).unwrap_or_default();
+    let ports = ContainerRecord::find(&launch.dir).flatten().map(|trace| trace.ports).unwrap_or_default();
     Answer { found: Some(Found::Running { attempt: launch.attempt, started, ports }), began }
 }
 
@@ -219,7 +218,7 @@ mod tests {
     fn begun(dir: &Path, boot_id: Option<&str>) -> Launch {
         let launch = launch(dir);
         let boot_id = boot_id.map(str::to_owned);
-        let trace = Trace {
+        let trace = ContainerRecord {
             container: "c".to_owned(),
             boot_id,
             started: Some(Timestamp(5)),
@@ -227,7 +226,7 @@ mod tests {
             ports: vec![Published { name: "http".to_owned(), port: 80 }],
         };
         trace.begin(dir).unwrap();
-        assert_eq!(Trace::find(dir), Some(Some(trace)), "it is read as it was written");
+        assert_eq!(ContainerRecord::find(dir), Some(Some(trace)), "it is read as it was written");
         launch
     }
 

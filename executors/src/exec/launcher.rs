@@ -16,17 +16,15 @@ use berth_shim::supervisor::fork_server::ForkedShim;
 use berth_types::reason::EndReason;
 use nix::poll::{PollFd, PollFlags, poll};
 
-use super::free_shims::Stay;
-use super::queue::Queue;
-use super::request::{Request, Spawned, WatcherHandle, Work};
+use super::idle_shims::Stay;
+use super::request::{Queue, Request, Spawned, WatcherHandle, Work};
 use super::{Machine, images};
 use crate::cgroups::{self, GroupLimits};
 use crate::devices;
-use crate::ending;
-use crate::executor::{self, Array, Kind, Launch};
+use crate::executor::{self, Array, Kind, Launch, exit};
 use crate::secrets::Missing;
 
-mod order;
+mod launch_spec;
 
 /// A task with fewer bytes of memory gets everything new. On a base, the kernel does not kill a start that lacks memory: its
 /// calls fail, and that would look like a fault of the node.
@@ -132,7 +130,7 @@ impl Launcher {
             Err(error) => {
                 if !matches!(error, Error::StartedBefore) {
                     // With this record, readers of the log and a restarted agent know the end as well.
-                    ending::record_not_started(&launch.dir, &error.to_string(), error.fault());
+                    exit::record_not_started(&launch.dir, &error.to_string(), error.fault());
                 }
                 let reason = EndReason::StartFailed(error.to_string().into());
                 let leaves_group = error.leaves_group(&self.machine);

@@ -13,8 +13,8 @@ use berth_types::time::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::ending::{self, end, write};
 use crate::executor::End;
+use crate::executor::exit::{self, end, write};
 
 /// How long the group of a task without a supervisor may take to become empty. After that the end is
 /// recorded, and only its report waits. The time is short, because many groups may have to be killed one
@@ -80,7 +80,7 @@ pub(super) fn lost(
 pub(super) fn of_earlier_boot(dir: &Path) -> End {
     let run = read::<RunRecord>(dir, RUN_FILE);
     let started = run.map(|run| Timestamp(run.started_ms));
-    End { started, ..ending::not_started(EndReason::NodeLost, Fault::Task) }
+    End { started, ..exit::not_started(EndReason::NodeLost, Fault::Task) }
 }
 
 /// Reads a record of the attempt; `None` when it does not exist or is not whole.

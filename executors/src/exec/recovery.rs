@@ -28,8 +28,7 @@ use berth_types::time::Timestamp;
 use super::request::{Request, WatcherHandle};
 use super::straggler::Straggler;
 use super::{Machine, lost};
-use crate::ending;
-use crate::executor::{End, Found, Launch};
+use crate::executor::{End, Found, Launch, exit};
 
 /// How long the recovery waits for shims that are just starting, all together.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -53,7 +52,7 @@ pub(super) enum ShimState {
 
 /// Checks one attempt's directory.
 pub(super) fn look(dir: &Path) -> ShimState {
-    if let Some(record) = ending::record(dir) {
+    if let Some(record) = exit::record(dir) {
         // Without control groups, the shim stays with what it cannot kill.
         let stays = record.leftover && shim_lives(dir).unwrap_or(false);
         return if stays { ShimState::Unheard } else { ShimState::Recorded(Box::new(record)) };
@@ -124,7 +123,7 @@ fn recover_one(machine: &Machine, watcher: &WatcherHandle, launch: &Launch) -> O
     let attempt = launch.attempt;
     let dir = &launch.dir;
     let end = match look(dir) {
-        ShimState::Nothing if launch.boot_id == machine.boot_id => ending::never_begun(),
+        ShimState::Nothing if launch.boot_id == machine.boot_id => exit::never_begun(),
         // The power may have failed before the order reached the disk.
         ShimState::Nothing => return Some(None),
         ShimState::Unheard => return None,
@@ -133,8 +132,8 @@ fn recover_one(machine: &Machine, watcher: &WatcherHandle, launch: &Launch) -> O
             watcher.send(Request::Adopt { attempt, name, dir, started, shim });
             return Some(Some(Found::Running { attempt, started, ports: Vec::new() }));
         }
-        ShimState::Recorded(record) => ending::end(dir, *record),
-        ShimState::Gone => match ending::recorded(dir) {
+        ShimState::Recorded(record) => exit::end(dir, *record),
+        ShimState::Gone => match exit::recorded(dir) {
             Some(end) => end,
             // Pids and control groups of another boot mean nothing.
             None if lost::boot_of(dir).as_ref().unwrap_or(&launch.boot_id) != &machine.boot_id => {

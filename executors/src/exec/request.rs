@@ -1,10 +1,11 @@
-//! What the parts of the exec executor tell each other.
+//! Messages between the threads of the exec executor: the launch queue, and requests to the watcher.
 
+use std::collections::VecDeque;
 use std::io::PipeReader;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use berth_shim::process::Pidfd;
 use berth_shim::record::Fault;
@@ -13,7 +14,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 use nix::sys::eventfd::EventFd;
 
-use super::free_shims::Stay;
+use super::idle_shims::Stay;
 use super::straggler::Straggler;
 use crate::executor::Launch;
 
@@ -90,5 +91,48 @@ impl Drop for WatcherHandle {
     fn drop(&mut self) {
         self.requests = None;
         let _ = self.wake.write(1);
+    }
+}
+
+/// A queue in which a push never waits, so that a stop is never delayed by many starts. It is no longer than
+/// the number of attempts that the servers gave this node and that have not begun.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    waiting: Mutex<Waiting>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    works: VecDeque<Work>,
+    closed: bool,
+}
+
+impl Queue {
+    /// Adds a launch at the end.
+    pub(super) fn push(&self, work: Work) {
+        self.lock().works.push_back(work);
+        self.changed.notify_one();
+    }
+
+    /// Waits for the next launch; `None` when the executor is gone.
+    pub(super) fn next(&self) -> Option<Work> {
+        let idle = |waiting: &mut Waiting| !waiting.closed && waiting.works.is_empty();
+        let waited = self.changed.wait_while(self.lock(), idle);
+        let mut waiting = waited.unwrap_or_else(PoisonError::into_inner);
+        if waiting.closed { None } else { waiting.works.pop_front() }
+    }
+
+    /// Ends all launching. Launches that still wait are dropped; nothing of them was begun.
+    pub(super) fn close(&self) {
+        let mut waiting = self.lock();
+        waiting.closed = true;
+        waiting.works.clear();
+        self.changed.notify_all();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        // A panic cannot leave the queue half changed.
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

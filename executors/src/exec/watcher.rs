@@ -17,11 +17,12 @@ use nix::unistd::Pid;
 
 use super::request::{Request, Spawned, WatcherHandle};
 use super::straggler::{Straggler, Stragglers};
-use super::watched::{Said, Stage, Watched};
 use super::{Machine, lost, recovery};
 use crate::cgroups::Cgroups;
-use crate::ending;
-use crate::executor::{Event, EventSink, Kind};
+use crate::executor::{Event, EventSink, Kind, exit};
+use attempt::{Said, Stage, Watched};
+
+pub(super) mod attempt;
 
 /// The most requests that wait for the watcher. When the queue is full, senders wait.
 const REQUESTS_QUEUED: usize = 4096;
@@ -151,7 +152,7 @@ impl Watcher {
                 }
             }
             Request::NotStarted { attempt, reason, fault, leaves_group } => {
-                let end = ending::not_started(reason, fault);
+                let end = exit::not_started(reason, fault);
                 return match self.attempts.remove(&attempt).filter(|_| leaves_group) {
                     Some(watched) => self.finish(Straggler::new(attempt, watched.name, None, end)),
                     None => self.emit(Event::Ended { attempt, end }),
@@ -159,7 +160,7 @@ impl Watcher {
             }
             Request::RefuseTwice { attempt } => {
                 let reason = EndReason::StartFailed("it was started once already".into());
-                return self.emit(Event::Ended { attempt, end: ending::not_started(reason, Fault::Task) });
+                return self.emit(Event::Ended { attempt, end: exit::not_started(reason, Fault::Task) });
             }
             Request::Adopt { attempt, name, dir, started, shim } => {
                 let heard = self.watch(&shim, Source::Shim(attempt));
@@ -247,7 +248,7 @@ impl Watcher {
         // this one.
         self.unburied.extend(watched.child);
         self.reap_children();
-        let end = ending::recorded(&watched.dir).unwrap_or_else(|| {
+        let end = exit::recorded(&watched.dir).unwrap_or_else(|| {
             // The news of the shim's death can come before its last line.
             let heard = match watched.listen() {
                 Said::Started(at) => Some(at),

@@ -12,7 +12,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
 use berth_executors::contract::{Ground, Harness, Work};
-use berth_executors::docker::{Config, DockerExecutor, ImageConfig, LeashConfig, SWEEP_EVERY, VolumeConfig};
+use berth_executors::docker::{
+    Config, DisconnectConfig, DockerExecutor, ImageConfig, SWEEP_EVERY, VolumeConfig,
+};
 use berth_executors::executor::{End, Event, EventSink, Executor, Health, Launch, Limits, Program};
 use berth_executors::policy::Policy;
 use berth_shim::log::{Chunk, Reader, Stream};
@@ -81,7 +83,7 @@ impl DockerGround {
                 places: self.dir.path().join("places"),
             },
             uploads: "/nowhere".into(),
-            leashes: Some(LeashConfig {
+            leashes: Some(DisconnectConfig {
                 shim_program: env!("CARGO_BIN_EXE_berth-shim").into(),
                 dir: self.dir.path().join("leashes"),
             }),

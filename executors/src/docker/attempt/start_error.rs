@@ -1,13 +1,13 @@
-//! Why a container was not started, and whose fault that is.
+//! Errors that prevent a container from starting, and whether the task or the node caused them.
 
 use std::io;
 
 use berth_shim::launch::run_dir;
 use berth_shim::record::Fault;
 
-use super::super::writable;
-use super::super::{engine, images, layout, volumes};
 use crate::devices;
+use crate::docker::container::{path_checks, permissions, volumes};
+use crate::docker::{engine, images};
 use crate::secrets::Missing;
 
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub(super) enum Error {
     #[error("the docker executor cannot run this kind of program")]
     NotDocker,
     #[error("cannot note the start: {0}")]
-    Trace(io::Error),
+    ContainerRecord(io::Error),
     #[error("{0}")]
     Image(#[from] images::Error),
     #[error("`network: host` is not allowed on this node: its policy would need `host_network = true`")]
@@ -31,7 +31,7 @@ pub(super) enum Error {
     #[error("{0}")]
     Secrets(#[from] Missing),
     #[error("{0}")]
-    Place(#[from] writable::Error),
+    Place(#[from] permissions::Error),
     #[error("{0}")]
     Volume(#[from] volumes::Error),
     #[error("cannot unpack the uploaded files: {0}")]
@@ -46,13 +46,15 @@ pub(super) enum Error {
     Stopped,
 }
 
-impl From<layout::Error> for Error {
-    fn from(error: layout::Error) -> Error {
+impl From<path_checks::Error> for Error {
+    fn from(error: path_checks::Error) -> Error {
         match error {
-            layout::Error::Engine(error) => Error::Engine(error),
-            layout::Error::NoFile(_) => Error::Unfit(error.to_string()),
+            path_checks::Error::Engine(error) => Error::Engine(error),
+            path_checks::Error::NoFile(_) => Error::Unfit(error.to_string()),
             // A node that shares no directories takes it.
-            layout::Error::Link(_) | layout::Error::Inside { .. } => Error::Rights(error.to_string()),
+            path_checks::Error::Link(_) | path_checks::Error::Inside { .. } => {
+                Error::Rights(error.to_string())
+            }
         }
     }
 }
@@ -71,9 +73,9 @@ impl Error {
             }
             Error::Volume(_) | Error::Network(_) => Fault::Lacking,
             Error::Secrets(missing) => missing.fault(),
-            Error::Place(writable::Error::RunDir(run_dir::Error::Gone(_))) => Fault::Task,
-            Error::Place(writable::Error::Make { source, .. }) => Fault::of_files(source),
-            Error::Trace(_) | Error::Place(_) | Error::Upload(_) => Fault::Node,
+            Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => Fault::Task,
+            Error::Place(permissions::Error::Make { source, .. }) => Fault::of_files(source),
+            Error::ContainerRecord(_) | Error::Place(_) | Error::Upload(_) => Fault::Node,
             Error::Engine(error) | Error::Image(images::Error::Engine(error)) => match error {
                 _ if error.is_final() => Fault::Task,
                 // The engine itself may be broken, or this container may break it. Nodes with another engine tell.

@@ -1,4 +1,4 @@
-//! One attempt as the watcher sees it.
+//! The watcher's state for one attempt.
 
 use std::io::{PipeReader, Read};
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use berth_shim::process::Pidfd;
 use berth_shim::supervisor::control::{Client, Request};
 use berth_types::time::{Millis, Timestamp};
 
-use super::free_shims::Stay;
-use super::recovery;
+use crate::exec::idle_shims::Stay;
+use crate::exec::recovery;
 
 /// How long after its grace a task is left to its shim. Then the agent kills the task itself.
 const SHIM_PATIENCE: Duration = Duration::from_secs(5);
@@ -22,26 +22,26 @@ const LINE_MAX: usize = 1024;
 
 /// What is known of an attempt that is not over.
 #[derive(Debug)]
-pub(super) struct Watched {
-    pub(super) name: String,
-    pub(super) dir: PathBuf,
-    pub(super) started: Option<Timestamp>,
-    pub(super) stage: Stage,
+pub(crate) struct Watched {
+    pub(crate) name: String,
+    pub(crate) dir: PathBuf,
+    pub(crate) started: Option<Timestamp>,
+    pub(crate) stage: Stage,
     /// The reason, if the shim said that it failed.
-    pub(super) failed: Option<String>,
+    pub(crate) failed: Option<String>,
     /// The pid of a shim that this process started and must reap.
-    pub(super) child: Option<i32>,
+    pub(crate) child: Option<i32>,
     /// The line to a shim that may stay after this attempt.
-    pub(super) stay: Option<Stay>,
+    pub(crate) stay: Option<Stay>,
     /// A stop that the shim has not received yet.
     stop: Option<Millis>,
     /// When to kill the task without the shim's help, and by which means.
-    pub(super) force: Option<(Instant, Force)>,
+    pub(crate) force: Option<(Instant, Force)>,
 }
 
 /// How far an attempt has come.
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// It waits for a launcher, or a launcher has it. The flag prevents its launch.
     Queued { stopped: Arc<AtomicBool> },
     /// Its shim lives, but the watcher does not hear from it: the agent was restarted before the shim said
@@ -53,7 +53,7 @@ pub(super) enum Stage {
 
 /// The next means when a stopped task does not end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Force {
+pub(crate) enum Force {
     /// Kill the task's group.
     Group,
     /// Kill the shim; the task ends with it.
@@ -62,14 +62,14 @@ pub(super) enum Force {
 
 /// What a shim said.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(crate) enum Said {
     Started(Timestamp),
     /// The shim failed or closed the pipe. Its record says more.
     Nothing,
 }
 
 impl Watched {
-    pub(super) fn new(name: String, dir: PathBuf, stage: Stage) -> Watched {
+    pub(crate) fn new(name: String, dir: PathBuf, stage: Stage) -> Watched {
         Watched {
             name,
             dir,
@@ -84,12 +84,12 @@ impl Watched {
     }
 
     /// Returns true when the watcher must check this attempt at intervals.
-    pub(super) fn needs_a_look(&self) -> bool {
+    pub(crate) fn needs_a_look(&self) -> bool {
         self.force.is_some() || matches!(self.stage, Stage::Unheard)
     }
 
     /// Asks the attempt to end. Keeps the request for later when the shim does not listen yet.
-    pub(super) fn stop(&mut self, grace: Millis) {
+    pub(crate) fn stop(&mut self, grace: Millis) {
         if let Stage::Queued { stopped } = &self.stage {
             stopped.store(true, Ordering::Release);
         }
@@ -104,7 +104,7 @@ impl Watched {
     }
 
     /// Passes a waiting stop on to the shim.
-    pub(super) fn pass_stop_on(&mut self) {
+    pub(crate) fn pass_stop_on(&mut self) {
         let Some(Millis(grace_ms)) = self.stop else { return };
         // A shim that has not begun the task yet may fetch its files. Otherwise the request waits in its socket.
         if matches!(self.stage, Stage::Queued { .. }) {
@@ -118,7 +118,7 @@ impl Watched {
     }
 
     /// Reads the shim's line. The line is short and written at once, so one read gets all of it.
-    pub(super) fn listen(&mut self) -> Said {
+    pub(crate) fn listen(&mut self) -> Said {
         let Stage::Supervised { said: slot, .. } = &mut self.stage else { return Said::Nothing };
         let Some(mut pipe) = slot.take() else { return Said::Nothing };
         let mut line = [0; LINE_MAX];
@@ -130,7 +130,7 @@ impl Watched {
     }
 
     /// Uses force if it is due.
-    pub(super) fn force(&mut self, groups: Option<CgroupSet>, now: Instant) {
+    pub(crate) fn force(&mut self, groups: Option<CgroupSet>, now: Instant) {
         let Some((at, force)) = self.force else { return };
         if at > now {
             return;

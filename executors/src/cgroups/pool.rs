@@ -1,7 +1,7 @@
-//! Groups of cgroup v1 that go from one task of an array to the next. To make and remove three of them takes a tenth of
-//! what a short task costs, and v1 can rename them. The group in the v2 tree, which says what runs, is always new.
+//! A pool of v1 cgroups that consecutive tasks of an array reuse. Creating and removing three of them costs a tenth of a short
+//! task, and v1 can rename them. The v2 cgroup, which tracks the task's processes, is always new.
 //!
-//! Groups that wait for a task are *spares*. They have the name of their last attempt, and no v2 group.
+//! An idle (spare) entry keeps the name of its last attempt, and has no v2 cgroup.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -21,7 +21,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const LEFT_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Spares {
+pub(super) struct CgroupPool {
     /// The attempts whose groups may be used again, by name.
     in_use: HashMap<String, (Array, GroupLimits)>,
     /// With their names. The one that has waited longest comes first.
@@ -108,7 +108,7 @@ impl Cgroups {
         }
     }
 
-    fn spares(&self) -> MutexGuard<'_, Spares> {
+    fn spares(&self) -> MutexGuard<'_, CgroupPool> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Holds a launch against the policy and the means of the node, and makes the order for its shim.
+//! Validates a launch against the node's policy and capabilities, and builds the launch spec for its shim.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use berth_types::job_spec::{CAPABILITIES, Network};
 use super::{Error, Launcher};
 use crate::executor::{self, Launch};
 use crate::networks::Networks;
-use crate::{files, uploads};
+use crate::staging;
 
 impl Launcher {
     pub(super) fn order(&self, launch: &Launch, image: Option<Image>) -> Result<LaunchSpec, Error> {
@@ -48,7 +48,7 @@ impl Launcher {
         if let Some(device) = launch.what.rights.devices.iter().find(|path| !Path::new(path).exists()) {
             return Err(Error::Refused(format!("the node has no device {device}")));
         }
-        let upload = launch.what.upload.as_ref().map(|name| uploads::folder(&config.uploads.join(name)));
+        let upload = launch.what.upload.as_ref().map(|name| staging::folder(&config.uploads.join(name)));
         if !launch.what.volumes.is_empty() && !has_users {
             return Err(Error::no_sandbox("volumes need an agent that is root and"));
         }
@@ -94,7 +94,7 @@ impl Launcher {
             needs_run_dir: launch.what.needs_run_dir,
             namespaces: self.machine.isolation.namespaces,
             sandbox,
-            files: files::orders(&launch.what.files),
+            files: staging::orders(&launch.what.files),
             secrets: None,
             groups: CgroupSet::default(),
             shim_groups: Vec::new(),

@@ -1,4 +1,5 @@
-//! Folders that came along with specs. The agent writes down their parts, and the first task that needs one unpacks it.
+//! Stages a task's input files: those that its spec lists, and uploaded directories. The agent stores the parts of an upload,
+//! and the first task that needs it unpacks it.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -6,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use berth_shim::record::{self, FileSpec};
+use berth_types::assignment::{FileSource, LaunchFile};
 use berth_types::job_spec::upload::unpack;
 
 /// The unpacked folder, beside its parts.
@@ -49,6 +52,21 @@ pub(crate) fn folder(dir: &Path) -> io::Result<PathBuf> {
     }
     fs::rename(&draft, &files)?;
     Ok(files)
+}
+
+/// The files in the form in which shims take them.
+pub(crate) fn orders(files: &[LaunchFile]) -> Vec<FileSpec> {
+    let order = |file: &LaunchFile| FileSpec {
+        path: file.path.clone(),
+        executable: file.executable,
+        source: match file.source.clone() {
+            FileSource::Text(text) => record::FileSource::Text(text),
+            FileSource::Download { url, sha256, unpack } => {
+                record::FileSource::Download { url, sha256, unpack }
+            }
+        },
+    };
+    files.iter().map(order).collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Remembers the images that this agent has pulled, so that those go again which nobody needs. Other images are not its own.
+//! Image garbage collection. It removes only unused images that this agent pulled.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use super::engine::Engine;
+use crate::docker::engine::Engine;
 
 /// An image that was used so recently is never removed, because its task may not have a container yet.
 const FRESH: Duration = Duration::from_secs(600);
@@ -31,7 +31,7 @@ struct Image {
 
 impl ImageConfig {
     /// Notes an image that was just pulled.
-    pub(super) fn note(&self, name: &str, bytes: u64) {
+    pub(crate) fn note(&self, name: &str, bytes: u64) {
         let Some(dir) = &self.dir else { return };
         let noted =
             fs::create_dir_all(dir).and_then(|()| fs::write(dir.join(encoded(name)), bytes.to_string()));
@@ -41,7 +41,7 @@ impl ImageConfig {
     }
 
     /// Notes that an image is used now, if it is one of these.
-    pub(super) fn used(&self, name: &str) {
+    pub(crate) fn used(&self, name: &str) {
         let Some(dir) = &self.dir else { return };
         if let Ok(file) = File::options().write(true).open(dir.join(encoded(name))) {
             let _ = file.set_modified(SystemTime::now());
@@ -49,7 +49,7 @@ impl ImageConfig {
     }
 
     /// Removes the images that nobody needs. The engine keeps those that a container uses.
-    pub(super) async fn tidy(&self, engine: &Engine) {
+    pub(in crate::docker) async fn tidy(&self, engine: &Engine) {
         for image in surplus(self.all(), SystemTime::now(), self) {
             match engine.remove_image(&image).await {
                 Ok(()) => tracing::info!(image, "an image that no task needs any more is removed"),

@@ -1,4 +1,4 @@
-//! Ports of the node that lead to containers.
+//! Publishes container ports on the host.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -10,7 +10,7 @@ use crate::executor::{Launch, Published};
 
 /// Chooses a port of the node for each port of the container. Another program can still take it before the container
 /// starts; then the engine refuses the start.
-pub(super) fn choose(launch: &Launch) -> Vec<Published> {
+pub(crate) fn choose(launch: &Launch) -> Vec<Published> {
     let shares_node = launch.what.handling.network == Some(Network::Host);
     let of_node = |port: &Port| match port.node {
         _ if shares_node => port.container,
@@ -32,7 +32,7 @@ fn free(udp: bool) -> u16 {
 }
 
 /// Tells the engine of the ports, and the task by its environment: `BERTH_PORT_HTTP`.
-pub(super) fn publish(launch: &Launch, chosen: &[Published], body: &mut ContainerCreateBody) {
+pub(crate) fn publish(launch: &Launch, chosen: &[Published], body: &mut ContainerCreateBody) {
     let shares_node = launch.what.handling.network == Some(Network::Host);
     let mut bindings = HashMap::new();
     for (port, published) in launch.what.container.ports.iter().zip(chosen) {
@@ -49,7 +49,7 @@ pub(super) fn publish(launch: &Launch, chosen: &[Published], body: &mut Containe
 }
 
 /// Puts plain words in the place of the engine's refusal, if that is about a port which is taken.
-pub(super) fn explain(refusal: String, chosen: &[Published]) -> String {
+pub(crate) fn explain(refusal: String, chosen: &[Published]) -> String {
     let is_taken =
         ["port is already allocated", "address already in use"].iter().any(|words| refusal.contains(words));
     match chosen

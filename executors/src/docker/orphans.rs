@@ -1,4 +1,4 @@
-//! Finds containers that an earlier data directory of this node has left behind.
+//! Finds orphaned containers that were started from an earlier data directory of this node.
 //!
 //! An agent knows its own containers by its journal, and when a data directory is wiped, its journal is gone.
 //! What still identifies the node is the cluster and the node's name.

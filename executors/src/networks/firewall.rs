@@ -1,11 +1,10 @@
-//! The rules of the firewall: what tasks reach, and who reaches them.
+//! The iptables rules for traffic from and to tasks.
 
 use std::net::ToSocketAddrs;
 use std::thread;
 use std::time::Duration;
 
-use super::program::run;
-use super::{OF_CONTAINERS, OF_PROGRAMS, lock};
+use super::{OF_CONTAINERS, OF_PROGRAMS, lock, run_tool};
 
 /// The names of all interfaces of the machine that lead to tasks begin with this.
 const INTERFACE: &str = "berth";
@@ -100,7 +99,7 @@ fn guard(address: &str, comment: &str) -> bool {
 
 /// Removes the rules that have the prefix of an agent as their comment.
 pub(super) fn remove(prefix: &str) {
-    let rules = run("iptables", &["-w", "-S", CHAIN], "").unwrap_or_default();
+    let rules = run_tool("iptables", &["-w", "-S", CHAIN], "").unwrap_or_default();
     for rule in rules.lines().filter(|rule| rule.contains(prefix)) {
         let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
         let _ = iptables(&[&["-D"], &words[..]].concat());
@@ -113,5 +112,5 @@ fn ensure(rule: &[&str]) -> Result<(), String> {
 }
 
 fn iptables(arguments: &[&str]) -> Result<(), String> {
-    run("iptables", &[&["-w"], arguments].concat(), "").map(drop)
+    run_tool("iptables", &[&["-w"], arguments].concat(), "").map(drop)
 }

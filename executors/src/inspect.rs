@@ -1,4 +1,4 @@
-//! What executors do for people who look into a running task.
+//! The interface for `berth exec` and for the live resource usage of a running task.
 
 use std::fmt;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub struct Talk {
 
 /// Receives the visitors of one kind of attempts, and measures these. Unlike an executor it may wait, because nothing but
 /// the visitor waits for it.
-pub trait Visits: fmt::Debug + Send + Sync {
+pub trait Inspector: fmt::Debug + Send + Sync {
     /// Runs a program beside an attempt, until the program has ended or the visitor is gone.
     fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()>;
 

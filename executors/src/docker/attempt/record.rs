@@ -1,5 +1,4 @@
-//! `container.rec`: written before the engine is asked for anything, so that an attempt is never begun twice,
-//! whatever happens to engine, agent or container.
+//! `container.rec`: written before the first request to the engine, so that an attempt never starts twice, even after a crash.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -16,32 +15,32 @@ const FILE: &str = "container.rec";
 
 /// The record that an attempt was begun.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Trace {
+pub(crate) struct ContainerRecord {
     /// The container's name.
-    pub(super) container: String,
+    pub(crate) container: String,
     /// The boot of the machine in which it was begun, if that is known.
-    pub(super) boot_id: Option<String>,
+    pub(crate) boot_id: Option<String>,
     /// When it began to run, if that is known.
-    pub(super) started: Option<Timestamp>,
+    pub(crate) started: Option<Timestamp>,
     /// It was told to stop.
-    pub(super) stopped: bool,
+    pub(crate) stopped: bool,
     /// Ports of the node that lead to it.
-    pub(super) ports: Vec<Published>,
+    pub(crate) ports: Vec<Published>,
 }
 
-impl Trace {
+impl ContainerRecord {
     /// Writes the record of an attempt that begins now.
     ///
     /// # Errors
     /// `AlreadyExists` when the attempt was begun before.
-    pub(super) fn begin(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn begin(&self, dir: &Path) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(FILE))?;
         file.write_all(&self.encode())?;
         file.sync_data()
     }
 
     /// Replaces the record when more is known.
-    pub(super) fn update(&self, dir: &Path) {
+    pub(crate) fn update(&self, dir: &Path) {
         if let Err(error) = self.write_atomically(&dir.join(FILE)) {
             // The engine knows the start as well.
             tracing::error!(dir = %dir.display(), %error, "the start of a container cannot be noted");
@@ -49,13 +48,13 @@ impl Trace {
     }
 
     /// Returns the record; `None` when there is none, and `Some(None)` when it is not whole.
-    pub(super) fn find(dir: &Path) -> Option<Option<Trace>> {
+    pub(crate) fn find(dir: &Path) -> Option<Option<ContainerRecord>> {
         let path = dir.join(FILE);
-        path.exists().then(|| Trace::read(&path).ok().flatten())
+        path.exists().then(|| ContainerRecord::read(&path).ok().flatten())
     }
 }
 
-impl Record for Trace {
+impl Record for ContainerRecord {
     const KIND: &'static str = "container";
 
     fn fields(&self) -> Fields {
@@ -78,7 +77,7 @@ impl Record for Trace {
             Some(Published { name: name.to_owned(), port: port.parse().ok()? })
         };
         let ports = fields.all("port").filter_map(port).collect();
-        Ok(Trace {
+        Ok(ContainerRecord {
             container: fields.need("container")?,
             boot_id: fields.get("boot")?,
             started,

@@ -1,4 +1,4 @@
-//! Visitors of containers. The engine runs their programs.
+//! `berth exec` and live usage for containers, through the engine's exec and stats APIs.
 
 use std::fs;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
+use super::attempt::record::ContainerRecord;
 use super::engine::{Engine, Error};
-use super::trace::Trace;
-use crate::visits::{ExecSpec, Frame, Place, Size, Stream, Talk, Visits};
+use crate::inspect::{ExecSpec, Frame, Inspector, Place, Size, Stream, Talk};
 
 /// How often the engine is asked for the process of a program that begins, and how long after each other.
 const LOOKS_MAX: u32 = 40;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub(super) struct DockerVisits(pub(super) Engine);
+pub(super) struct DockerInspector(pub(super) Engine);
 
-impl Visits for DockerVisits {
+impl Inspector for DockerInspector {
     fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()> {
-        let (engine, trace) = (self.0.clone(), Trace::find(place.dir).flatten());
+        let (engine, trace) = (self.0.clone(), ContainerRecord::find(place.dir).flatten());
         Box::pin(async move {
             let output = talk.output.clone();
             let last = match trace {
@@ -42,7 +42,7 @@ impl Visits for DockerVisits {
     }
 
     fn usage(&self, place: Place<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
-        let (engine, trace) = (self.0.clone(), Trace::find(place.dir).flatten());
+        let (engine, trace) = (self.0.clone(), ContainerRecord::find(place.dir).flatten());
         Box::pin(async move { engine.stats(&trace?.container).await.ok().map(|stats| used(&stats)) })
     }
 }

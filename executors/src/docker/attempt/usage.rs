@@ -1,5 +1,4 @@
-//! Measures what a container uses. The engine is asked while the container runs, because it forgets the
-//! figures afterwards.
+//! Samples the resource usage of a running container. The engine discards the counters when the container exits.
 //!
 //! The figures are those of the last measurement, so a container that ends within the first moments has none.
 //! A peak between two measurements is known only when the kernel keeps it (cgroup v1; API 1.41 does not
@@ -10,7 +9,7 @@ use std::time::Duration;
 use bollard::models::ContainerStatsResponse;
 use tokio::time::sleep;
 
-use super::engine::Engine;
+use crate::docker::engine::Engine;
 
 /// The pause before the first measurement. Each further pause is twice as long as the one before.
 const FIRST_LOOK: Duration = Duration::from_millis(200);
@@ -19,16 +18,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// The most that a container was seen to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     /// The most memory, in bytes; 0 when it was never measured.
-    pub(super) memory_peak: u64,
+    pub(crate) memory_peak: u64,
     /// Processor time, in milliseconds.
-    pub(super) cpu_ms: u64,
+    pub(crate) cpu_ms: u64,
 }
 
 impl Usage {
     /// Measures until this future is dropped.
-    pub(super) async fn follow(&mut self, engine: &Engine, container: &str) {
+    pub(crate) async fn follow(&mut self, engine: &Engine, container: &str) {
         let mut pause = FIRST_LOOK;
         loop {
             sleep(pause).await;

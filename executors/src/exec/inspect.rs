@@ -1,4 +1,4 @@
-//! Visitors of processes of this machine. Each has a process that enters the task's namespaces.
+//! `berth exec` and live usage for `exec` tasks. A helper process enters the task's namespaces.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,15 +17,15 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::Machine;
-use crate::visits::{ExecSpec, Frame, Place, Talk, Visits};
+use crate::inspect::{ExecSpec, Frame, Inspector, Place, Talk};
 
 /// How long the process of a visit may take to end its program.
 const LEAVING: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct ExecVisits(pub(super) Arc<Machine>);
+pub(super) struct ExecInspector(pub(super) Arc<Machine>);
 
-impl Visits for ExecVisits {
+impl Inspector for ExecInspector {
     fn exec(&self, place: Place<'_>, order: ExecSpec, talk: Talk) -> BoxFuture<'static, ()> {
         let (program, dir) = (self.0.config.shim_program.clone(), place.dir.to_owned());
         Box::pin(async move {

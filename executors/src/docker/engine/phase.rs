@@ -1,4 +1,4 @@
-//! What the engine says of a container.
+//! The state of a container, as the engine reports it.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use bollard::models::{ContainerInspectResponse, ContainerState};
 
 /// The state of a container, as the engine reports it.
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// It was never started, or the engine could not start it. The text comes from the engine.
     NotStarted(String),
     /// The container runs.
@@ -24,15 +24,15 @@ pub(super) enum Phase {
 
 /// How a container ended.
 #[derive(Debug)]
-pub(super) struct Over {
-    pub(super) started: Timestamp,
-    pub(super) finished: Timestamp,
-    pub(super) outcome: Outcome,
-    pub(super) oom: bool,
+pub(crate) struct Over {
+    pub(crate) started: Timestamp,
+    pub(crate) finished: Timestamp,
+    pub(crate) outcome: Outcome,
+    pub(crate) oom: bool,
 }
 
 /// Reads the engine's answer. The state decides, not the exit code.
-pub(super) fn see(answer: ContainerInspectResponse) -> Phase {
+pub(crate) fn see(answer: ContainerInspectResponse) -> Phase {
     let state = answer.state.unwrap_or_default();
     let Some(started) = instant(state.started_at.as_deref()) else {
         return Phase::NotStarted(state.error.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Turns the exit record of an attempt into its end.
+//! Converts the exit record of an attempt to its result.
 
 use std::io::Read;
 use std::path::Path;

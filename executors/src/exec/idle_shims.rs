@@ -1,4 +1,4 @@
-//! Shims that have seen a task of an array to its end, and wait for the next one.
+//! Shims that have finished a task of an array and wait for the next one.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,9 +23,9 @@ pub(super) struct Stay {
 
 /// The one that has waited longest comes first.
 #[derive(Debug, Default)]
-pub(super) struct FreeShims(Mutex<VecDeque<(Instant, Pidfd, Stay)>>);
+pub(super) struct IdleShims(Mutex<VecDeque<(Instant, Pidfd, Stay)>>);
 
-impl FreeShims {
+impl IdleShims {
     pub(super) fn add(&self, shim: Pidfd, stay: Stay) {
         let mut shims = self.shims();
         if shims.len() == SHIMS_MAX {

@@ -1,4 +1,4 @@
-//! Checks the paths that the engine opens as root while it starts a container. A tenant chooses them, and the image with its links.
+//! Validates the paths that the engine opens as root when it starts a container. The tenant controls them and the image's symlinks.
 //!
 //! The engine reads the lists of users, and waits for ever if one is a pipe. It enters the working directory before it gives up its rights,
 //! so that one must not lie in a directory which the container shares with other tenants.
@@ -9,8 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig};
 
-use super::engine::{self, Engine};
-use super::user::USERS;
+use super::permissions::USERS;
+use crate::docker::engine::{self, Engine};
 use crate::executor::Launch;
 
 const GROUPS: &str = "/etc/group";
@@ -22,7 +22,7 @@ const KNOWN_MAX: usize = 10_000;
 
 /// Why a container must not start, in words for the user.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("{0}")]
     Engine(#[from] engine::Error),
     #[error("{0} in the image is no plain file")]
@@ -50,12 +50,12 @@ enum Entry {
 
 /// What is known of the images, by their ids. An image never changes.
 #[derive(Debug, Default)]
-pub(super) struct Layouts(Mutex<HashMap<(String, PathBuf), Entry>>);
+pub(crate) struct Layouts(Mutex<HashMap<(String, PathBuf), Entry>>);
 
 impl Layouts {
     /// Checks the container that is to be made from `body`, with the node's directories at `shared`. The first time for an image, it
     /// makes a container of that `name` without mounts, looks into it, and removes it.
-    pub(super) async fn check(
+    pub(crate) async fn check(
         &self,
         engine: &Engine,
         (name, body): (&str, &ContainerCreateBody),

@@ -1,4 +1,4 @@
-//! From the image of a container to its start.
+//! Creates and starts the container of an attempt.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,17 +17,16 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::super::container;
-use super::super::keeper::PROBE_EVERY;
-use super::super::phase::{Over, Phase, see};
-use super::super::trace::Trace;
-use super::super::user::{USERS, User};
-use super::super::writable::{self, Writable};
-use super::super::{engine, host_paths, left_behind, ports, program, volumes};
-use super::not_started::Error;
+use super::record::ContainerRecord;
+use super::start_error::Error;
 use super::{AGAIN, Attempt, Unheard};
-use crate::executor::{Event, Kind, Program};
-use crate::{ending, uploads};
+use crate::docker::container::permissions::{self, USERS, User, Writable};
+use crate::docker::container::{self, host_paths, ports, program, volumes};
+use crate::docker::engine::phase::{Over, Phase, see};
+use crate::docker::monitor::PROBE_EVERY;
+use crate::docker::{engine, orphans};
+use crate::executor::{Event, Kind, Program, exit};
+use crate::staging;
 
 /// After so long, a start that hangs no longer keeps other containers from starting.
 const PERMIT_MAX: Duration = Duration::from_secs(20);
@@ -63,9 +62,9 @@ impl Attempt {
                     _ => (error.to_string(), EndReason::StartFailed(error.to_string().into())),
                 };
                 if !matches!(error, Error::StartedBefore) {
-                    ending::record_not_started(&self.launch.dir, &cause, fault);
+                    exit::record_not_started(&self.launch.dir, &cause, fault);
                 }
-                self.tell(ending::not_started(reason, fault)).await
+                self.tell(exit::not_started(reason, fault)).await
             }
         }
     }
@@ -83,7 +82,7 @@ impl Attempt {
     /// Finds the image of the container. That may take long, and other attempts start meanwhile.
     async fn find_image(&self) -> Result<ImageInspect, Error> {
         let Program::Docker { image, .. } = &self.launch.what.program else { return Err(Error::NotDocker) };
-        if Trace::find(&self.launch.dir).is_some() {
+        if ContainerRecord::find(&self.launch.dir).is_some() {
             return Err(Error::StartedBefore);
         }
         if let Some(refusal) = self.shared.config.policy.refusal(&self.launch.what.rights) {
@@ -125,7 +124,7 @@ impl Attempt {
         };
         self.trace(None).begin(&self.launch.dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Error::StartedBefore,
-            _ => Error::Trace(error),
+            _ => Error::ContainerRecord(error),
         })?;
         let (engine, config) = (&self.shared.engine, &self.shared.config);
         // From here on the image is named by its id, because its name can come to mean another image at any
@@ -143,7 +142,7 @@ impl Attempt {
             return Err(Error::StartedBefore);
         }
         let devices = config.devices.take(Kind::Docker, self.launch.attempt, &self.launch.what.resources)?;
-        let places = Writable::of(&self.launch).map_err(Error::Trace)?;
+        let places = Writable::of(&self.launch).map_err(Error::ContainerRecord)?;
         let user = User::of(&self.launch);
         let (store, launch) = (config.secrets.clone(), self.launch.clone());
         let secrets = spawn_blocking(move || store.prepare(&launch)).await.expect("it does not panic")?;
@@ -179,7 +178,7 @@ impl Attempt {
         mounts.extend(read_only);
         if let Some(name) = &self.launch.what.upload {
             let dir = config.uploads.join(name);
-            let folder = spawn_blocking(move || uploads::folder(&dir)).await.expect("it does not panic");
+            let folder = spawn_blocking(move || staging::folder(&dir)).await.expect("it does not panic");
             mounts.push(volumes::bind(&folder.map_err(Error::Upload)?, UPLOAD_DIR.as_ref(), true));
         }
         if let Some(secrets) = secrets {
@@ -187,7 +186,7 @@ impl Attempt {
         }
         ports::publish(&self.launch, &self.ports, &mut body);
         if let Some(home) = self.home {
-            body.labels.get_or_insert_default().extend(left_behind::labels(home));
+            body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
         self.shared.layouts.check(engine, (&self.container, &body), (&self.launch, &own), &shared).await?;
         engine.create(&self.container, body).await?;
@@ -196,10 +195,10 @@ impl Attempt {
             return Err(Error::Stopped);
         }
         if let Some(leashes) = &config.leashes {
-            leashes.put_on(&self.launch, &self.container, None).map_err(Error::Trace)?;
+            leashes.put_on(&self.launch, &self.container, None).map_err(Error::ContainerRecord)?;
         }
         // A program may say at once how far it is.
-        if let Ok(socket) = berth_shim::hear_at(&writable::said(&self.launch.dir)) {
+        if let Ok(socket) = berth_shim::hear_at(&permissions::said(&self.launch.dir)) {
             let _ = self.socket.set(socket);
         }
         self.set_going().await

@@ -1,5 +1,4 @@
-//! The thread that keeps the connection to the engine, runs the async tasks of all attempts, and finds
-//! containers by their labels.
+//! The Docker monitor: a thread that owns the engine connection, runs the async tasks of all attempts, and lists containers by label.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError};
@@ -18,13 +17,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::attempt::Attempt;
+use super::attempt::record::ContainerRecord;
+use super::disconnect::DisconnectEnforcer;
 use super::engine::{self, Connection};
-use super::leashes::LeashKeeper;
-use super::recovery::Answer;
-use super::trace::Trace;
-use super::{Shared, container, left_behind, recovery};
-use crate::ending;
-use crate::executor::{Event, Found, Health, Home, Launch};
+use super::recovery::{self, Answer};
+use super::{Shared, container, orphans};
+use crate::executor::{Event, Found, Health, Home, Launch, exit};
 
 /// How often the engine is probed.
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -58,7 +56,7 @@ pub(super) enum Request {
 }
 
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct Monitor {
     shared: Arc<Shared>,
     connection: Arc<Connection>,
     /// Gets a message after the first probe of the engine.
@@ -82,7 +80,7 @@ pub(super) struct Keeper {
     home: Option<Home>,
     starting: Arc<Semaphore>,
     removing: Arc<Semaphore>,
-    leashes: LeashKeeper,
+    leashes: DisconnectEnforcer,
     /// When images were last looked at.
     tidied: Option<Instant>,
 }
@@ -104,15 +102,15 @@ enum Done {
     Listed(Result<Vec<ContainerSummary>, engine::Error>),
 }
 
-impl Keeper {
+impl Monitor {
     pub(super) fn new(
         shared: Arc<Shared>,
         connection: Connection,
         requests: Receiver<Request>,
         wake: Arc<Notify>,
         health: watch::Sender<Health>,
-    ) -> Keeper {
-        Keeper {
+    ) -> Monitor {
+        Monitor {
             shared,
             connection: Arc::new(connection),
             probed: None,
@@ -129,7 +127,7 @@ impl Keeper {
             home: None,
             starting: Arc::new(Semaphore::new(STARTING_MAX)),
             removing: Arc::new(Semaphore::new(REMOVING_MAX)),
-            leashes: LeashKeeper::default(),
+            leashes: DisconnectEnforcer::default(),
             tidied: None,
         }
     }
@@ -247,7 +245,7 @@ impl Keeper {
             }
             Request::RefuseTwice { attempt } => {
                 let reason = EndReason::StartFailed("it was started once already".into());
-                let (end, shared) = (ending::not_started(reason, Fault::Task), Arc::clone(&self.shared));
+                let (end, shared) = (exit::not_started(reason, Fault::Task), Arc::clone(&self.shared));
                 self.tasks.spawn(async move {
                     let _ = shared.emit(Event::Ended { attempt, end }).await;
                     Done::Other
@@ -282,8 +280,10 @@ impl Keeper {
         self.attempts.insert(handle, sender);
         self.held.insert(launch.name.clone(), container.clone());
         let (shared, home) = (Arc::clone(&self.shared), self.home);
-        let (stopped, ports) =
-            Trace::find(&launch.dir).flatten().map(|trace| (trace.stopped, trace.ports)).unwrap_or_default();
+        let (stopped, ports) = ContainerRecord::find(&launch.dir)
+            .flatten()
+            .map(|trace| (trace.stopped, trace.ports))
+            .unwrap_or_default();
         let socket = OnceLock::new();
         (handle, Attempt { shared, launch, container, home, wish, stopped, ports, socket })
     }
@@ -398,7 +398,7 @@ impl Keeper {
 async fn list(shared: &Shared, home: Option<Home>) -> Result<Vec<ContainerSummary>, engine::Error> {
     let mut listed = shared.engine.list(&container::labels_of_agent(&shared.config)).await?;
     if let Some(home) = home {
-        listed.extend(left_behind::list(shared, home).await?);
+        listed.extend(orphans::list(shared, home).await?);
     }
     Ok(listed)
 }

@@ -1,4 +1,4 @@
-//! The paths of the node that its policy lets containers read.
+//! Read-only bind mounts of the host paths that the node's policy allows.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const SYSTEM: [&str; 12] = [
 
 /// The mounts for those `paths` that hide nothing which the container needs: its system, the `work_dir` of its image, or a place that is `taken`.
 /// None of them shows the agent's data, in which the attempt has its `dir`. Any path may be on a mount that does not answer.
-pub(super) fn mounts(paths: &[PathBuf], dir: &Path, work_dir: &Path, taken: &[PathBuf]) -> Vec<Mount> {
+pub(crate) fn mounts(paths: &[PathBuf], dir: &Path, work_dir: &Path, taken: &[PathBuf]) -> Vec<Mount> {
     let Ok(dir) = dir.canonicalize() else { return Vec::new() };
     let hides = |path: &PathBuf| {
         let is_system = |system: &&str| path.starts_with(system) || Path::new(system).starts_with(path);

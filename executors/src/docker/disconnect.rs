@@ -1,4 +1,4 @@
-//! The leashes of containers. A separate process keeps them, so that they hold while no agent runs.
+//! Disconnect timeouts of containers. A separate process enforces them, so they apply even if no agent runs.
 
 use std::fs;
 use std::io;
@@ -13,14 +13,14 @@ use crate::executor::Launch;
 
 /// How leashes are kept.
 #[derive(Debug, Clone)]
-pub struct LeashConfig {
+pub struct DisconnectConfig {
     /// The program that is a shim when its first argument is `__shim`.
     pub shim_program: PathBuf,
     /// The directory of the leashes. Only this agent uses it.
     pub dir: PathBuf,
 }
 
-impl LeashConfig {
+impl DisconnectConfig {
     /// Writes the leash of a container that is about to start, and once more when its first process is known.
     pub(super) fn put_on(&self, launch: &Launch, container: &str, init: Option<Process>) -> io::Result<()> {
         let Some(order) = launch.leash_order() else { return Ok(()) };
@@ -39,14 +39,14 @@ impl LeashConfig {
 
 /// The process that keeps the leashes.
 #[derive(Debug, Default)]
-pub(super) struct LeashKeeper {
+pub(super) struct DisconnectEnforcer {
     /// The process that this agent has started, to be reaped when it ends.
     child: Option<Child>,
 }
 
-impl LeashKeeper {
+impl DisconnectEnforcer {
     /// Starts the process if there is none.
-    pub(super) fn ensure(&mut self, config: &LeashConfig, socket: &Path) {
+    pub(super) fn ensure(&mut self, config: &DisconnectConfig, socket: &Path) {
         self.reap();
         if let Err(error) = fs::create_dir_all(&config.dir) {
             return tracing::error!(%error, "leashes of containers cannot be kept");

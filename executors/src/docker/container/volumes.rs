@@ -1,4 +1,4 @@
-//! Volumes in containers, and directories of the node that they can write to.
+//! Mounts of volumes and writable host directories.
 //!
 //! Their files belong to a user of their own on the disk, and the engine shows directories as they are. So a
 //! directory is first shown to the container's user at a place of the machine. The engine takes it from there, and the place
@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use bollard::models::{Mount, MountType};
 use nix::mount::{MntFlags, umount2};
 
-use super::user::User;
+use super::permissions::User;
 use crate::executor::Launch;
 
 #[derive(Debug, Clone)]
@@ -29,21 +29,21 @@ pub struct VolumeConfig {
 /// Why a container cannot use a volume.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot show volume {volume}: {cause}")]
-pub(super) struct Error {
+pub(crate) struct Error {
     volume: String,
     cause: String,
 }
 
 /// The places of one attempt. They are given up when this is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(crate) struct Places {
     dir: Option<PathBuf>,
-    pub(super) mounts: Vec<Mount>,
+    pub(crate) mounts: Vec<Mount>,
 }
 
 impl Places {
     /// Shows the volumes of an attempt to its user, and those of the `shares` that exist. This may wait for the disk.
-    pub(super) fn make(
+    pub(crate) fn make(
         config: &VolumeConfig,
         launch: &Launch,
         user: User,
@@ -94,7 +94,7 @@ impl Drop for Places {
 }
 
 /// Gives up the places that an earlier agent has left.
-pub(super) fn clear(config: &VolumeConfig) {
+pub(crate) fn clear(config: &VolumeConfig) {
     fs::read_dir(&config.places).into_iter().flatten().flatten().for_each(|entry| give_up(&entry.path()));
 }
 
@@ -136,7 +136,7 @@ fn cover(data: &Path, share: &Path, dir: &Path) -> Option<Mount> {
 }
 
 /// Shows a path of the node in a container.
-pub(super) fn bind(source: &Path, target: &Path, read_only: bool) -> Mount {
+pub(crate) fn bind(source: &Path, target: &Path, read_only: bool) -> Mount {
     Mount {
         source: Some(source.display().to_string()),
         target: Some(target.display().to_string()),

@@ -1,4 +1,4 @@
-//! Checks whether a container has the program that it is to run.
+//! Checks that a container's executable exists.
 //!
 //! The engine starts an init, which ends with code 127 when it does not find the program. This check comes
 //! first, so that a missing program is reported as a task that cannot be started.
@@ -6,7 +6,7 @@
 use berth_shim::{DEFAULT_PATH, WORK_DIR};
 use bollard::models::ImageConfig;
 
-use super::engine::{Engine, Error};
+use crate::docker::engine::{Engine, Error};
 use crate::executor::Launch;
 
 /// An executable file has at least one of these permissions.
@@ -15,7 +15,7 @@ const EXECUTABLE: u32 = 0o111;
 const LINKS_MAX: usize = 16;
 
 /// Looks for the program in a container that was made. The error is a text for the user.
-pub(super) async fn check(
+pub(crate) async fn check(
     engine: &Engine,
     container: &str,
     launch: &Launch,
