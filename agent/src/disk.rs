@@ -1,4 +1,5 @@
-//! The operations that the journal needs from a disk.
+//! The agent's data directory. [`Disk`] is the interface that the journal writes through. [`quota`] and [`retention`] decide what
+//! is deleted, and [`trash`] deletes it.
 
 use std::io;
 
@@ -6,14 +7,16 @@ pub use files::{Files, TRASH};
 #[cfg(any(test, feature = "sim"))]
 pub use simulated::SimulatedDisk;
 
+pub mod quota;
+pub mod retention;
 pub mod trash;
 
 mod files;
 pub(crate) mod measure;
 pub(crate) mod reserve;
-pub(crate) mod space;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
+pub(crate) mod space;
 
 /// When written bytes must be on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

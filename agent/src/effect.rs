@@ -1,4 +1,4 @@
-//! What an agent does to its disk and its executors.
+//! The side effects that the supervisor requests on the disk and the executors. [`runner`] carries them out.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,11 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::journal::State;
-use crate::message::{FolderPart, HighestFence, Order};
+use crate::protocol::{FolderPart, HighestFence, Order};
 
-/// One operation on the disk or on an executor. [`Performer`](crate::performer::Performer) performs effects
+pub mod runner;
+
+/// One operation on the disk or on an executor. [`EffectRunner`](runner::EffectRunner) performs effects
 /// in the sequence in which they are requested, because each one relies on those before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {

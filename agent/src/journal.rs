@@ -30,14 +30,14 @@ use prost::Message;
 pub use records::{State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
-use crate::message::{FolderPart, HighestFence, Order};
+use crate::protocol::{FolderPart, HighestFence, Order};
 use records::{Forgotten, Head, Reported};
 
 mod frame;
 mod records;
-pub mod traces;
 #[cfg(test)]
 mod tests;
+pub mod traces;
 
 /// The directory that holds the directories of attempts.
 pub const ATTEMPTS: &str = "attempts";

@@ -19,6 +19,7 @@ use crate::supervisor::Located;
 use reading::{Reading, Turn};
 
 mod reading;
+pub(crate) mod shipper;
 #[cfg(test)]
 pub(crate) mod tests;
 

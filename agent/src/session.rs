@@ -1,4 +1,4 @@
-//! The state of the connection to the leader.
+//! The state machine of the connection to the leader. [`dialing`] selects the server, and [`election`] detects leader elections.
 //!
 //! ```text
 //! Waiting --> Dialing --> Greeting --welcome--> Open
@@ -9,9 +9,12 @@ use berth_types::id::EntryId;
 use berth_types::time::Millis;
 
 use crate::clock::Boot;
-use crate::dialing::Dialing;
-use crate::election::Election;
-use crate::message::{Desired, Refusal};
+use crate::protocol::{Desired, Refusal};
+use dialing::Dialing;
+use election::Election;
+
+pub mod dialing;
+pub mod election;
 
 /// The longest time to connect.
 const CONNECT_MAX: Millis = Millis(2_000);

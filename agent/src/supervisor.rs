@@ -18,27 +18,30 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::model::NodeFacts;
 use berth_types::time::Millis;
 
-pub use border::{Config, Figures, Input, Located, Output, Writers};
-pub(crate) use budgeting::DiskUsers;
-pub use opening::Opened;
+pub(crate) use disk_quota::DiskUsers;
+pub use interface::{Config, Figures, Input, Located, Output, Writers};
+pub use startup::Opened;
 
-use crate::attempts::{Attempts, Forgotten};
 use crate::clock::{Boot, Now};
+use crate::disk::retention;
 use crate::effect::{Answer, Effect};
-use crate::message::{FromAgent, HighestFence, RefusalCode, ToAgent};
-use crate::reconcile;
-use crate::reports::Reports;
-use crate::retention;
-use crate::rogues::{self, Rogues};
+use crate::protocol::{FromAgent, HighestFence, RefusalCode, ToAgent};
 use crate::session::{Session, Step};
-use crate::trouble::Trouble;
+use attempts::{Attempts, Forgotten};
+use health::NodeHealth;
+use orphans::Orphans;
+use reports::Reports;
 
-mod acting;
-mod border;
-mod budgeting;
-mod conversing;
-mod ending;
-mod opening;
+pub mod attempts;
+mod disk_quota;
+pub mod health;
+mod interface;
+mod lifecycle;
+mod messages;
+pub mod orphans;
+pub mod reconcile;
+pub mod reports;
+mod startup;
 #[cfg(test)]
 mod tests;
 
@@ -72,8 +75,8 @@ pub struct Supervisor {
     sessions: u64,
     refused: u64,
     started: u64,
-    rogues: Rogues,
-    trouble: Trouble,
+    rogues: Orphans,
+    trouble: NodeHealth,
     /// What is wrong with the machine, as its last examination found.
     machine_trouble: Option<String>,
     not_removed: u64,
@@ -147,7 +150,7 @@ impl Supervisor {
                 self.act(actions, now, &mut out);
             }
             Input::OverBudget { barred, stop } => self.over_budget(barred, stop, now, &mut out),
-            Input::Rogues(kind, names) => self.rogues_seen(kind, names, now.boot, &mut out),
+            Input::Orphans(kind, names) => self.rogues_seen(kind, names, now.boot, &mut out),
             Input::StopAll => self.stop_all(&mut out),
             Input::Tick => {}
         }
@@ -334,7 +337,7 @@ impl Supervisor {
         let look = self.rogues.look(kind, names, now);
         let node = &self.config.node;
         for name in look.new {
-            let kill_after = rogues::KILL_AFTER;
+            let kill_after = orphans::KILL_AFTER;
             tracing::error!(
                 node,
                 executor = kind.word(),

@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 
 use berth_agent::clock::{Boot, Now};
 use berth_agent::disk::Files;
+use berth_agent::disk::retention::Retention;
 use berth_agent::effect::Effect;
+use berth_agent::effect::runner::{EffectRunner, Paths};
 use berth_agent::executor_events;
-use berth_agent::message::{Desired, Fence, FromAgent, Intent, Launch, Order, Program, Said, ToAgent};
-use berth_agent::performer::{Paths, Performer};
-use berth_agent::retention::Retention;
+use berth_agent::protocol::{Desired, Fence, FromAgent, Intent, Launch, Order, Program, Said, ToAgent};
 use berth_agent::session::SessionId;
 use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
@@ -135,11 +135,11 @@ fn what_runs_without_a_record_is_killed_after_a_minute() {
         return;
     }
     assert_eq!(rogues, ["a1", "a2"]);
-    agent.input(Input::Rogues(ExecutorKind::Exec, rogues.clone()));
+    agent.input(Input::Orphans(ExecutorKind::Exec, rogues.clone()));
     assert_eq!(agent.supervisor.figures().rogues, 2);
     agent.later = Millis(59_000);
     let seen = agent.executor().rogues();
-    agent.input(Input::Rogues(ExecutorKind::Exec, seen));
+    agent.input(Input::Orphans(ExecutorKind::Exec, seen));
     assert_eq!(
         (agent.killed.len(), agent.executor().rogues()),
         (0, rogues.clone()),
@@ -147,12 +147,12 @@ fn what_runs_without_a_record_is_killed_after_a_minute() {
     );
 
     agent.later = Millis(61_000);
-    agent.input(Input::Rogues(ExecutorKind::Exec, rogues.clone()));
+    agent.input(Input::Orphans(ExecutorKind::Exec, rogues.clone()));
     assert_eq!(agent.killed, rogues);
     let deadline = Instant::now() + PATIENCE;
     loop {
         let left = agent.executor().rogues();
-        agent.input(Input::Rogues(ExecutorKind::Exec, left.clone()));
+        agent.input(Input::Orphans(ExecutorKind::Exec, left.clone()));
         if left.is_empty() {
             break;
         }
@@ -249,7 +249,7 @@ fn order(attempt: u64, dir: &Path) -> Order {
 
 struct Agent {
     supervisor: Supervisor,
-    performer: Performer<Files>,
+    performer: EffectRunner<Files>,
     events: Receiver<Event>,
     session: SessionId,
     index: u64,
@@ -307,7 +307,7 @@ impl Agent {
         let opened = Opened::open(config, Files::new(data_dir.to_owned())).unwrap();
         let found = executor.recover(opened.known(ExecutorKind::Exec));
         let (supervisor, journal) = opened.resume(found, None, Now::read());
-        let performer = Performer::new(journal, vec![Box::new(executor)], paths);
+        let performer = EffectRunner::new(journal, vec![Box::new(executor)], paths);
         let (session, index) = (SessionId(0), 1);
         let (started, ends, killed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         Agent {

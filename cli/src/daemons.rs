@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_agent::agent::{self, Parts, SecretLine, executor_events};
-use berth_agent::budget;
+use berth_agent::disk::quota;
+use berth_agent::disk::retention::Retention;
 use berth_agent::inventory::{Capacity, SharedDir};
-use berth_agent::retention::Retention;
+use berth_agent::runtime::{self, Parts, SecretClient, executor_events};
 use berth_client::{JoinedServer, Keys, RequestKey};
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
@@ -192,12 +192,12 @@ pub(crate) async fn start_agent(
         reserved_memory: config.reserved_memory_bytes().map_err(wrong)?,
         others: config.other_resources().map_err(wrong)?.0,
     };
-    let disk = budget::Settings {
+    let disk = quota::Settings {
         tenant: config.tenant_disk_bytes().map_err(wrong)?,
         reserve: config.disk_reserve_bytes().map_err(wrong)?,
     };
-    let line = SecretLine::new(tokio::runtime::Handle::current());
-    let settings = agent::Config {
+    let line = SecretClient::new(tokio::runtime::Handle::current());
+    let settings = runtime::Config {
         capacity,
         attributes: config.all_attributes().into_iter().chain(policy.attributes()).collect(),
         shared_dir: config
@@ -215,12 +215,12 @@ pub(crate) async fn start_agent(
         bearer: Bearer::new(token(config)?.as_deref()).map_err(|error| of_token(error.to_string()))?,
         dialer,
         secrets: Some(line.clone()),
-        ..agent::Config::new(name.clone(), servers, data_dir.path())
+        ..runtime::Config::new(name.clone(), servers, data_dir.path())
     };
     let (sink, events) = executor_events();
     let secrets = std::path::absolute(data_dir.path().join(SECRETS))?;
     let secrets = Secrets::new(secrets, Some(Arc::new(line)));
-    let journal = agent::identity(data_dir.path()).map_err(|error| cannot(AGENT, &error))?;
+    let journal = runtime::identity(data_dir.path()).map_err(|error| cannot(AGENT, &error))?;
     let end_with = match lifetime {
         TasksOfAgent::EndWithIt => Some(Process::this()?),
         TasksOfAgent::Outlive => None,
@@ -231,7 +231,7 @@ pub(crate) async fn start_agent(
     let retired = Box::new(move |kind| Some(maker.make(kind)));
     let parts = Parts { executors, retired, events, registry };
     // The start blocks: it reads files and looks for earlier attempts.
-    tokio::task::block_in_place(|| agent::start(settings, parts, tasks))
+    tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| cannot(AGENT, &error))?;
     health.report(AGENT, Status::Ready);
     Ok(StartedAgent { name, metrics, missing, _data_dir: data_dir })

@@ -5,7 +5,7 @@ use berth_types::id::{ClusterId, JournalId, NodeEpoch};
 use berth_types::time::Timestamp;
 
 use crate::clock::Boot;
-use crate::message::HighestFence;
+use crate::protocol::HighestFence;
 
 /// The file `journal`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use berth_types::reason::EndReason;
 use super::*;
 use crate::clock::Boot;
 use crate::disk::{Files, SimulatedDisk};
-use crate::planned::start;
+use crate::fixtures::start;
 
 const FRESH: JournalId = JournalId(1);
 const BOOT: &str = "boot-1";

@@ -9,7 +9,7 @@ use berth_types::time::Timestamp;
 
 use super::{ATTEMPTS, Error, Kept, StopCause, VOLUMES, failed_read, read_attempt};
 use crate::disk::Disk;
-use crate::message::Intent;
+use crate::protocol::Intent;
 
 /// The traces of the wanted attempts, the oldest first, and the directories of all volumes.
 ///

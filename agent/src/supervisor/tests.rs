@@ -12,12 +12,12 @@ use berth_executors::executor::Event;
 use berth_types::model::NodeFacts;
 
 use super::*;
+use crate::disk::retention::Retention;
 use crate::disk::{Disk as _, SimulatedDisk};
+use crate::effect::runner::{EffectRunner, Paths};
+use crate::fixtures::{a_launch, start, start_of, stop};
 use crate::journal;
-use crate::message::{Desired, Fence, Order, RefusalCode, Said};
-use crate::performer::{Paths, Performer};
-use crate::planned::{a_launch, start, start_of, stop};
-use crate::retention::Retention;
+use crate::protocol::{Desired, Fence, Order, RefusalCode, Said};
 use crate::session::SessionId;
 
 mod crashes;
@@ -46,7 +46,7 @@ fn config() -> Config {
 /// One agent with a simulated world and disk, and the leader's side of its session.
 struct Bench {
     supervisor: Option<Supervisor>,
-    performer: Option<Performer<SimulatedDisk>>,
+    performer: Option<EffectRunner<SimulatedDisk>>,
     /// The last contact that the agent wrote. It is in memory, so it lasts until the next boot.
     contact: Option<Boot>,
     /// True: effects wait, as for a disk that does not answer.
@@ -115,7 +115,7 @@ impl Bench {
         let found = executor.recover(opened.known(ExecutorKind::Fake));
         let (supervisor, journal) = opened.resume(found, self.contact, self.now());
         self.supervisor = Some(supervisor);
-        self.performer = Some(Performer::new(journal, vec![Box::new(executor)], paths));
+        self.performer = Some(EffectRunner::new(journal, vec![Box::new(executor)], paths));
         self.input(Input::Tick)
     }
 
@@ -317,7 +317,7 @@ fn an_order_that_comes_again_changes_nothing() {
 fn what_this_node_cannot_run_fails_to_start_and_says_why() {
     let mut bench = Bench::connected();
     let mut exec = a_launch();
-    exec.program = crate::message::Program::Exec { command: vec!["true".into()], image: None };
+    exec.program = crate::protocol::Program::Exec { command: vec!["true".into()], image: None };
     let mut elsewhere = a_launch();
     elsewhere.run_dir = Some("/data/runs/../../etc".into());
     let mut here = a_launch();
@@ -376,7 +376,7 @@ fn what_belongs_to_no_attempt_is_killed_after_a_minute_and_an_attempt_never() {
     let mut bench = Bench::connected();
     let order = start(1);
     bench.desire(false, vec![order.clone()]).unwrap();
-    let seen = || Input::Rogues(ExecutorKind::Fake, vec!["left-over".into(), order.name.clone()]);
+    let seen = || Input::Orphans(ExecutorKind::Fake, vec!["left-over".into(), order.name.clone()]);
     bench.input(seen()).unwrap();
     assert_eq!(bench.supervisor().figures().rogues, 1);
     bench.pass(59_000).unwrap();
@@ -385,7 +385,7 @@ fn what_belongs_to_no_attempt_is_killed_after_a_minute_and_an_attempt_never() {
     bench.pass(1_000).unwrap();
     bench.input(seen()).unwrap();
     assert_eq!(bench.killed, [(ExecutorKind::Fake, "left-over".to_owned())]);
-    bench.input(Input::Rogues(ExecutorKind::Fake, Vec::new())).unwrap();
+    bench.input(Input::Orphans(ExecutorKind::Fake, Vec::new())).unwrap();
     assert_eq!(bench.supervisor().figures().rogues, 0);
 }
 

@@ -7,10 +7,10 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_agent::clock::{Boot, Now};
+use berth_agent::disk::retention::Retention;
 use berth_agent::disk::{Disk, Durability, NewDir, SimulatedDisk};
 use berth_agent::effect::Effect;
-use berth_agent::performer::{Paths, Performer};
-use berth_agent::retention::Retention;
+use berth_agent::effect::runner::{EffectRunner, Paths};
 use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
 use berth_executors::executor::{self, Executor as _};
 use berth_executors::fake::{FakeExecutor, World};
@@ -58,7 +58,7 @@ pub(crate) struct Agent {
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) supervisor: Supervisor,
-    performer: Performer<SharedDisk>,
+    performer: EffectRunner<SharedDisk>,
     /// The effects to perform when the disk has finished the present ones.
     effects: Vec<Effect>,
     performing: bool,
@@ -190,7 +190,7 @@ impl Agent {
         let running = supervisor.attempts().iter().filter(|(_, attempt)| attempt.is_live()).count() as u64;
         let process = Process {
             supervisor,
-            performer: Performer::new(journal, vec![Box::new(executor)], paths()),
+            performer: EffectRunner::new(journal, vec![Box::new(executor)], paths()),
             effects: Vec::new(),
             performing: false,
             events,

@@ -3,10 +3,9 @@
 
 use std::collections::VecDeque;
 
-use berth_agent::message::FromAgent;
+use berth_agent::protocol::{FromAgent, wire};
 use berth_agent::session::SessionId;
 use berth_agent::supervisor::Input;
-use berth_agent::wire;
 use berth_proto::agent;
 use berth_scheduler::leader::ConnectionId;
 

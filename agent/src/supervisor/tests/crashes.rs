@@ -96,7 +96,7 @@ fn a_restarted_agent_takes_up_what_runs_and_reports_what_ended_meanwhile() {
     let mut bench = Bench::connected();
     let mut long = a_launch();
     long.program =
-        crate::message::Program::Fake { runs_for: Millis(9_000), exit_code: 4, output: "x=1".into() };
+        crate::protocol::Program::Fake { runs_for: Millis(9_000), exit_code: 4, output: "x=1".into() };
     bench.desire(false, vec![start(1), start_of(2, long.clone())]).unwrap();
     let disk = bench.down();
     bench.pass(2_000).unwrap();

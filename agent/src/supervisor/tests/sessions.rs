@@ -1,7 +1,7 @@
 //! The session: fence, reports, contact, dialing.
 
 use super::*;
-use crate::message::{LeaderSight, Refusal};
+use crate::protocol::{LeaderSight, Refusal};
 
 #[test]
 fn orders_of_another_cluster_an_older_term_or_another_registration_are_not_taken() {
@@ -123,7 +123,7 @@ fn a_leash_counts_from_the_sending_of_the_last_answered_heartbeat() {
     let mut bench = Bench::connected();
     let mut launch = a_launch();
     launch.program =
-        crate::message::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
     let keep = start_of(2, launch.clone());
     launch.leash = Some(Millis(10_000));
     bench.desire(false, vec![start_of(1, launch), keep]).unwrap();
@@ -145,7 +145,7 @@ fn a_leash_goes_on_over_a_restart_of_the_agent() {
     let mut bench = Bench::connected();
     let mut launch = a_launch();
     launch.program =
-        crate::message::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
     launch.leash = Some(Millis(10_000));
     bench.desire(false, vec![start_of(1, launch)]).unwrap();
     bench.pass(3_000).unwrap();
@@ -161,7 +161,7 @@ fn a_leash_counts_from_the_last_contact_also_when_the_agent_dies_at_once() {
     let mut bench = Bench::connected();
     let mut launch = a_launch();
     launch.program =
-        crate::message::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
     launch.leash = Some(Millis(10_000));
     bench.pass(3_600_000).unwrap();
     bench.desire(false, vec![start_of(1, launch)]).unwrap();

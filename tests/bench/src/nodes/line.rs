@@ -3,10 +3,9 @@
 use std::future::ready;
 
 use anyhow::Result;
-use berth_agent::message::FromAgent;
+use berth_agent::protocol::{FromAgent, wire};
 use berth_agent::session::SessionId;
 use berth_agent::supervisor::Input;
-use berth_agent::wire;
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::bearer::Bearer;

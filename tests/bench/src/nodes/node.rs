@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use berth_agent::clock::Now;
+use berth_agent::disk::retention::Retention;
 use berth_agent::disk::{Disk, Durability, NewDir};
-use berth_agent::performer::{Paths, Performer};
-use berth_agent::retention::Retention;
+use berth_agent::effect::runner::{EffectRunner, Paths};
 use berth_agent::supervisor::{Config, Input, Opened, Output, Supervisor};
 use berth_executors::executor::Event;
 use berth_executors::fake::{FakeExecutor, World};
@@ -33,7 +33,7 @@ const EVENTS_MAX: usize = 16;
 
 pub(super) struct Node {
     supervisor: Supervisor,
-    performer: Performer<NoDisk>,
+    performer: EffectRunner<NoDisk>,
     world: World,
     events: Receiver<Event>,
     access: Access,
@@ -79,7 +79,7 @@ impl Node {
         let (supervisor, journal) = Opened::open(config, NoDisk)?.resume(Vec::new(), None, now);
         let (world, (sink, events)) = (World::real_time(), sync_channel(EVENTS_MAX));
         let performer =
-            Performer::new(journal, vec![Box::new(FakeExecutor::simulated(world.clone(), sink))], paths);
+            EffectRunner::new(journal, vec![Box::new(FakeExecutor::simulated(world.clone(), sink))], paths);
         Ok(Node { supervisor, performer, world, events, access, line: None, sessions })
     }
 

@@ -14,7 +14,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     // The first is changed by now, so this is the second.
     ("lib/types/src/fixtures.rs", "Handling { ^timeout", "patience: None, "),
     (
-        "agent/src/performer.rs",
+        "agent/src/effect/runner.rs",
         "-> executor::Launch {^",
         "let mut launch = launch.clone();
          launch.env.extend(launch.handling.patience.map(|span| (\"PATIENCE_MS\".into(), span.0.to_string())));",
