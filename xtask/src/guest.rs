@@ -22,8 +22,9 @@ use crate::setup;
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The test programs that test something else under control groups v2.
-pub(crate) const TESTS: [&str; 2] = ["cgroup_behaviour", "exec_contract"];
+/// The test targets whose behavior depends on the cgroup version, each with its test name filters.
+pub(crate) const TESTS: [(&str, &[&str]); 2] =
+    [("cgroup_behaviour", &[]), ("exec", &["contract::", "arrays::"])];
 
 /// How a guest ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,13 +43,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let (first, rest) =
         arguments.split_first().map_or((None, arguments), |(first, rest)| (Some(first.as_str()), rest));
     match (first, rest.split_first()) {
-        (None, _) => TESTS.iter().try_for_each(|name| test(name, &[])),
-        (Some("--test"), Some((name, rest))) => test(name, rest),
+        (None, _) => TESTS.iter().try_for_each(|(name, filters)| test(name, filters)),
+        (Some("--test"), Some((name, rest))) => test(name, &Vec::from_iter(rest.iter().map(String::as_str))),
         (Some("--test"), None) => bail!("--test wants the name of a test program"),
         (Some(program), _) => {
             let program =
                 Path::new(program).canonicalize().with_context(|| format!("no program {program}"))?;
-            start(&program, &[], rest)
+            start(&program, &[], &Vec::from_iter(rest.iter().map(String::as_str)))
         }
     }
 }
@@ -63,7 +64,7 @@ pub(crate) fn ready(machine: Machine) -> Result<Result<(), Missing>> {
 }
 
 /// Builds a test program of the workspace and runs it in the guest.
-pub(crate) fn test(name: &str, arguments: &[String]) -> Result<()> {
+pub(crate) fn test(name: &str, arguments: &[&str]) -> Result<()> {
     let (program, others) = build(name)?;
     start(&program, &others, arguments)
 }
@@ -89,7 +90,7 @@ fn build(name: &str) -> Result<(PathBuf, Vec<PathBuf>)> {
     Ok((program.context("cargo named no test program")?, others))
 }
 
-fn start(program: &Path, others: &[PathBuf], arguments: &[String]) -> Result<()> {
+fn start(program: &Path, others: &[PathBuf], arguments: &[&str]) -> Result<()> {
     let kernel = kernel::image()?;
     let archive = pack(program, others, arguments)?;
     let mut ending = boot(&kernel, &archive)?;
@@ -108,7 +109,7 @@ fn start(program: &Path, others: &[PathBuf], arguments: &[String]) -> Result<()>
 
 /// Packs programs, their shared libraries, busybox and the two scripts of `tests/guest` into an
 /// initramfs.
-fn pack(program: &Path, others: &[PathBuf], arguments: &[String]) -> Result<PathBuf> {
+fn pack(program: &Path, others: &[PathBuf], arguments: &[&str]) -> Result<PathBuf> {
     let folder = workspace::target().join("guest");
     let root = folder.join("root");
     if root.exists() {

@@ -194,8 +194,8 @@ fn guest(machine: Machine, summary: &mut Summary) {
     let name = "cgroup v2 guest";
     match guest::ready(machine) {
         Ok(Ok(())) => {
-            for test in guest::TESTS {
-                summary.step(&format!("{name}: {test}"), || guest::test(test, &[]));
+            for (test, filters) in guest::TESTS {
+                summary.step(&format!("{name}: {test}"), || guest::test(test, filters));
             }
         }
         Ok(Err(missing)) => summary.skip(name, missing),

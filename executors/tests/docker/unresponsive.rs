@@ -1,10 +1,4 @@
-//! What the docker executor does with an engine that accepts connections and does not answer. Needs no
-//! engine.
-
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "support/silent_engine.rs"]
-mod silent_engine;
+//! An engine that accepts connections and never responds. These tests need no real engine.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -20,7 +14,7 @@ use berth_shim::record::LogSizes;
 use berth_types::fixtures::a_launch;
 use berth_types::reason::EndReason;
 
-use silent_engine::SilentEngine;
+use crate::silent_engine::SilentEngine;
 
 /// How long the engine may delay the start of an agent. This is well below the agent's lease of 5 s, and
 /// leaves room for a busy machine.

@@ -18,7 +18,7 @@ use berth_types::id::AttemptHandle;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
-use crate::{Case, deeds, root, wait_for};
+use crate::{Case, root, wait_for, workloads};
 
 pub(crate) const CASES: &[Case] = &[
     ("the_executor_runs_tasks_in_groups", runs_in_groups),
@@ -77,7 +77,7 @@ impl Run {
                     cpu_max: None,
                     disk_max: None,
                 },
-                ..a_launch(Program::Exec { command: deeds::command(deed), image: None })
+                ..a_launch(Program::Exec { command: workloads::command(deed), image: None })
             },
         };
         self.executor.start(launch.clone());

@@ -1,4 +1,4 @@
-//! What does not end when it is told to: supervisors that do not answer, and processes that cannot be killed.
+//! Unresponsive shims and unkillable processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::Signal;
 
-use crate::ends::{run_record, signal};
-use crate::exec_ground::{Agent, ExecGround, has_cgroups, wait_for};
+use crate::exits::{run_record, signal};
+use crate::fixture::{Agent, ExecFixture, has_cgroups, wait_for};
 
 /// The letter of a process's state: `T` when it is stopped, `Z` when it is dead and not reaped; `None` when
 /// it is gone.
@@ -25,7 +25,7 @@ fn state(process: Process) -> Option<char> {
     stat[stat.rfind(')')? + 1..].trim_start().chars().next().filter(|_| now == process)
 }
 
-fn a_running_task(ground: &ExecGround, agent: &mut Agent) -> Launch {
+fn a_running_task(ground: &ExecFixture, agent: &mut Agent) -> Launch {
     let launch = ground.script("exec sleep 300");
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
@@ -35,7 +35,7 @@ fn a_running_task(ground: &ExecGround, agent: &mut Agent) -> Launch {
 
 /// Stops a task whose shim is suspended. Returns whether the task died before the shim.
 fn a_shim_that_stands_still(isolation: IsolationChoice) -> bool {
-    let ground = ExecGround::new(isolation);
+    let ground = ExecFixture::new(isolation);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     let run = run_record(&launch.dir);
@@ -69,7 +69,7 @@ fn a_plain_task_ends_with_its_shim_that_stands_still() {
 
 #[test]
 fn a_task_whose_shim_was_not_heard_can_be_stopped_after_a_restart() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     drop(agent);
@@ -86,7 +86,7 @@ fn a_task_whose_shim_was_not_heard_can_be_stopped_after_a_restart() {
 
 #[test]
 fn a_shim_that_was_not_heard_and_stands_still_is_killed() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     let run = run_record(&launch.dir);
@@ -160,7 +160,7 @@ fn without_control_groups_a_shim_stays_with_what_it_cannot_kill_and_the_end_is_t
     let Some(freezer) = Freezer::new(&format!("berth-test-stuck-plain-{}", std::process::id())) else {
         return;
     };
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let launch =
         ground.script("setsid sleep 300 & echo $! > pid; until [ -e go ]; do sleep 0.01; done; exit 4");
@@ -196,7 +196,7 @@ fn without_control_groups_a_shim_stays_with_what_it_cannot_kill_and_the_end_is_t
 #[test]
 fn the_end_of_an_attempt_is_told_when_nothing_of_it_is_left_and_meanwhile_the_health_says_so() {
     let Some(freezer) = Freezer::new(&format!("berth-test-stuck-{}", std::process::id())) else { return };
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     let groups = cgroups::detect(&ground.cgroup_root).unwrap().groups(&launch.name);

@@ -12,7 +12,7 @@ use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_types::reason::EndReason;
 use nix::mount::{MsFlags, mount};
 
-use crate::exec_ground::{ExecGround, wait_for};
+use crate::fixture::{ExecFixture, wait_for};
 
 /// Mounts a small disk on a directory, for this thread and those that it starts from now on. Returns false
 /// when that is not allowed.
@@ -33,7 +33,7 @@ fn mount_small_disk(dir: &Path, bytes: u64) -> bool {
 #[test]
 fn a_task_that_fills_the_disk_keeps_its_true_exit() {
     for isolation in [Best, Plain] {
-        let ground = ExecGround::new(isolation);
+        let ground = ExecFixture::new(isolation);
         let launch = ground.script("head -c 1M /dev/zero > fill; echo lost; exit 7");
         if !mount_small_disk(&launch.dir, 256 << 10) {
             return;
@@ -53,7 +53,7 @@ fn a_task_that_fills_the_disk_keeps_its_true_exit() {
 
 #[test]
 fn an_end_that_the_disk_does_not_take_is_recorded_when_there_is_room_again() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     // The task also removes the file that reserves space for the record.
     let launch = ground.script("rm ../../exit.tmp; head -c 1M /dev/zero > fill; exit 0");
     if !mount_small_disk(&launch.dir, 256 << 10) {
@@ -73,7 +73,7 @@ fn an_end_that_the_disk_does_not_take_is_recorded_when_there_is_room_again() {
 fn an_end_that_was_reported_outlives_a_loss_of_power() {
     let formats = ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"];
     for format in formats {
-        let (ground, home) = (ExecGround::new(Best), tempfile::tempdir().unwrap());
+        let (ground, home) = (ExecFixture::new(Best), tempfile::tempdir().unwrap());
         let launch = ground.script("echo a=b > $BERTH_OUTPUT; exit 7");
         let run = |script: &str| {
             let mut shell = Command::new("sh");

@@ -1,7 +1,5 @@
-//! The ground on which tests run the exec executor: a directory and a control group of its own. Both are
-//! removed at the end, and the test fails if anything of them is left.
-
-#![allow(dead_code, reason = "each test file uses a part of it")]
+//! Test fixture for the exec executor: a temporary directory and a root cgroup. Dropping it removes both, and fails the test
+//! if a cgroup is still in use.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -26,7 +24,7 @@ use berth_types::id::AttemptHandle;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Counts the grounds of one test process, so that each has its own control groups.
-static GROUNDS: AtomicU64 = AtomicU64::new(0);
+static FIXTURES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     /// The launches of this test are tasks of an array.
@@ -34,7 +32,7 @@ thread_local! {
 }
 
 #[derive(Debug)]
-pub(crate) struct ExecGround {
+pub(crate) struct ExecFixture {
     dir: tempfile::TempDir,
     ground: Ground,
     pub(crate) cgroup_root: String,
@@ -45,13 +43,13 @@ pub(crate) struct ExecGround {
     pub(crate) log: LogSizes,
 }
 
-impl ExecGround {
-    pub(crate) fn new(isolation: IsolationChoice) -> ExecGround {
+impl ExecFixture {
+    pub(crate) fn new(isolation: IsolationChoice) -> ExecFixture {
         let dir = tempfile::tempdir().unwrap();
-        let number = GROUNDS.fetch_add(1, Ordering::Relaxed);
+        let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
         let cgroup_root = format!("berth-test-{}-{number}", std::process::id());
         let ground = Ground::new(dir.path().to_owned());
-        ExecGround {
+        ExecFixture {
             dir,
             ground,
             cgroup_root,
@@ -65,8 +63,8 @@ impl ExecGround {
     }
 
     /// A ground in this directory, with the attempts in a directory of their own, as an agent has them.
-    pub(crate) fn below(parent: &str, isolation: IsolationChoice) -> ExecGround {
-        let mut made = ExecGround::new(isolation);
+    pub(crate) fn below(parent: &str, isolation: IsolationChoice) -> ExecFixture {
+        let mut made = ExecFixture::new(isolation);
         made.dir = tempfile::tempdir_in(parent).unwrap();
         made.ground = Ground::new(made.dir.path().join("attempts"));
         made
@@ -150,7 +148,7 @@ impl ExecGround {
     /// Removes the groups above those of tasks in every hierarchy. Fails when one is still in use.
     pub(crate) fn remove_groups(cgroup_root: &str) {
         networks::remove(cgroup_root);
-        let dirs = ExecGround::groups(cgroup_root);
+        let dirs = ExecFixture::groups(cgroup_root);
         let deadline = Instant::now() + PATIENCE;
         for dir in dirs.iter().flat_map(|dir| ["attempts", "shims", ""].map(|below| dir.join(below))) {
             while let Err(error) = std::fs::remove_dir(&dir) {
@@ -168,13 +166,13 @@ impl ExecGround {
     }
 }
 
-impl Drop for ExecGround {
+impl Drop for ExecFixture {
     fn drop(&mut self) {
-        ExecGround::remove_groups(&self.cgroup_root);
+        ExecFixture::remove_groups(&self.cgroup_root);
     }
 }
 
-impl Harness for ExecGround {
+impl Harness for ExecFixture {
     fn executor(&self, sink: EventSink) -> Box<dyn Executor> {
         Box::new(self.exec(sink))
     }
@@ -242,9 +240,10 @@ impl Agent {
 
 /// Which control groups this machine and user have for the tests. Prints a notice when there are none.
 pub(crate) fn has_cgroups() -> Option<Mode> {
-    let root = format!("berth-test-probe-{}", std::process::id());
+    let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
+    let root = format!("berth-test-probe-{}-{number}", std::process::id());
     let found = cgroups::detect(&root);
-    ExecGround::remove_groups(&root);
+    ExecFixture::remove_groups(&root);
     match found {
         Ok(cgroups) => Some(cgroups.mode()),
         Err(error) => {

@@ -15,7 +15,7 @@ use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 
-use crate::exec_ground::{Agent, ExecGround, IN_ARRAY, has_cgroups, wait_for};
+use crate::fixture::{Agent, ExecFixture, IN_ARRAY, has_cgroups, wait_for};
 
 const USER: u32 = 1_900_000_011;
 /// On a slow machine a shim may end before the next task comes.
@@ -23,13 +23,13 @@ const TRIES: usize = 10;
 
 struct Array {
     agent: Agent,
-    ground: ExecGround,
+    ground: ExecFixture,
 }
 
 impl Array {
     fn new() -> Option<Array> {
         IN_ARRAY.set(true);
-        let ground = ExecGround::new(Best);
+        let ground = ExecFixture::new(Best);
         let agent = ground.start();
         let has_all = matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty());
         if !has_all || !Uid::effective().is_root() {
@@ -233,7 +233,7 @@ fn a_shim_that_dies_while_it_waits_costs_no_task() {
     assert_eq!(array.agent.wait_ended(&second).reason, EndReason::Succeeded);
 }
 
-fn has_no_groups(ground: &ExecGround) -> bool {
-    let attempts = ExecGround::groups(&ground.cgroup_root).into_iter().map(|root| root.join("attempts"));
+fn has_no_groups(ground: &ExecFixture) -> bool {
+    let attempts = ExecFixture::groups(&ground.cgroup_root).into_iter().map(|root| root.join("attempts"));
     !attempts.flat_map(|dir| fs::read_dir(dir).unwrap().flatten()).any(|entry| entry.path().is_dir())
 }

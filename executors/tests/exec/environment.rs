@@ -1,4 +1,4 @@
-//! The surroundings of a task: its limits, processes and open files.
+//! The environment of a task: limits, variables, processes and files.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -13,12 +13,12 @@ use berth_types::job_spec::Network;
 use berth_types::reason::{EndReason, Fault};
 use berth_types::time::Millis;
 
-use crate::exec_ground::{ExecGround, has_cgroups};
+use crate::fixture::{ExecFixture, has_cgroups};
 
 #[test]
 fn a_task_has_its_own_bound_of_open_files() {
     for isolation in [Best, Plain] {
-        let mut ground = ExecGround::new(isolation);
+        let mut ground = ExecFixture::new(isolation);
         ground.open_files = Some(321);
         let launch = ground.script("ulimit -Sn; ulimit -Hn");
         assert_eq!(ground.start().end_of(&launch).reason, EndReason::Succeeded);
@@ -29,7 +29,7 @@ fn a_task_has_its_own_bound_of_open_files() {
 
 #[test]
 fn a_task_has_the_environment_that_programs_expect_and_the_job_has_the_last_word() {
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let script = "echo $PATH; echo $HOME; echo $TMPDIR; cd; pwd; mktemp >/dev/null || echo no; env | wc -l";
     let mut launch = ground.script(script);
@@ -52,7 +52,7 @@ fn a_task_has_the_environment_that_programs_expect_and_the_job_has_the_last_word
 
 #[test]
 fn a_task_that_needs_the_files_of_earlier_tasks_does_not_begin_without_them() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let run_dir = ground.path().join("run-1");
     let launch = |needs| {
@@ -76,7 +76,7 @@ fn an_isolated_task_sees_only_itself() {
     if has_cgroups().is_none() {
         return;
     }
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let launch = ground.script("echo $$; ls /proc | grep -c '^[0-9]'; ls /proc/self/fd; pwd");
     assert_eq!(ground.start().end_of(&launch).reason, EndReason::Succeeded);
     let text = String::from_utf8(ground.log_of(&launch, Stream::Stdout)).unwrap();
@@ -101,7 +101,7 @@ fn a_task_finds_its_files_and_does_not_begin_without_one_from_elsewhere() {
         }
     });
     for isolation in [Best, Plain] {
-        let ground = ExecGround::new(isolation);
+        let ground = ExecFixture::new(isolation);
         let mut agent = ground.start();
         let launch = |sha256: &str| {
             let mut launch = ground
@@ -138,7 +138,7 @@ fn a_task_finds_its_files_and_does_not_begin_without_one_from_elsewhere() {
 fn a_task_that_is_stopped_while_its_files_are_fetched_never_begins() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/never", listener.local_addr().unwrap());
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let mut launch = ground.script("echo it ran");
     launch.what.handling.network = Some(Network::Host);

@@ -1,4 +1,4 @@
-//! Tests the control groups by themselves.
+//! Tests of cgroups without an executor.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_executors::cgroups::{self, Cgroups, GroupLimits, Mode};
 use berth_shim::cgroup::CgroupSet;
 
-use crate::{Case, deeds, root, wait_for};
+use crate::{Case, root, wait_for, workloads};
 
 pub(crate) const CASES: &[Case] = &[
     ("limits_are_what_the_kernel_holds", limits_are_what_the_kernel_holds),
@@ -42,7 +42,7 @@ impl Group {
 
     /// Does a deed within the group. The process waits until it was moved there.
     fn act(&self, deed: &str) -> Child {
-        let command = deeds::command(deed);
+        let command = workloads::command(deed);
         let mut child = Command::new("/bin/sh")
             .args(["-c", "read go; exec \"$0\" \"$1\"", &command[0], &command[1]])
             .stdin(Stdio::piped())

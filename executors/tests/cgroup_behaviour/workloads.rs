@@ -1,4 +1,4 @@
-//! What this binary does when it plays a task.
+//! The workloads that this binary runs when it is started as a task.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -1,10 +1,7 @@
-//! The ground on which tests run the docker executor with a real engine: a directory and labels of its own.
-//! The containers are removed at the end.
+//! Test fixture for the Docker executor: a temporary directory and unique labels on a real engine. Dropping it removes its containers.
 //!
 //! `BERTH_TEST_DOCKER_HOST` names the engine. Without it the tests are skipped and say so; with `CI=true`
 //! they fail.
-
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,10 +27,10 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Counts the grounds of one test process, so that each has its own labels.
-static GROUNDS: AtomicU64 = AtomicU64::new(0);
+static FIXTURES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
-pub(crate) struct DockerGround {
+pub(crate) struct DockerFixture {
     dir: tempfile::TempDir,
     ground: Ground,
     pub(crate) agent: String,
@@ -41,9 +38,9 @@ pub(crate) struct DockerGround {
     image: String,
 }
 
-impl DockerGround {
+impl DockerFixture {
     /// Makes a ground; `None` when there is no engine for the tests.
-    pub(crate) fn new() -> Option<DockerGround> {
+    pub(crate) fn new() -> Option<DockerFixture> {
         let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
             let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
             assert!(!ci, "BERTH_TEST_DOCKER_HOST names no Docker engine, and CI must not skip");
@@ -53,10 +50,10 @@ impl DockerGround {
         let image =
             std::env::var("BERTH_TEST_DOCKER_IMAGE").unwrap_or_else(|_| "berth-test:local".to_owned());
         let dir = tempfile::tempdir().unwrap();
-        let number = GROUNDS.fetch_add(1, Ordering::Relaxed);
+        let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
         let agent = format!("test-{}-{number}", std::process::id());
         let ground = Ground::new(dir.path().to_owned());
-        Some(DockerGround { dir, ground, agent, host, image })
+        Some(DockerFixture { dir, ground, agent, host, image })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -165,7 +162,7 @@ impl DockerGround {
     }
 }
 
-impl Drop for DockerGround {
+impl Drop for DockerFixture {
     fn drop(&mut self) {
         for name in self.containers() {
             let options = RemoveContainerOptions { force: true, ..Default::default() };
@@ -175,7 +172,7 @@ impl Drop for DockerGround {
     }
 }
 
-impl Harness for DockerGround {
+impl Harness for DockerFixture {
     fn executor(&self, sink: EventSink) -> Box<dyn Executor> {
         Box::new(self.docker(sink))
     }

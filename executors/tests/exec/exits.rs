@@ -1,4 +1,4 @@
-//! How a task ends, and what ends with it.
+//! Exit reasons of tasks, and the cleanup of their processes.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,7 +15,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 use nix::sys::signal::Signal;
 
-use crate::exec_ground::{ExecGround, PATIENCE, has_cgroups, wait_for};
+use crate::fixture::{ExecFixture, PATIENCE, has_cgroups, wait_for};
 
 /// How many processes of this machine have a text in their command line.
 fn running(marker: &str) -> usize {
@@ -39,7 +39,7 @@ pub(crate) fn signal(pid: i32, signal: Signal) {
 }
 
 fn daemons_end_with_their_task(isolation: IsolationChoice) {
-    let ground = ExecGround::new(isolation);
+    let ground = ExecFixture::new(isolation);
     let mut agent = ground.start();
     let marker = marker(10);
     let script = format!(
@@ -61,7 +61,7 @@ fn daemons_end_with_a_plain_task() {
 }
 
 fn killed_supervisor(isolation: IsolationChoice, number: u32) {
-    let ground = ExecGround::new(isolation);
+    let ground = ExecFixture::new(isolation);
     let mut agent = ground.start();
     let marker = marker(number);
     let launch = ground.script(&format!("{marker} & {marker}; wait"));
@@ -89,7 +89,7 @@ fn a_plain_task_whose_supervisor_is_killed_ends_and_says_so() {
 fn a_task_ends_with_the_process_it_is_tied_to() {
     for isolation in [Best, Plain] {
         let mut owner = Command::new("sleep").arg("300").spawn().unwrap();
-        let mut ground = ExecGround::new(isolation);
+        let mut ground = ExecFixture::new(isolation);
         ground.end_with = Some(Process::of(i32::try_from(owner.id()).unwrap()).unwrap());
         let mut agent = ground.start();
         let launch = ground.script("trap '' TERM; while :; do sleep 300; done");
@@ -111,7 +111,7 @@ fn note_contact(file: &Path) {
 #[test]
 fn a_task_on_a_leash_ends_though_no_agent_is_there() {
     for isolation in [Best, Plain] {
-        let ground = ExecGround::new(isolation);
+        let ground = ExecFixture::new(isolation);
         let mut agent = ground.start();
         let contact = ground.path().join("contact");
         note_contact(&contact);
@@ -146,7 +146,7 @@ fn a_task_past_its_memory_is_oom_killed_and_counted() {
     if has_cgroups().is_none() {
         return;
     }
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut launch = ground.command(&["tail", "/dev/zero"]);
     launch.what.limits.memory_max = Some(32 << 20);
     let end = ground.start().end_of(&launch);
@@ -161,7 +161,7 @@ fn a_task_past_its_memory_is_oom_killed_and_counted() {
 
 #[test]
 fn output_past_its_bound_fails_the_attempt_and_links_are_not_followed() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let exact = agent.end_of(&ground.script("head -c 65536 /dev/zero > $BERTH_OUTPUT"));
     assert_eq!((exact.reason, exact.output.len()), (EndReason::Succeeded, 65_536));
@@ -180,7 +180,7 @@ fn output_past_its_bound_fails_the_attempt_and_links_are_not_followed() {
 
 #[test]
 fn a_stop_before_the_start_was_heard_still_ends_the_task() {
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let launch = ground.script("exec sleep 300");
     agent.executor.start(launch.clone());
@@ -195,7 +195,7 @@ fn a_stop_before_the_start_was_heard_still_ends_the_task() {
 
 #[test]
 fn a_bad_order_names_what_is_wrong() {
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     for (command, word) in [
         (vec!["./missing.sh"], "missing.sh"),

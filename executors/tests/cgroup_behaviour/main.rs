@@ -9,18 +9,15 @@
 #![allow(clippy::print_stderr, reason = "a test program that prints its results")]
 #![allow(clippy::unwrap_used, reason = "a test program")]
 
-#[path = "behaviour/deeds.rs"]
-mod deeds;
-#[path = "behaviour/executor.rs"]
+mod cgroups;
 mod executor;
-#[path = "behaviour/groups.rs"]
-mod groups;
+mod workloads;
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use berth_executors::cgroups::{self, Mounts};
+use berth_executors::cgroups::{Mounts, detect};
 
 /// A named rule.
 type Case = (&'static str, fn());
@@ -37,12 +34,12 @@ fn main() -> ExitCode {
     }
     if let Some(deed) = args.get(1).and_then(|deed| deed.to_str()).and_then(|deed| deed.strip_prefix("deed:"))
     {
-        return deeds::act(deed);
+        return workloads::act(deed);
     }
     if args.iter().any(|argument| argument == "--list") {
         return ExitCode::SUCCESS;
     }
-    match cgroups::detect(&root()) {
+    match detect(&root()) {
         Ok(found) => println!("control groups: {}", found.mode()),
         Err(error) => {
             eprintln!("SKIPPED: no control groups to test with: {error}");
@@ -51,7 +48,7 @@ fn main() -> ExitCode {
         }
     }
     let (mut passed, mut failed) = (0, 0);
-    for (name, case) in groups::CASES.iter().chain(executor::CASES) {
+    for (name, case) in cgroups::CASES.iter().chain(executor::CASES) {
         let began = Instant::now();
         let ok = catch_unwind(case).is_ok();
         println!("{} {name} ({} ms)", if ok { "ok    " } else { "FAILED" }, began.elapsed().as_millis());

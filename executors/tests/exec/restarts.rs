@@ -1,4 +1,4 @@
-//! What a new executor finds after the death of the one before it, at any point.
+//! Recovery after the executor crashes, at each point of an attempt.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -13,11 +13,11 @@ use berth_shim::record::{
 };
 use berth_types::reason::{EndReason, Fault};
 
-use crate::exec_ground::{ExecGround, PATIENCE, wait_for};
+use crate::fixture::{ExecFixture, PATIENCE, wait_for};
 
 #[test]
 fn fifty_tasks_keep_their_true_exits_across_a_restart() {
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let mut launches = Vec::new();
     for number in 0..50 {
@@ -80,7 +80,7 @@ fn an_exit(code: i32) -> ExitRecord {
 
 #[test]
 fn each_point_at_which_an_agent_can_die_has_its_answer() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let mut reason = |prepare: &dyn Fn(&Path)| {
         let launch = ground.script("exit 0");
@@ -134,7 +134,7 @@ fn each_point_at_which_an_agent_can_die_has_its_answer() {
 
 #[test]
 fn a_loss_of_power_that_tore_every_record_is_told_from_a_failed_start_by_the_journals_boot() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let mut launch = ground.script("exit 0");
     launch.boot_id = "another".to_owned();
@@ -147,7 +147,7 @@ fn a_loss_of_power_that_tore_every_record_is_told_from_a_failed_start_by_the_jou
 
 #[test]
 fn after_a_loss_of_power_that_tore_the_order_no_stranger_is_killed() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let launch = ground.script("exit 0");
     let mut stranger = Command::new("setsid").args(["--wait", "sleep", "300"]).spawn().unwrap();
@@ -176,7 +176,7 @@ fn after_a_loss_of_power_that_tore_the_order_no_stranger_is_killed() {
 
 #[test]
 fn a_supervisor_that_was_not_heard_yet_is_waited_for() {
-    let ground = ExecGround::new(Plain);
+    let ground = ExecFixture::new(Plain);
     let mut agent = ground.start();
     let launch = ground.script("exit 0");
     let order = launch.dir.join(ORDER_FILE);

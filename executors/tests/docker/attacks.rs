@@ -1,4 +1,4 @@
-//! What a container must not be able to do, tried from inside.
+//! Escape attempts from inside a container.
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,48 +14,49 @@ use berth_types::reason::{EndReason, Fault};
 use berth_types::time::Millis;
 use nix::unistd::Uid;
 
-use crate::docker_ground::{Agent, DockerGround, heard, wait_for};
-use crate::{attacks, stdout};
+use crate::attack_scripts;
+use crate::faults::stdout;
+use crate::fixture::{Agent, DockerFixture, heard, wait_for};
 
 /// The users of two runs.
 const A: u32 = 1_900_000_021;
 const B: u32 = 1_900_000_022;
 
-fn ground() -> Option<DockerGround> {
-    DockerGround::new().filter(|_| Uid::effective().is_root())
+fn ground() -> Option<DockerFixture> {
+    DockerFixture::new().filter(|_| Uid::effective().is_root())
 }
 
-fn with_policy(ground: &DockerGround, policy: Policy) -> Agent {
+fn with_policy(ground: &DockerFixture, policy: Policy) -> Agent {
     let (sink, events) = sync_channel(16);
     Agent { executor: heard(Config { policy, ..ground.config() }, sink), events }
 }
 
-fn script(ground: &DockerGround, user: u32, text: &str) -> Launch {
+fn script(ground: &DockerFixture, user: u32, text: &str) -> Launch {
     let mut launch = ground.script(text);
     launch.what.user = Some(user);
     launch
 }
 
 /// Returns what it printed.
-fn run(ground: &DockerGround, agent: &mut Agent, launch: &Launch) -> String {
+fn run(ground: &DockerFixture, agent: &mut Agent, launch: &Launch) -> String {
     assert_eq!(agent.end_of(launch).reason, EndReason::Succeeded, "{}", stdout(ground, launch));
     stdout(ground, launch)
 }
 
-fn on_machine(ground: &DockerGround, script: &str) {
+fn on_machine(ground: &DockerFixture, script: &str) {
     let done = Command::new("sh").args(["-ec", script]).env("DOCKER_HOST", &ground.host).output().unwrap();
     assert!(done.status.success(), "{script}: {done:?}");
 }
 
 /// An image with BusyBox, for one test.
 struct Image<'a> {
-    ground: &'a DockerGround,
+    ground: &'a DockerFixture,
     name: String,
 }
 
 impl Image<'_> {
     /// A `script` changes its files, and a `line` as of a Dockerfile its settings.
-    fn new<'a>(ground: &'a DockerGround, script: &str, line: &str) -> Image<'a> {
+    fn new<'a>(ground: &'a DockerFixture, script: &str, line: &str) -> Image<'a> {
         let root = tempfile::tempdir().unwrap();
         let name = format!("berth-test:of{}", root.path().file_name().unwrap().display());
         let make = format!(
@@ -128,7 +129,8 @@ fn an_image_that_would_make_the_engine_wait_for_ever_is_refused() {
 fn a_container_cannot_change_the_machine() {
     let Some(ground) = ground() else { return };
     // The last one shows that the script can fail.
-    let launch = script(&ground, A, &attacks::on_the_machine(&["arping -c 1 -I eth0 -U 192.0.2.1", "true"]));
+    let launch =
+        script(&ground, A, &attack_scripts::on_the_machine(&["arping -c 1 -I eth0 -U 192.0.2.1", "true"]));
     assert_eq!(run(&ground, &mut ground.start(), &launch), "true\n");
 }
 
@@ -137,12 +139,12 @@ fn a_container_reaches_nothing_of_another_run() {
     let Some(ground) = ground() else { return };
     let mut agent = ground.start();
     let serve = "mkdir site; echo secret > site/index.html; httpd -p 8080 -h site; hostname -i; wget -qO- $(hostname -i):8080";
-    let victim = script(&ground, A, &format!("set -e; {serve}; {}", attacks::VICTIM));
+    let victim = script(&ground, A, &format!("set -e; {serve}; {}", attack_scripts::VICTIM));
     agent.executor.start(victim.clone());
     agent.wait_started(&victim);
     wait_for("the secret", || stdout(&ground, &victim).ends_with("up\n"));
     let address = stdout(&ground, &victim).lines().next().unwrap().to_owned();
-    let thief = format!("timeout 3 wget -qO- {address}:8080; {}", attacks::thief(&victim));
+    let thief = format!("timeout 3 wget -qO- {address}:8080; {}", attack_scripts::thief(&victim));
     let text = run(&ground, &mut agent, &script(&ground, B, &thief));
     assert!(!text.contains("secret") && !text.contains("container.rec"), "{text}");
     agent.executor.stop(victim.attempt, Millis(10_000));

@@ -1,14 +1,4 @@
-//! What the docker executor does when containers, the engine or the agent fail, against a real engine.
-
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "figures and skips are for people to read")]
-
-#[path = "support/attacks.rs"]
-mod attacks;
-#[path = "behaviour/containers.rs"]
-mod containers;
-#[path = "support/docker_ground.rs"]
-mod docker_ground;
+//! Failures of containers, the engine and the agent, against a real engine.
 
 use std::fs;
 use std::io::Read;
@@ -44,19 +34,19 @@ use bollard::query_parameters::{
 };
 use futures_util::StreamExt;
 
-use docker_ground::{DockerGround, wait_for};
+use crate::fixture::{DockerFixture, wait_for};
 
 /// The ground. Ends the test when there is no engine.
 macro_rules! ground {
     () => {
-        match DockerGround::new() {
+        match DockerFixture::new() {
             Some(ground) => ground,
             None => return,
         }
     };
 }
 
-fn stdout(ground: &DockerGround, launch: &Launch) -> String {
+pub(crate) fn stdout(ground: &DockerFixture, launch: &Launch) -> String {
     String::from_utf8(ground.log_of(launch, Stream::Stdout)).unwrap()
 }
 
@@ -85,13 +75,13 @@ fn a_container_says_how_far_it_is_at_a_socket_that_only_the_agent_can_replace() 
     kill(&ground, &launch);
 }
 
-fn kill(ground: &DockerGround, launch: &Launch) {
+fn kill(ground: &DockerFixture, launch: &Launch) {
     let options = KillContainerOptions { signal: "SIGKILL".to_owned() };
     let name = ground.container(launch);
     ground.engine(async |docker| docker.kill_container(&name, Some(options)).await).unwrap();
 }
 
-fn runs(ground: &DockerGround, launch: &Launch) -> bool {
+fn runs(ground: &DockerFixture, launch: &Launch) -> bool {
     let name = ground.container(launch);
     let options = None::<InspectContainerOptions>;
     let answer = ground.engine(async |docker| docker.inspect_container(&name, options).await);
@@ -111,7 +101,7 @@ fn a_task_past_its_memory_limit_is_told_as_oom_killed() {
 }
 
 /// A container that goes on for four seconds without contact.
-fn on_a_leash(ground: &DockerGround) -> Launch {
+fn on_a_leash(ground: &DockerFixture) -> Launch {
     let contact = ground.path().join("contact");
     let noted = Contact { at_ms: clock::boot_ms(), boot_id: boot_id().unwrap() };
     fs::write(&contact, noted.encode()).unwrap();
@@ -121,7 +111,7 @@ fn on_a_leash(ground: &DockerGround) -> Launch {
 }
 
 /// The processes that keep the leashes of this ground, the oldest first.
-fn keepers(ground: &DockerGround) -> Vec<Process> {
+fn keepers(ground: &DockerFixture) -> Vec<Process> {
     let dir = ground.path().join("leashes").display().to_string();
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -152,7 +142,7 @@ fn a_container_on_a_leash_ends_though_its_engine_hangs() {
     symlink(ground.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     let config = Config { host: Some(socket.display().to_string()), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut agent = docker_ground::Agent { executor: docker_ground::heard(config, sink), events };
+    let mut agent = crate::fixture::Agent { executor: crate::fixture::heard(config, sink), events };
     let leashed = on_a_leash(&ground);
     agent.executor.start(leashed.clone());
     agent.wait_started(&leashed);
@@ -262,7 +252,7 @@ fn a_container_of_no_known_attempt_is_removed_and_one_of_a_known_attempt_is_not(
     drop(agent);
     let config = Config { sweep_every: Duration::from_millis(300), ..ground.config() };
     let (sink, _events) = sync_channel(16);
-    let mut later = docker_ground::heard(config, sink);
+    let mut later = crate::fixture::heard(config, sink);
     let [known, forgotten] = &launches;
     later.recover(vec![known.clone()]);
     wait_for("the removal", || ground.containers() == [ground.container(known)]);
@@ -270,14 +260,14 @@ fn a_container_of_no_known_attempt_is_removed_and_one_of_a_known_attempt_is_not(
 }
 
 /// Starts a container as the agent with this journal and this registration would, and leaves it behind.
-fn leave(ground: &DockerGround, agent: &str, home: Option<Home>) -> String {
+fn leave(ground: &DockerFixture, agent: &str, home: Option<Home>) -> String {
     let config = Config { agent: agent.to_owned(), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut executor = docker_ground::heard(config, sink);
+    let mut executor = crate::fixture::heard(config, sink);
     home.into_iter().for_each(|home| executor.welcomed(home));
     let launch = ground.command(&["sleep", "300"]);
     executor.start(launch.clone());
-    let event = events.recv_timeout(docker_ground::PATIENCE).unwrap();
+    let event = events.recv_timeout(crate::fixture::PATIENCE).unwrap();
     assert!(matches!(event, Event::Started { .. }), "{event:?}");
     format!("berth-{agent}-{}", launch.name)
 }
@@ -302,7 +292,7 @@ fn what_an_earlier_data_directory_of_the_node_left_behind_is_removed_and_nothing
     ];
     let config = Config { sweep_every: Duration::from_millis(100), ..ground.config() };
     let (sink, _events) = sync_channel(16);
-    let mut executor = docker_ground::heard(config, sink);
+    let mut executor = crate::fixture::heard(config, sink);
     executor.recover(Vec::new());
     executor.welcomed(home(1, 2, 8));
     let exists = |name: &str| {
@@ -572,7 +562,7 @@ fn an_image_that_the_node_does_not_have_is_pulled_once_for_all_that_wait() {
     });
     let (logins, (sink, events)) = (ground.path().join("logins.json"), sync_channel(16));
     let config = Config { logins: Some(logins.clone()), ..ground.config() };
-    let mut agent = docker_ground::Agent { executor: docker_ground::heard(config, sink), events };
+    let mut agent = crate::fixture::Agent { executor: crate::fixture::heard(config, sink), events };
     let start = |executor: &mut DockerExecutor| {
         let mut launch = ground.script("true");
         launch.what.program = Program::Docker { image: name.clone(), command: command.clone() };
@@ -602,7 +592,7 @@ fn an_image_that_the_node_does_not_have_is_pulled_once_for_all_that_wait() {
     note.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
     let (sink, _events) = sync_channel(16);
     let mut later =
-        docker_ground::heard(Config { sweep_every: Duration::from_millis(200), ..ground.config() }, sink);
+        crate::fixture::heard(Config { sweep_every: Duration::from_millis(200), ..ground.config() }, sink);
     later.recover(Vec::new());
     let there = || ground.engine(async |docker| docker.inspect_image(&name).await).is_ok();
     wait_for("the end of the image", || !there());
@@ -628,7 +618,7 @@ fn without_an_engine_it_is_unavailable_until_there_is_one() {
     let socket = ground.path().join("docker.sock");
     let config = Config { host: Some(format!("unix://{}", socket.display())), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut executor = docker_ground::heard(config, sink);
+    let mut executor = crate::fixture::heard(config, sink);
     match executor.health() {
         Health::Unavailable { reason } => {
             assert!(
@@ -663,12 +653,12 @@ fn a_running_task_outlasts_a_time_without_engine_at_the_agents_start() {
     let socket = ground.path().join("docker.sock");
     let config = Config { host: Some(socket.display().to_string()), ..ground.config() };
     let (sink, events) = sync_channel(16);
-    let mut later = docker_ground::heard(config, sink);
+    let mut later = crate::fixture::heard(config, sink);
     let found = later.recover(vec![launch.clone()]);
     assert!(matches!(&found[..], [Found::Running { .. }]), "{found:?}");
     symlink(ground.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     later.stop(launch.attempt, Millis(60_000));
-    match events.recv_timeout(docker_ground::PATIENCE).unwrap() {
+    match events.recv_timeout(crate::fixture::PATIENCE).unwrap() {
         Event::Ended { end, .. } => assert_eq!(end.reason, EndReason::FailedExit(3)),
         other @ Event::Started { .. } => panic!("{other:?}"),
     }
@@ -705,8 +695,8 @@ fn what_a_container_leaves_in_a_directory_of_the_node_belongs_to_the_next_one_of
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let policy = Policy { writable_paths: vec![dir.path().to_owned()], ..Policy::default() };
     let (sink, events) = sync_channel(16);
-    let executor = docker_ground::heard(Config { policy, ..ground.config() }, sink);
-    let mut agent = docker_ground::Agent { executor, events };
+    let executor = crate::fixture::heard(Config { policy, ..ground.config() }, sink);
+    let mut agent = crate::fixture::Agent { executor, events };
     let file = dir.path().join("users");
     for (user, expected) in [(1_900_000_001, "1900000001\n"), (1_900_000_002, "1900000001\n1900000002\n")] {
         let text = format!("umask 077; id -u >> {0} && cat {0}", file.display());
@@ -730,7 +720,7 @@ fn a_published_port_leads_to_the_container_also_for_the_next_agent() {
         ..Container::default()
     };
     agent.executor.start(launch.clone());
-    let Event::Started { ports, .. } = agent.events.recv_timeout(docker_ground::PATIENCE).unwrap() else {
+    let Event::Started { ports, .. } = agent.events.recv_timeout(crate::fixture::PATIENCE).unwrap() else {
         panic!("{}", String::from_utf8_lossy(&ground.log_of(&launch, Stream::Stderr)));
     };
     assert_eq!(ports[0].name, "web");
@@ -774,7 +764,7 @@ fn a_host_that_is_no_local_socket_is_refused() {
         },
         uploads: "/nowhere".into(),
     };
-    match docker_ground::heard(config, sink).health() {
+    match crate::fixture::heard(config, sink).health() {
         Health::Unavailable { reason } => assert!(reason.contains("tcp://10.0.0.1:2375"), "{reason}"),
         other @ Health::Ready { .. } => panic!("{other:?}"),
     }
@@ -786,7 +776,7 @@ fn a_visitor_runs_a_program_in_the_container_and_sees_what_it_uses() {
     let mut agent = ground.start();
     let launch = ground.script("echo here > note; exec sleep 300");
     agent.executor.start(launch.clone());
-    assert!(matches!(agent.events.recv_timeout(docker_ground::PATIENCE).unwrap(), Event::Started { .. }));
+    assert!(matches!(agent.events.recv_timeout(crate::fixture::PATIENCE).unwrap(), Event::Started { .. }));
     let visits = agent.executor.visits().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let place = Place { name: &launch.name, dir: &launch.dir };

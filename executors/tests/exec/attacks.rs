@@ -1,12 +1,4 @@
-//! What a task must not be able to do, tried from inside its sandbox.
-
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::print_stderr, reason = "skips are for people to read")]
-
-#[path = "support/attacks.rs"]
-mod attacks;
-#[path = "support/exec_ground.rs"]
-mod exec_ground;
+//! Sandbox escape attempts from inside a task.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -24,15 +16,16 @@ use berth_types::assignment::Volume;
 use berth_types::job_spec::Rights;
 use berth_types::reason::{EndReason, Fault};
 
-use exec_ground::{Agent, ExecGround};
+use crate::attack_scripts;
+use crate::fixture::{Agent, ExecFixture};
 
 /// The users of two runs.
 const A: u32 = 1_900_000_001;
 const B: u32 = 1_900_000_002;
 
 /// Starts an agent; `None` if this user cannot have sandboxes.
-fn ground() -> Option<(ExecGround, Agent)> {
-    let ground = ExecGround::new(Best);
+fn ground() -> Option<(ExecFixture, Agent)> {
+    let ground = ExecFixture::new(Best);
     let agent = ground.start();
     match agent.executor.health() {
         Health::Ready { missing, .. } if missing.is_empty() => Some((ground, agent)),
@@ -44,16 +37,16 @@ fn ground() -> Option<(ExecGround, Agent)> {
     }
 }
 
-fn script(ground: &ExecGround, user: u32, script: &str) -> Launch {
+fn script(ground: &ExecFixture, user: u32, script: &str) -> Launch {
     let mut launch = ground.script(script);
     launch.what.user = Some(user);
     launch
 }
 
 /// Runs a script as the task of a run, and returns what it printed.
-fn run(ground: &ExecGround, agent: &mut Agent, user: u32, text: &str) -> String {
+fn run(ground: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> String {
     // Only a task on a base has a parent that it does not see.
-    let is_on_base = exec_ground::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
+    let is_on_base = crate::fixture::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
     let launch = script(ground, user, &format!("test $PPID = {} || exit 99; {text}", u8::from(!is_on_base)));
     let end = agent.end_of(&launch);
     let errors = String::from_utf8(ground.log_of(&launch, Stream::Stderr)).unwrap();
@@ -63,7 +56,7 @@ fn run(ground: &ExecGround, agent: &mut Agent, user: u32, text: &str) -> String 
 
 #[test]
 fn tasks_of_an_array_are_kept_as_well_as_others() {
-    exec_ground::IN_ARRAY.set(true);
+    crate::fixture::IN_ARRAY.set(true);
     a_task_is_nobody_on_the_machine();
     a_task_cannot_change_the_machine();
     the_kernel_refuses_what_the_filter_names();
@@ -76,10 +69,10 @@ fn tasks_of_an_array_are_kept_as_well_as_others() {
 
 #[test]
 fn the_agents_data_is_hidden_from_tasks_of_an_array_wherever_it_is() {
-    exec_ground::IN_ARRAY.set(true);
+    crate::fixture::IN_ARRAY.set(true);
     for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| nix::unistd::Uid::effective().is_root())
     {
-        let ground = ExecGround::below(parent, Best);
+        let ground = ExecFixture::below(parent, Best);
         fs::write(ground.path().join("journal"), "secret").unwrap();
         let (mut agent, data) = (ground.start(), ground.path().display());
         for _ in 0..2 {
@@ -92,7 +85,7 @@ fn the_agents_data_is_hidden_from_tasks_of_an_array_wherever_it_is() {
 
 #[test]
 fn a_sibling_that_a_task_has_made_does_not_keep_its_shim() {
-    exec_ground::IN_ARRAY.set(true);
+    crate::fixture::IN_ARRAY.set(true);
     // The ground fails at its end if a shim is left.
     let Some((ground, mut agent)) = ground() else { return };
     let (call, flags) = (nix::libc::SYS_clone, nix::libc::CLONE_PARENT | nix::libc::SIGCHLD);
@@ -142,7 +135,7 @@ fn a_task_cannot_change_the_machine() {
         // This one shows that the script can fail.
         "true",
     ];
-    assert_eq!(run(&ground, &mut agent, A, &attacks::on_the_machine(&more)), "true\n");
+    assert_eq!(run(&ground, &mut agent, A, &attack_scripts::on_the_machine(&more)), "true\n");
     let seen = run(&ground, &mut agent, A, "echo c > /proc/sysrq-trigger; ls /proc | grep -c '^[0-9]'; ls /");
     let mut lines = seen.lines();
     assert!(lines.next().unwrap().parse::<u32>().unwrap() <= 5, "{seen}");
@@ -198,11 +191,11 @@ fn a_task_that_asks_for_a_user_shares_the_directory_of_its_run_and_opens_it_to_n
 #[test]
 fn a_task_reaches_nothing_of_another_run() {
     let Some((ground, mut agent)) = ground() else { return };
-    let secret = script(&ground, A, attacks::VICTIM);
+    let secret = script(&ground, A, attack_scripts::VICTIM);
     agent.executor.start(secret.clone());
     agent.wait_started(&secret);
-    exec_ground::wait_for("the secret", || ground.log_of(&secret, Stream::Stdout).ends_with(b"up\n"));
-    let text = run(&ground, &mut agent, B, &attacks::thief(&secret));
+    crate::fixture::wait_for("the secret", || ground.log_of(&secret, Stream::Stdout).ends_with(b"up\n"));
+    let text = run(&ground, &mut agent, B, &attack_scripts::thief(&secret));
     assert!(!text.contains("secret") && !text.contains("order.rec"), "{text}");
     agent.executor.stop(secret.attempt, berth_types::time::Millis(100));
     assert!(matches!(agent.wait_ended(&secret).reason, EndReason::FailedSignal(15)));
@@ -225,7 +218,7 @@ fn tasks_of_a_run_share_its_directory_and_other_users_of_the_machine_do_not() {
 
 #[test]
 fn a_task_sees_what_the_policy_names_and_learns_what_it_does_not_see() {
-    let mut ground = ExecGround::new(Best);
+    let mut ground = ExecFixture::new(Best);
     let dir = ground.path().join("scripts");
     fs::create_dir(&dir).unwrap();
     let program = dir.join("hello.sh");
@@ -251,7 +244,7 @@ fn a_task_sees_what_the_policy_names_and_learns_what_it_does_not_see() {
 
 #[test]
 fn the_agents_data_is_hidden_though_it_is_below_a_directory_that_tasks_see() {
-    let mut ground = ExecGround::new(Best);
+    let mut ground = ExecFixture::new(Best);
     fs::set_permissions(ground.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(ground.path().join("journal"), "secret").unwrap();
     for writable in [false, true] {
@@ -327,7 +320,7 @@ fn a_volume_outlives_its_run_and_belongs_to_each_run_that_uses_it() {
 
 #[test]
 fn what_a_run_leaves_in_a_directory_of_the_node_belongs_to_the_next_run_of_its_tenant() {
-    let mut ground = ExecGround::new(Best);
+    let mut ground = ExecFixture::new(Best);
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     ground.policy = Policy { writable_paths: vec![dir.path().to_owned()], ..Policy::default() };
@@ -455,7 +448,7 @@ impl World {
                  caller.close()\n";
         let python = ["netns", "exec", "berth-test-world", "python3", "-c", text];
         let server = World(Command::new("ip").args(python).spawn().unwrap());
-        exec_ground::wait_for("the other machine", || TcpStream::connect((World::ADDRESS, 80)).is_ok());
+        crate::fixture::wait_for("the other machine", || TcpStream::connect((World::ADDRESS, 80)).is_ok());
         server
     }
 }

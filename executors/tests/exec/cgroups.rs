@@ -1,4 +1,4 @@
-//! Control groups that are left over, that belong to others, or that must be removed.
+//! Cleanup of cgroups, including orphaned ones and those of other agents.
 
 use std::fs;
 use std::process::Command;
@@ -8,9 +8,9 @@ use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Launch};
 use berth_types::time::Millis;
 
-use crate::exec_ground::{Agent, ExecGround, has_cgroups, wait_for};
+use crate::fixture::{Agent, ExecFixture, has_cgroups, wait_for};
 
-fn a_running_task(ground: &ExecGround, agent: &mut Agent) -> Launch {
+fn a_running_task(ground: &ExecFixture, agent: &mut Agent) -> Launch {
     let launch = ground.script("exec sleep 300");
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
@@ -22,7 +22,7 @@ fn a_group_without_attempt_is_a_rogue_and_can_be_killed() {
     if has_cgroups().is_none() {
         return;
     }
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     assert_eq!(agent.executor.rogues(), Vec::<String>::new());
@@ -50,7 +50,7 @@ fn what_is_in_the_group_of_another_agent_is_no_rogue() {
     if has_cgroups().is_none() {
         return;
     }
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut first = ground.start();
     assert_eq!(first.executor.rogues(), Vec::<String>::new());
     let launch = a_running_task(&ground, &mut first);
@@ -66,11 +66,11 @@ fn an_executor_that_ends_with_nothing_left_leaves_no_control_groups() {
     if has_cgroups().is_none() {
         return;
     }
-    let ground = ExecGround::new(Best);
+    let ground = ExecFixture::new(Best);
     let mut agent = ground.start();
     let launch = a_running_task(&ground, &mut agent);
     let Agent { executor, events: _events } = agent;
-    let there = || !ExecGround::groups(&ground.cgroup_root).is_empty();
+    let there = || !ExecFixture::groups(&ground.cgroup_root).is_empty();
     drop(executor);
     assert!(there(), "the task outlives its executor");
 

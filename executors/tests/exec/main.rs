@@ -1,0 +1,20 @@
+//! Tests of the exec executor with real processes: the executor contract, sandbox escapes, and faults.
+//!
+//! `contract` and `arrays` need only BusyBox, and also run in the cgroup v2 guest.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "measurements and skips are printed")]
+
+#[path = "../support/attack_scripts.rs"]
+mod attack_scripts;
+
+mod arrays;
+mod attacks;
+mod cgroups;
+mod contract;
+mod disks;
+mod environment;
+mod exits;
+mod fixture;
+mod restarts;
+mod stuck;
