@@ -225,9 +225,9 @@ canonical!(enum Command {
     19: DeleteJob { 1: tenant, 2: job },
     20: RetryRun(retry),
     21: MarkTask(mark),
-    22: ApplyTenants { 1: tenants, 2: force } since 2,
-    23: DeleteTenant { 1: name } since 2,
-    24: Reserve(changes) since 2,
+    22: ApplyTenants { 1: tenants, 2: force },
+    23: DeleteTenant { 1: name },
+    24: Reserve(changes),
     30: NoteDeliveries(deliveries),
     31: RetryNotices(notices),
     32: TestChannel { 1: channel, 2: tenant },
@@ -240,20 +240,20 @@ canonical!(enum Command {
     70: CreateToken(spec),
     71: RevokeToken { 1: tenant, 2: name },
     72: Close,
-    73: SetSecret { 1: tenant, 2: name, 3: sealed, 4: store since 3 },
+    73: SetSecret { 1: tenant, 2: name, 3: sealed, 4: store },
     74: DeleteSecret { 1: tenant, 2: name },
     75: Note(deed),
     80: KeepTraces(traces),
     81: Resume { 1: force },
     82: Adopt,
     90: RaiseLevel(level),
-    110: ApplyPool(spec) since 2,
-    111: DeletePool { 1: pool } since 2,
-    112: Scale(changes) since 2,
-    120: Repair(request) since 3,
-    121: SteerRepair { 1: id, 2: steer } since 3,
-    122: Accept(windows) since 3,
-    123: Emit(emit) since 3,
+    110: ApplyPool(spec),
+    111: DeletePool { 1: pool },
+    112: Scale(changes),
+    120: Repair(request),
+    121: SteerRepair { 1: id, 2: steer },
+    122: Accept(windows),
+    123: Emit(emit),
 });
 
 /// A token as somebody wants it. Its secret stays with them.
@@ -299,7 +299,7 @@ pub struct Submit {
     pub facts: Option<DataFacts>,
 }
 
-canonical!(Submit { 1: tenant, 2: job, 3: spec, 4: start, 5: params, 6: as_of, 7: alone, 40: facts since 3 });
+canonical!(Submit { 1: tenant, 2: job, 3: spec, 4: start, 5: params, 6: as_of, 7: alone, 40: facts });
 
 /// The instants for which a job is to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -341,7 +341,7 @@ pub struct RetryRun {
     pub repair: Option<Reach>,
 }
 
-canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream, 40: repair since 3 });
+canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream, 40: repair });
 
 /// A person's word about a task of a run that is over. What waited for the task goes on with it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -120,8 +120,8 @@ canonical!(JobSpec {
     10: queue_timeout,
     30: notify,
     31: deadline,
-    40: data since 3,
-    41: events since 3,
+    40: data,
+    41: events,
     60: upload,
 });
 
@@ -182,7 +182,7 @@ canonical!(TaskSpec {
     21: cpu_max,
     22: disk_max,
     23: rights,
-    24: placing since 2,
+    24: placing,
     60: constraints,
     61: volumes,
     62: container,

@@ -110,7 +110,6 @@ impl Runs for Api {
                 steps_named(&view.state, handle, name)?;
             }
         }
-        // Older releases know no repairs, and have no runs with windows.
         let has_window = view.state.run_with_id(run).is_some_and(|run| view.state.run(run).making.is_some());
         let repair = (request.downstream && has_window)
             .then(|| reach(admitted.whole_scope(), &view.state))

@@ -37,7 +37,7 @@ pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle,
 /// Counts the seconds from the state's time until `now`.
 pub(crate) fn count_until(state: &mut State, now: Timestamp) {
     let (from, until) = (state.time().0 / 1000, now.0 / 1000);
-    if until <= from || !state.has_fair_shares() {
+    if until <= from {
         return;
     }
     let oldest = (until / DAY_S + 1).saturating_sub(DAYS_KEPT);

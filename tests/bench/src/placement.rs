@@ -94,7 +94,6 @@ impl Leader {
 
 fn cluster(nodes: u64) -> Result<State> {
     let mut state = State::new();
-    ask(&mut state, Command::RaiseLevel(level::KNOWN))?;
     for at in 0..nodes {
         let (mut node, cores) = (a_node(&format!("n{at}")), 8u64 << (at % 5));
         node.facts.capacity =

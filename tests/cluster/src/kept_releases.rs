@@ -1,4 +1,5 @@
-//! This release goes on with the data directories of earlier ones, which are kept in `tests/releases`.
+//! Starts the current build on archived data directories: its own, and those of each release in `tests/releases`.
+//! That directory does not exist until the first release.
 //!
 //! Each archive has a server with a snapshot and entries after it, and an agent with a volume and with the end of an
 //! attempt that the server has not heard of. `cargo xtask keep-release NAME` makes one.
@@ -41,13 +42,18 @@ tasks:
 "#;
 
 #[test]
-fn the_data_directories_of_every_kept_release_go_on() {
+fn the_current_build_starts_on_its_own_archive_and_on_those_of_releases() {
     // Their files belong to the users of runs.
     if !Uid::effective().is_root() {
         return;
     }
-    let archives: Vec<PathBuf> = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(!archives.is_empty());
+    let scratch = tempfile::tempdir().unwrap();
+    let current = scratch.path().join("current.tar.zst");
+    with_cluster(1, async |cluster| write_archive(cluster, &current).await);
+    let mut archives = vec![current];
+    if folder().exists() {
+        archives.extend(fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()));
+    }
     for archive in archives {
         with_cluster(1, async |cluster| {
             go_on(cluster, &archive).await.context(archive.display().to_string())
@@ -86,15 +92,21 @@ fn keep_this_release() {
         ensure!(Uid::effective().is_root(), "only root can make a volume");
         let path = folder().join(format!("{}.tar.zst", std::env::var("BERTH_TEST_RELEASE")?));
         ensure!(!path.exists(), "{} exists, and a kept release never changes", path.display());
-        let runs = make_history(cluster).await?;
-        fs::write(cluster.path().join(RUNS), runs.join("\n"))?;
-        let mut archive = tar::Builder::new(Vec::new());
-        archive.follow_symlinks(false);
-        for part in [&cluster.path().join(RUNS), &cluster.servers[0].data_dir, &cluster.agents[0].data_dir] {
-            append(&mut archive, cluster.path(), part)?;
-        }
-        Ok(fs::write(path, zstd::encode_all(&*archive.into_inner()?, 19)?)?)
+        fs::create_dir_all(folder())?;
+        write_archive(cluster, &path).await
     });
+}
+
+/// Runs some jobs, stops the cluster and archives its data directories.
+async fn write_archive(cluster: &mut Cluster, path: &Path) -> Result<()> {
+    let runs = make_history(cluster).await?;
+    fs::write(cluster.path().join(RUNS), runs.join("\n"))?;
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.follow_symlinks(false);
+    for part in [&cluster.path().join(RUNS), &cluster.servers[0].data_dir, &cluster.agents[0].data_dir] {
+        append(&mut archive, cluster.path(), part)?;
+    }
+    Ok(fs::write(path, zstd::encode_all(&*archive.into_inner()?, 19)?)?)
 }
 
 /// Leaves the server and an agent stopped. Returns the lines of [`RUNS`].

@@ -10,7 +10,6 @@ use berth_types::command::reply::{Refusal, Reply};
 use berth_types::command::{
     Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, TenantSpec,
 };
-use berth_types::encoding::level;
 use berth_types::id::{RequestId, RunId};
 use berth_types::job_spec::{Pattern, When};
 use berth_types::model::RunState;
@@ -248,9 +247,8 @@ impl Simulation {
         }
         let seconds = u32::try_from(self.client.random.between(5, 9)).expect("a few");
         self.client_asks(Command::SetStopAfter { seconds }, 100);
-        // The other clusters stay as they are before an upgrade is finalized.
+        // Only some clusters have guarantees.
         if seconds % 2 == 1 {
-            self.client_asks(Command::RaiseLevel(level::KNOWN), 100);
             self.client_asks(guarantees(), 3_000);
         }
         self.agenda.plan(3_000, Event::ClientThinks);

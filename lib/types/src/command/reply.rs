@@ -51,8 +51,8 @@ canonical!(enum Reply {
     7: Refused(refusal),
     30: Posted { 1: notice },
     40: Backfilling { 1: id },
-    41: Repairing { 1: id } since 3,
-    42: Emitted { 1: jobs, 2: repeated } since 3,
+    41: Repairing { 1: id },
+    42: Emitted { 1: jobs, 2: repeated },
 });
 
 /// Why a command was refused. The list is closed, and each reason has a code that clients can act on.
@@ -177,7 +177,7 @@ canonical!(enum Refusal {
     33: SpecDiffers { 1: version, 2: what },
     34: DetailsGone(id),
     40: UnknownBackfill(id),
-    50: UnknownPool(name) since 2,
+    50: UnknownPool(name),
     60: UnknownVolume { 1: tenant, 2: volume },
     61: InUse(what),
     70: UnknownToken(name),

@@ -7,8 +7,8 @@ use crate::encoding::stored::{self, Stored};
 /// The level of everything that has no `since` in its list of fields, and of a member or agent that reports none.
 pub const BASE: u32 = 1;
 
-/// The highest level that this release knows.
-pub const KNOWN: u32 = 3;
+/// The highest level that this release knows. Until the first release, a format change does not raise it.
+pub const KNOWN: u32 = 1;
 
 /// The attribute of a node in which its agent reports the highest level that it knows.
 pub const ATTRIBUTE: &str = "berth.level";

@@ -39,7 +39,7 @@ pub enum Occasion {
     RepairEnded,
 }
 
-canonical!(enum Occasion { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale since 3, 7: Rebuilt since 3, 8: RepairEnded since 3 });
+canonical!(enum Occasion { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded });
 
 impl Occasion {
     pub const ALL: [Occasion; 8] = [

@@ -79,9 +79,9 @@ canonical!(enum Variable {
     13: RunDate,
     14: Secret(name),
     15: TaskValue,
-    40: WindowStart since 3,
-    41: WindowEnd since 3,
-    42: Window(format) since 3,
+    40: WindowStart,
+    41: WindowEnd,
+    42: Window(format),
 });
 
 /// Which part of an output a template takes.

@@ -61,7 +61,7 @@ pub enum ConditionKind {
     New,
 }
 
-canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection, 7: New since 3 });
+canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection, 7: New });
 
 impl ConditionKind {
     /// Those that people can write.

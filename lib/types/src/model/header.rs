@@ -39,7 +39,7 @@ canonical!(Header {
     5: stop_after_s,
     6: hold,
     7: restore,
-    40: data_time since 3,
+    40: data_time,
     50: keep,
     60: user_ids,
     61: closed,
@@ -98,7 +98,7 @@ canonical!(Counters {
     10: node,
     11: backfill,
     30: notice,
-    40: repair since 3,
+    40: repair,
     60: user,
 });
 

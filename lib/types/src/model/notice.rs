@@ -55,7 +55,7 @@ canonical!(enum News {
     4: NeverStarted { 1: run, 2: nominal, 3: due, 4: skipped },
     5: Succeeded { 1: run },
     10: Test { 1: by },
-    40: Data(news) since 3,
+    40: Data(news),
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -76,7 +76,7 @@ canonical!(Run {
     19: alone,
     20: retries,
     21: again,
-    40: making since 3,
+    40: making,
     60: user,
 });
 
@@ -104,9 +104,9 @@ canonical!(enum RunCause {
     2: Schedule { 1: generation },
     3: After,
     4: Backfill { 1: id },
-    40: Inputs { 1: at } since 3,
-    41: Repair { 1: id, 2: at } since 3,
-    42: Arrivals { 1: at } since 3,
+    40: Inputs { 1: at },
+    41: Repair { 1: id, 2: at },
+    42: Arrivals { 1: at },
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +137,7 @@ pub enum RunWait {
     Inputs,
 }
 
-canonical!(enum RunWait { 1: Turn, 2: Until(instant), 3: Period { 1: from }, 40: Inputs since 3 });
+canonical!(enum RunWait { 1: Turn, 2: Until(instant), 3: Period { 1: from }, 40: Inputs });
 
 /// Where a run's directory is.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -27,16 +27,7 @@ pub struct Tenant {
     pub deleted: bool,
 }
 
-canonical!(Tenant {
-    1: name,
-    2: parent,
-    3: weight,
-    4: limit,
-    5: grants,
-    6: terms since 2,
-    7: deleted since 2,
-    30: notify,
-});
+canonical!(Tenant { 1: name, 2: parent, 3: weight, 4: limit, 5: grants, 6: terms, 7: deleted, 30: notify });
 
 impl Tenant {
     /// A tenant at the root, with weight 1 and without limits.

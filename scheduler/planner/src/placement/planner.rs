@@ -109,9 +109,7 @@ impl Planner {
     /// Decides about reservations and preemptions. The caller proposes them unchanged, unless there are none. The next
     /// pass or review needs a state in which they are applied.
     pub fn review(&mut self, state: &State, now: Timestamp) -> Vec<Reserve> {
-        if !state.has_fair_shares()
-            || (state.index().queue.is_empty() && state.tables().reservations.is_empty())
-        {
+        if state.index().queue.is_empty() && state.tables().reservations.is_empty() {
             return Vec::new();
         }
         self.refresh(state);

@@ -14,7 +14,6 @@ use berth_state::testing::{Cluster, submit};
 use berth_types::command::event::Event;
 use berth_types::command::reply::Reply;
 use berth_types::command::{AttemptUpdate, Command, Registration, TenantInTree};
-use berth_types::encoding::level;
 use berth_types::fixtures::{a_job, a_node, a_task};
 use berth_types::id::{AttemptHandle, RequestId, RunHandle};
 use berth_types::job_spec::{Count, JobSpec, TaskSpec};
@@ -36,8 +35,7 @@ struct Led {
 
 impl Led {
     fn new() -> Led {
-        let mut cluster = Cluster::new();
-        cluster.ask(Command::RaiseLevel(level::KNOWN));
+        let cluster = Cluster::new();
         let planner = Planner::new(&cluster.state);
         Led { cluster, planner, events: Vec::new() }
     }
@@ -66,8 +64,7 @@ impl Led {
         self.state().run_with_id(run).unwrap()
     }
 
-    fn node(&mut self, mut registration: Registration) {
-        registration.facts.attributes.insert(level::ATTRIBUTE.into(), level::KNOWN.to_string());
+    fn node(&mut self, registration: Registration) {
         self.ask(Command::RegisterNode(registration));
     }
 

@@ -42,7 +42,6 @@ fn a_pool(name: &str, min: u32, max: u32) -> Command {
 impl Scaled {
     fn new(min: u32, max: u32) -> Scaled {
         let mut cluster = Cluster::new();
-        cluster.ask(Command::RaiseLevel(2));
         cluster.ask(a_pool("p", min, max));
         Scaled { cluster, idleness: Idleness::default() }
     }

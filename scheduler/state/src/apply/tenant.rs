@@ -17,8 +17,7 @@ impl Change<'_> {
     pub(super) fn apply_tenant(&mut self, spec: TenantSpec) -> Result<Reply, Refusal> {
         let TenantInTree { parent, terms, .. } = self.state.tenant_in_tree(&spec.name);
         let tenant = TenantInTree { spec, parent, terms: Terms { weight_thousandths: 0, ..terms } };
-        // The release before took a limit below the present use without a question.
-        self.apply_tenants(vec![tenant], !self.state.has_fair_shares())
+        self.apply_tenants(vec![tenant], false)
     }
 
     pub(super) fn apply_tree(&mut self, tenants: Vec<TenantInTree>, force: bool) -> Result<Reply, Refusal> {

@@ -8,11 +8,6 @@ use berth_types::resources::Resources;
 use super::{Ledger, QueueKey, State};
 
 impl State {
-    /// True if the cluster's feature level has the tree of tenants, reservations and the records of use.
-    pub fn has_fair_shares(&self) -> bool {
-        self.tables.header.feature_level >= 2
-    }
-
     /// The settings of a tenant, or those that a new one has.
     pub fn tenant_in_tree(&self, name: &str) -> TenantInTree {
         let Some(handle) = self.tenant_named(name) else { return TenantInTree::new(name) };

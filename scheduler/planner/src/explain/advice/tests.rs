@@ -1,6 +1,5 @@
 use berth_state::testing::Cluster;
 use berth_types::command::{Command, TenantInTree};
-use berth_types::encoding::level;
 use berth_types::fixtures::{a_job, a_node, a_task};
 use berth_types::job_spec::{Constraint, Count, JobSpec, Spread, TaskSpec};
 use berth_types::model::Terms;
@@ -20,9 +19,7 @@ fn guaranteed(cores: u64) -> Terms {
 /// One node of 4 cores and 4Gi, on which the tenant `other` runs a task.
 fn cluster(acme: Terms, other: Terms, running: TaskSpec) -> Cluster {
     let (mut cluster, mut node) = (Cluster::new(), a_node("n"));
-    cluster.ask(Command::RaiseLevel(level::KNOWN));
     node.facts.capacity = task(4, 4).resources;
-    node.facts.attributes.insert(level::ATTRIBUTE.into(), level::KNOWN.to_string());
     cluster.ask(Command::RegisterNode(node));
     let tenants = [("acme", acme), ("other", other)]
         .map(|(name, terms)| TenantInTree { terms, ..TenantInTree::new(name) });

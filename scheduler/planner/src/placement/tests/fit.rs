@@ -52,9 +52,7 @@ fn p3_five_hundred_copies_are_five_in_each_of_a_hundred_racks() {
     let mut led = Led::with(&[], &["a"]);
     for at in 0..10_000 {
         let mut node = a_node(&at.to_string());
-        node.facts.attributes =
-            [("rack".into(), (at / 100).to_string()), (level::ATTRIBUTE.into(), level::KNOWN.to_string())]
-                .into();
+        node.facts.attributes = [("rack".into(), (at / 100).to_string())].into();
         try_out(&mut led.cluster.state, Command::RegisterNode(node), led.cluster.now);
     }
     led.planner = Planner::new(led.state());

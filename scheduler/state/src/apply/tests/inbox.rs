@@ -129,7 +129,6 @@ fn a_lister_comes_and_goes_with_its_job_and_a_file_counts_once() {
     let mut node = a_node("n");
     node.facts.capacity.insert("memory".into(), 1 << 30);
     node.facts.executors.insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
-    node.facts.attributes.insert(berth_types::encoding::level::ATTRIBUTE.into(), "3".into());
     let Reply::Registered { node, .. } = cluster.ask(Command::RegisterNode(node)) else { panic!() };
     cluster.ask(submit(
         job(|events| (events.files, events.max_parallel) = (Some(Template::literal("/in/")), 9)),
