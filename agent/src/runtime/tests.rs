@@ -83,7 +83,7 @@ impl Agents for Leader {
     }
 
     async fn ship_logs(&self, _: Call<proto::Shipment>) -> Result<Response<proto::ShipmentReceipt>, Status> {
-        Err(Status::unimplemented("a leader of an earlier release keeps no logs"))
+        Err(Status::unimplemented("this fake leader stores no logs"))
     }
 
     async fn keep_traces(&self, _: Call<proto::TracesPart>) -> Result<Response<proto::WantedTraces>, Status> {

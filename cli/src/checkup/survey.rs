@@ -23,7 +23,7 @@ pub(crate) struct Survey {
     /// False if no leader was found.
     pub(crate) is_led: bool,
     pub(crate) nodes: Option<Vec<NodeView>>,
-    /// Empty if the release of the servers has no pools.
+    /// Empty if the request failed.
     pub(crate) pools: Vec<PoolView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notices: Vec<NoticeView>,
@@ -55,7 +55,7 @@ impl Gap {
 pub(crate) struct Server {
     pub(crate) address: String,
     pub(crate) status: StatusReply,
-    /// `None` if the server's release does not have that method.
+    /// `None` if the request failed.
     pub(crate) metrics: Option<String>,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Repair {
     #[arg(long)]
     stale: bool,
     /// Only list what would be made again, with cost and time
-    #[arg(long, visible_alias = "plan", conflicts_with_all = ["wait", "key"])]
+    #[arg(long, conflicts_with_all = ["wait", "key"])]
     dry_run: bool,
     /// How many runs may be active at the same time [default: 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

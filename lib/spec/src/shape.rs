@@ -3,8 +3,6 @@
 use berth_types::job_spec::OnDisconnect;
 use serde_json::{Value, json};
 
-use crate::code::Code;
-use crate::diagnostic::Diagnostic;
 use crate::fields::StopAfterFields;
 use crate::reader::{At, Reader};
 use crate::tree::Node;
@@ -86,15 +84,6 @@ impl Shape for OnDisconnectShape {
             None if matches!(node.value, crate::tree::Value::Map(_)) => {
                 let fields = StopAfterFields::read(node, reader)?;
                 Some(OnDisconnectShape(OnDisconnect::StopAfter(fields.stop_after.value()?.0)))
-            }
-            Some(scalar) if scalar.text == "keep" => {
-                let message = "`keep` meant in earlier releases what `replace` means now";
-                reader.note(
-                    Diagnostic::new(Code::ChangedMeaning, node.span, message)
-                        .why("a task with `keep` is started elsewhere only when its machine is known to be dead")
-                        .help("write `keep_running` for that, or `replace` if it may run twice at the same time while its node is silent"),
-                );
-                Some(OnDisconnectShape(OnDisconnect::KeepRunning))
             }
             Some(scalar) if scalar.text == "keep_running" => {
                 Some(OnDisconnectShape(OnDisconnect::KeepRunning))

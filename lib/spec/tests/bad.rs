@@ -95,14 +95,14 @@ fn good_files_are_read() {
 }
 
 #[test]
-fn a_word_that_meant_something_else_is_read_with_a_warning() {
+fn on_disconnect_accepts_only_its_documented_words() {
     let text = "apiVersion: berth/v1\nkind: Job\nname: j\ntasks:\n  - name: a\n    exec: { command: [x] }\n    on_disconnect: ";
     let warnings = |word: &str| {
         let parsed =
             parse(format!("{text}{word}\n").as_bytes(), "job.yaml").unwrap_or_else(|_| panic!("{word}"));
         parsed.warnings.iter().map(|found| found.code.as_str()).collect::<Vec<_>>()
     };
-    assert_eq!(warnings("keep"), ["E209"]);
+    assert!(parse(format!("{text}keep\n").as_bytes(), "job.yaml").is_err());
     assert!(warnings("keep_running").is_empty());
     assert_eq!(warnings("replace"), Vec::<&str>::new());
 }

@@ -105,9 +105,6 @@ codes! {
     /// A hard limit below the amount that is asked for.
     MemoryMax = "E208", "a memory limit below the memory asked for",
         "Leave `memory_max` out, or raise it.";
-    /// `on_disconnect: keep` of earlier releases is `replace` now.
-    ChangedMeaning = "E209", "a word that meant something else in earlier releases",
-        "Write the new word. The spec is accepted as it is.";
     /// The text of a schedule cannot be understood.
     Schedule = "E301", "a schedule that cannot be understood",
         "`berth schedule preview` shows what an expression means before you use it.";
@@ -190,7 +187,7 @@ pub fn catalogue() -> impl Iterator<Item = (Code, &'static str)> {
 impl Code {
     /// The severity of a diagnostic that does not set its own.
     pub fn severity(self) -> Severity {
-        if matches!(self, Code::LiteralSecret | Code::ChangedMeaning | Code::LocalTime | Code::QuotaQueued) {
+        if matches!(self, Code::LiteralSecret | Code::LocalTime | Code::QuotaQueued) {
             Severity::Warning
         } else {
             Severity::Error

@@ -194,7 +194,6 @@ impl Change {
                 Some(Self::AddLearner { id, address: member.address })
             }
             ConfChangeType::AddNode => {
-                // Earlier releases wrote no context, which reads as a member without incarnation.
                 let member = peer::Member::decode(change.context.as_ref()).ok()?;
                 Some(Self::Promote { id, incarnation: member.incarnation })
             }

@@ -112,7 +112,7 @@ impl Log {
         Some(u128::from_be_bytes(hash.as_ref().try_into().ok()?))
     }
 
-    /// Whether another member has keys; `None` if it does not answer, or is of a release before there were any.
+    /// Whether another member has keys; `None` if it does not answer.
     pub async fn has_keys(&self, member: MemberId) -> Option<bool> {
         let answer =
             timeout(ADDRESS_MAX, self.ask(member, Errand::AskKeys(peer::AskKeys {}))).await.ok()??;
@@ -128,7 +128,7 @@ impl Log {
         // Every release answers this question, and every answer says who gives it.
         let asked = self.reply_of(member, Errand::AskAddress(peer::AskAddress {}));
         let reply = timeout(RELEASE_MAX, asked).await.ok()??;
-        Some(Release { feature_level: reply.feature_level.max(level::BASE), version: reply.version })
+        Some(Release { feature_level: reply.feature_level, version: reply.version })
     }
 
     /// Asks another member; `None` if it does not answer, or does not know the question.

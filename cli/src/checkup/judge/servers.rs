@@ -57,7 +57,7 @@ pub(super) fn metrics(survey: &Survey, found: &mut Vec<Finding>) {
 
 pub(super) fn alarms(survey: &Survey, found: &mut Vec<Finding>) {
     let all = survey.servers.iter().flat_map(|Server { status, .. }| {
-        // An older server sends no kinds, and a newer one may send others.
+        // A newer server may send unknown kinds.
         let kind = |at: usize| AlarmKind::try_from(*status.alarm_kinds.get(at)?).ok();
         status.alarms.iter().enumerate().map(move |(at, text)| ((kind(at), text), status.member_id))
     });

@@ -22,7 +22,7 @@ const FORECAST_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Debug, Args)]
 pub(crate) struct Resume {
     /// Only list what would happen
-    #[arg(long, visible_alias = "plan")]
+    #[arg(long)]
     dry_run: bool,
     /// Do not ask
     #[arg(long)]

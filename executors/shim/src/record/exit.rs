@@ -123,8 +123,6 @@ impl Record for ExitRecord {
             Outcome::Exited(code) => fields.put("exit_code", code),
             Outcome::Signalled(signal) => fields.put("signal", signal),
             Outcome::Disconnected => {
-                // An agent of an earlier release reads only this field.
-                fields.put("signal", libc::SIGTERM);
                 fields.put("disconnected", true);
             }
             Outcome::NotStarted { cause, fault } => {
@@ -167,9 +165,8 @@ impl Record for ExitRecord {
             memory_peak: fields.need("memory_peak")?,
             cpu_ms: fields.need("cpu")?,
             log_lost: fields.need("log_lost")?,
-            // Shims of earlier releases do not write these fields.
-            leftover: fields.get("leftover")?.unwrap_or(false),
-            stopped: fields.get("stopped")?.unwrap_or(false),
+            leftover: fields.need("leftover")?,
+            stopped: fields.need("stopped")?,
             log_ends: LogEnds { stdout: fields.get("stdout_end")?, stderr: fields.get("stderr_end")? },
         })
     }
