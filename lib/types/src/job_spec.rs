@@ -2,27 +2,18 @@
 //! crate reads and writes it as text.
 
 pub mod address;
-mod after;
-mod constraint;
-mod container;
+mod builtin;
 mod data;
-mod deadline;
-mod events;
-mod file;
-mod handling;
+mod dependency;
 mod notify;
 mod params;
-mod placing;
-mod remote;
+mod placement;
 mod retry;
-mod rights;
+mod runtime;
 mod schedule;
+mod security;
 pub mod template;
-mod transfer;
-mod trigger;
 pub mod upload;
-mod volume;
-mod wait;
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
@@ -30,28 +21,27 @@ use crate::reason::EndReason;
 use crate::resources::NamedResources;
 use crate::time::Millis;
 
-pub use after::{AFTER_MAX, After, Join, Upon};
-pub use constraint::{CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, Test};
-pub use container::{Container, PORTS_MAX, Port};
-pub use data::{BACK_MAX, Data, Input, Output, Uri};
-pub use deadline::Deadline;
-pub use events::{EVENTS_PARAM, Events, LISTER_ENDING};
-pub use file::{FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, TaskFile};
-pub use handling::{Handling, Network, OnDisconnect, STOP_AFTER_MIN};
+pub use builtin::{
+    CONDITIONS_MAX, CONNECTIONS, Condition, ConditionKind, OPTIONS_MAX, Remote, STORES, Transfer, Wait,
+};
+pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, LISTER_ENDING, Output, Uri};
+pub use dependency::{AFTER_MAX, After, Ending, Endings, Join, Trigger, Upon, Verdict};
 pub use notify::{CHANNELS_MAX, Notify, Occasion};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, mistake};
-pub use placing::{GANG_MAX, GANG_TIMEOUT, Placing, SHARES_MAX, Spread};
-pub use remote::Remote;
-pub use retry::{CAUSES_MAX, Cause, Retry};
-pub use rights::{CAPABILITIES, Permission, RIGHTS_MAX, Rights};
-pub use schedule::{
-    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Dst, Missed, Overlap,
-    Owner, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Schedule, When,
+pub use placement::{
+    CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, GANG_MAX, GANG_TIMEOUT, Placing, SHARES_MAX, Spread,
+    Test,
 };
-pub use transfer::{CONNECTIONS, OPTIONS_MAX, STORES, Transfer};
-pub use trigger::{Ending, Endings, Trigger, Verdict};
-pub use volume::{VOLUME_PATH_BYTES_MAX, VOLUMES_MAX, VolumeUse};
-pub use wait::{CONDITIONS_MAX, Condition, ConditionKind, Wait};
+pub use retry::{CAUSES_MAX, Cause, Retry};
+pub use runtime::{
+    Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Handling, Network, OnDisconnect, PORTS_MAX, Port,
+    STOP_AFTER_MIN, TaskFile, VOLUME_PATH_BYTES_MAX, VOLUMES_MAX, VolumeUse,
+};
+pub use schedule::{
+    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst, Missed,
+    Overlap, Owner, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Schedule, When,
+};
+pub use security::{CAPABILITIES, Permission, RIGHTS_MAX, Rights};
 
 /// The most tasks in the spec of a job.
 pub const TASKS_MAX: usize = 5_000;

@@ -11,24 +11,13 @@
 //!
 //! Tasks of a tenant that can go to the same nodes are one group. If the first one finds no node, the others cost nothing.
 
-mod node_set;
-mod room;
-mod hosts;
-mod demand;
-mod share;
-mod spread;
-mod board;
-mod line;
-mod turns;
+mod cluster_model;
+mod fair_share;
 mod pass;
-mod occupant;
-mod victims;
-mod lapses;
-mod waiting;
-mod review;
 mod planner;
+mod preemption;
 #[cfg(test)]
 mod tests;
 
+pub use fair_share::order_of_tenants;
 pub use planner::Planner;
-pub use turns::order_of_tenants;

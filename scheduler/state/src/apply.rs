@@ -4,51 +4,24 @@
 //! ids come from counters in the state, and the time comes in the command. An assertion fails only if the
 //! state is corrupt.
 
-mod adopt;
+mod access;
 mod advance;
-pub mod after;
-pub mod backfill;
-mod compact;
-mod control;
 mod data;
-mod deadline;
-mod deed;
-mod fault;
-mod fire;
-mod follow;
-mod gang;
-mod inbox;
 mod job;
 mod level;
-mod limit;
-mod line;
-mod machine;
 mod node;
-mod outbox;
-mod placement;
-mod pool;
-mod registration;
-mod report;
-mod reserve;
-mod resume;
+mod notification;
+mod restore;
 mod retention;
-mod retry;
 mod run;
-mod run_id;
-mod schedule;
-mod secret;
-mod silence;
-mod step;
 mod task;
-mod tell;
 mod tenant;
-mod token;
-mod traces;
-mod upload;
-mod user;
-mod volume;
+mod trigger;
 #[cfg(test)]
 mod tests;
+
+pub use job::after;
+pub use trigger::backfill;
 
 use berth_types::command::event::Event;
 use berth_types::command::reply::{Applied, Refusal, Reply};

@@ -1,4 +1,4 @@
-//! Reads the inboxes of jobs, and decides which arrivals the next run takes. `apply/inbox.rs` writes them.
+//! Reads the inboxes of jobs, and decides which arrivals the next run takes. `apply/trigger/event_queue.rs` writes them.
 
 use std::ops::Range;
 

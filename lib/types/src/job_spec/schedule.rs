@@ -1,4 +1,4 @@
-//! When a job starts by itself, and what happens to instants that come too close together or too late.
+//! Schedules, their overlap and catch-up policies, and deadlines.
 
 use std::fmt;
 
@@ -263,3 +263,13 @@ pub struct Owner<'a> {
     pub tenant: &'a str,
     pub job: &'a str,
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deadline {
+    /// The time from the instant for which a run is.
+    pub after: Millis,
+    /// Whether a run that is not over by then is cancelled.
+    pub cancel: bool,
+}
+
+canonical!(Deadline { 1: after, 2: cancel });

@@ -1,11 +1,14 @@
-//! The records of jobs: their specs, their schedules, and the decisions about due instants.
+//! Job records: registered specs, schedule cursors, backfills, event queues and uploaded directories.
+//!
+//! An external event is an [`Arrival`]; `Event` is the type for state changes.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{Error, Reader, Stored, Writer};
-use crate::id::{ClassHandle, RunHandle, RunId, SpecHandle, TenantHandle};
+use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::{JobSpec, When};
 use crate::model::Failing;
 use crate::reason::SkipReason;
@@ -225,3 +228,93 @@ fn dependents_of(spec: &JobSpec) -> Vec<Vec<u16>> {
     }
     dependents
 }
+
+/// Runs of a job for instants that have passed, a few at a time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backfill {
+    pub job: JobHandle,
+    /// Who asked for it.
+    pub by: String,
+    pub created: Timestamp,
+    /// The instants in the order in which their runs start.
+    pub instants: Arc<Vec<Timestamp>>,
+    /// How many of them have a run, or need none any more.
+    pub started: u32,
+    /// How many runs are active.
+    pub active: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+    /// How many runs may be active at the same time.
+    pub max_parallel: u32,
+    /// When the last run ended, or when nothing was left after a cancel.
+    pub ended: Option<Timestamp>,
+    /// True if the runs start no jobs that follow this one.
+    pub alone: bool,
+}
+
+canonical!(Backfill {
+    1: job,
+    2: by,
+    3: created,
+    4: instants,
+    5: started,
+    6: active,
+    7: succeeded,
+    8: failed,
+    9: max_parallel,
+    10: ended,
+    11: alone,
+});
+
+pub const ARRIVAL_ID_BYTES_MAX: usize = 200;
+pub const ARRIVAL_DATA_BYTES_MAX: usize = 4096;
+
+/// The arrivals of one job. They have rising numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Inbox {
+    /// The oldest one that is remembered.
+    pub first: u64,
+    /// The oldest one that no run has taken.
+    pub first_waiting: u64,
+    pub next: u64,
+    /// The instant of its timer.
+    pub due: Option<Timestamp>,
+}
+
+canonical!(Inbox { 1: first, 2: first_waiting, 3: next, 4: due });
+
+impl Inbox {
+    pub fn waiting(&self) -> Range<u64> {
+        self.first_waiting..self.next
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Arrival {
+    /// Empty for a file.
+    pub name: String,
+    pub id: String,
+    /// One line for the run. Only its beginning is kept after that.
+    pub data: String,
+    pub at: Timestamp,
+    /// `None` while it waits.
+    pub run: Option<RunId>,
+}
+
+canonical!(Arrival { 1: name, 2: id, 3: data, 4: at, 5: run });
+
+/// What is known of a folder. Its parts are in a table of their own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Upload {
+    /// The number of its parts.
+    pub parts: u32,
+    /// How many of them are there.
+    pub here: u32,
+    pub bytes: u64,
+    /// When it came or a spec named it last.
+    pub used: Timestamp,
+    /// The jobs whose specs have named it.
+    pub jobs: Vec<JobHandle>,
+}
+
+canonical!(Upload { 1: parts, 2: here, 3: bytes, 4: used, 5: jobs });

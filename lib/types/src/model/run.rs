@@ -1,11 +1,12 @@
-//! The records of runs, and the summary that remains of a run.
+//! Run records: state, cause, manual retries, the summary of a finished run, and the labels sent to agents.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle};
+use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
 use crate::job_spec::Values;
-use crate::model::{Making, RunRetries};
+use crate::model::Making;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -233,3 +234,110 @@ impl Run {
         (self.first_step.0..self.first_step.0 + u64::from(self.steps)).map(StepHandle)
     }
 }
+
+/// The times that a run began again after its end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunRetries {
+    /// Rises each time. As long as it does not rise, nothing of a run that is over changes.
+    pub count: u32,
+    /// When the run began again for the last time, and in whose name.
+    pub at: Timestamp,
+    pub by: String,
+    /// How many times the run got a new directory in place of the one before.
+    pub new_dirs: u32,
+    /// True if tasks that were not retried have used the run's directory. A node without this directory then
+    /// starts no task that uses it.
+    pub needs_dir: bool,
+    /// True if runs of other jobs that stand on this one are retried after it.
+    pub downstream: bool,
+}
+
+canonical!(RunRetries { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream });
+
+/// What a person has said about the end of a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mark {
+    pub by: String,
+    /// Why.
+    pub note: String,
+    pub at: Timestamp,
+}
+
+canonical!(Mark { 1: by, 2: note, 3: at });
+
+/// What a step keeps from the time before its run began again.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StepRetries {
+    /// How many failed indexes are still to be made ready. A timer continues with them.
+    pub left: u32,
+    /// None of these indexes is below this one.
+    pub from: u32,
+    /// The tasks of the step each time before it began anew as a whole, oldest first.
+    pub earlier: Vec<EarlierTasks>,
+}
+
+canonical!(StepRetries { 1: left, 2: from, 3: earlier });
+
+/// Tasks that were replaced by new ones with the same indexes. Their records and attempts are kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EarlierTasks {
+    /// The handle of index 0. The other indexes have the next handles.
+    pub first: TaskHandle,
+    /// Indexes below this one have a record.
+    pub opened: u32,
+}
+
+canonical!(EarlierTasks { 1: first, 2: opened });
+
+impl EarlierTasks {
+    /// The handles of the tasks with a record.
+    pub fn handles(&self) -> Range<TaskHandle> {
+        self.first..TaskHandle(self.first.0 + u64::from(self.opened))
+    }
+
+    /// Returns the handle of the task with this index, if it has a record.
+    pub fn task(&self, index: u32) -> Option<TaskHandle> {
+        (index < self.opened).then(|| TaskHandle(self.first.0 + u64::from(index)))
+    }
+}
+
+/// Says whose attempt it is, for people, logs and metrics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Labels {
+    pub tenant: String,
+    pub job: String,
+    pub run: RunId,
+    pub task: String,
+    pub index: u32,
+    /// The attempt's number within the task, from 1.
+    pub number: u32,
+}
+
+canonical!(Labels { 1: tenant, 2: job, 3: run, 4: task, 5: index, 6: number });
+
+/// What servers need to make a run again that their backup does not have. The node only keeps it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunOrigin {
+    pub cause: RunCause,
+    pub nominal: Timestamp,
+    /// The version of the job.
+    pub version: u64,
+    pub params: Values,
+    pub alone: bool,
+    pub follows: Option<RunId>,
+    /// The size of the attempt's step.
+    pub step_size: u32,
+    /// How often the run had begun again.
+    pub retries: u32,
+}
+
+canonical!(RunOrigin {
+    1: cause,
+    2: nominal,
+    3: version,
+    4: params,
+    5: alone,
+    6: follows,
+    7: step_size,
+    8: retries
+});

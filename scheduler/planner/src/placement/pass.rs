@@ -6,10 +6,10 @@ use berth_types::model::{Reservation, ReservationKind};
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 
-use super::board::{Ask, Board};
-use super::demand::Group;
-use super::node_set::Slot;
-use super::turns::{self, Served};
+use super::cluster_model::demand::Group;
+use super::cluster_model::node_set::Slot;
+use super::cluster_model::{Ask, Board};
+use super::fair_share::{self, Served};
 
 /// How many of the last grants are looked at to see whether a task was overtaken.
 const GRANTS_LOOKED_AT: usize = 32;
@@ -41,7 +41,7 @@ impl<'a> Pass<'a> {
     pub(super) fn run(board: &mut Board<'a>, max: usize) -> Pass<'a> {
         let mut pass = Pass { grants: Vec::new(), max, gaps: BTreeMap::new(), stuck: Vec::new() };
         pass.serve_reservations(board);
-        turns::serve_all(
+        fair_share::serve_all(
             board,
             |_| true,
             |board, _, ask| {

@@ -7,11 +7,11 @@ use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TaskHandle};
 use berth_types::model::Step;
 use berth_types::time::Timestamp;
 
-use super::board::Board;
-use super::demand::Demand;
-use super::hosts::Hosts;
+use super::cluster_model::Board;
+use super::cluster_model::demand::Demand;
+use super::cluster_model::hosts::Hosts;
 use super::pass::Pass;
-use super::review::{Notes, Review};
+use super::preemption::{Notes, Review};
 
 /// What the leader knows about waiting tasks and free resources. It is kept between passes. At the start of a
 /// term it is derived from the state, and then events keep it up to date. A pass gives the same as that of a

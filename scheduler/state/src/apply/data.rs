@@ -4,7 +4,7 @@
 //! change that reaches a million windows stops nothing else (`docs/adr/0045`).
 
 mod link;
-mod news;
+mod notify;
 mod record;
 mod repair;
 mod run;

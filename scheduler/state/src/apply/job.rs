@@ -1,4 +1,9 @@
-//! `Submit` and `StopJob`: registers, changes and stops jobs.
+//! Job definitions. `Submit` and `StopJob` are here; the submodules pause and delete jobs, validate upstream jobs and
+//! store uploads.
+
+pub mod after;
+mod control;
+mod upload;
 
 use std::sync::Arc;
 

@@ -1,4 +1,9 @@
-//! The life of a task and its attempts: what follows when an attempt starts, is stopped or ends.
+//! The task and attempt lifecycle. The submodules apply placements, agent reports, node faults and volume bindings.
+
+mod fault;
+mod placement;
+mod report;
+mod volume;
 
 use std::sync::Arc;
 
@@ -13,8 +18,8 @@ use berth_types::reason::{EndReason, Fault};
 use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
-use super::fault::TRIED_AGAIN_AFTER;
 use crate::state::tenant_of;
+use fault::TRIED_AGAIN_AFTER;
 
 /// A task ends if it is lost with its node this many times within a day. It may be the cause of the losses.
 const LOST_IN_A_DAY_MAX: usize = 16;

@@ -8,8 +8,8 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ("proto/proto/berth/v1/job_spec.proto", "message TaskSpec {^", "optional uint64 patience_ms = 999;"),
     ("proto/src/convert/job_spec/task.rs", "handling: Handling {^", "patience: task.patience_ms.map(Millis),"),
     ("proto/src/convert/job_spec/task.rs", "    v1::TaskSpec {^", "patience_ms: task.handling.patience.map(|span| span.0),"),
-    ("lib/types/src/job_spec/handling.rs", "pub struct Handling {^", "pub patience: Option<Millis>,"),
-    ("lib/types/src/job_spec/handling.rs", "3: network^ });", ", 64: patience since NEXT"),
+    ("lib/types/src/job_spec/runtime.rs", "pub struct Handling {^", "pub patience: Option<Millis>,"),
+    ("lib/types/src/job_spec/runtime.rs", "3: network^ });", ", 64: patience since NEXT"),
     ("lib/types/src/fixtures.rs", "Handling { ^timeout", "patience: None, "),
     // The first is changed by now, so this is the second.
     ("lib/types/src/fixtures.rs", "Handling { ^timeout", "patience: None, "),

@@ -1,3 +1,6 @@
+mod disconnect;
+mod faults;
+
 use berth_types::command::reply::{Refusal, Reply};
 use berth_types::command::{AttemptReport, AttemptUpdate, Command, DrainRequest, NodeReport, Placement};
 use berth_types::fixtures::{a_job, a_node, a_task};

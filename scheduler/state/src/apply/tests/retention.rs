@@ -1,3 +1,5 @@
+mod compact;
+
 use berth_types::command::reply::{Refusal, Reply};
 use berth_types::command::{Command, KeepChange};
 use berth_types::fixtures::{a_job, a_task};

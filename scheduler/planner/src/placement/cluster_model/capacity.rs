@@ -1,0 +1,98 @@
+//! Free capacity per node.
+
+use std::cmp::Reverse;
+
+use super::node_set::{Choice, NO_NODES, NodeSet, Slot};
+
+/// Amounts are sorted into bands. Each doubling has 2 to the power of this number.
+const BAND_BITS: u32 = 3;
+/// How many nodes of the highest band are compared to find the one with the most room.
+const COMPARED_MAX: usize = 256;
+
+/// What each node has free of one resource. A change costs the same however many classes wait, and a question looks
+/// at 64 nodes at once.
+#[derive(Debug, Default)]
+pub(in crate::placement) struct Room {
+    /// Below 0 if room is reserved that is still in use.
+    free: Vec<i128>,
+    /// For each band, the nodes in higher bands.
+    above: Vec<NodeSet>,
+}
+
+impl Room {
+    pub(in crate::placement) fn free(&self, node: Slot) -> i128 {
+        self.free.get(node).copied().unwrap_or(0)
+    }
+
+    pub(in crate::placement) fn set(&mut self, node: Slot, free: i128) {
+        let (before, after) = (band(self.free(node)), band(free));
+        self.free.resize(self.free.len().max(node + 1), 0);
+        self.above.resize(self.above.len().max(after), NodeSet::default());
+        self.free[node] = free;
+        for set in &mut self.above[before.min(after)..before.max(after)] {
+            set.set(node, after > before);
+        }
+    }
+
+    /// Keeps the nodes that have at least this amount free. The amount is above 0.
+    pub(super) fn keep_fitting(&self, nodes: &mut NodeSet, amount: u64) {
+        let amount = i128::from(amount);
+        let (certain, possible) = (self.above(band(amount - 1)), self.above(band(amount) - 1));
+        nodes.keep(certain, possible, |node| self.free(node) >= amount);
+    }
+
+    /// Keeps the nodes of the lowest band that has any. Each node has at least this amount free.
+    pub(super) fn keep_fullest(&self, nodes: &mut Choice, amount: u64) {
+        nodes.keep_least_nested(self.above.get(band(amount.into())..).unwrap_or_default());
+    }
+
+    pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
+        if let Some(below) = self.above.partition_point(|set| set.intersects(&nodes)).checked_sub(1) {
+            nodes.intersect(&self.above[below]);
+        }
+        nodes.iter().take(COMPARED_MAX).min_by_key(|node| Reverse(self.free(*node)))
+    }
+
+    fn above(&self, band: usize) -> &NodeSet {
+        self.above.get(band).unwrap_or(&NO_NODES)
+    }
+}
+
+/// The band rises with the amount, and is 0 only if nothing is free.
+fn band(amount: i128) -> usize {
+    let amount = amount.max(0).unsigned_abs();
+    let shift = amount.checked_ilog2().unwrap_or(0).saturating_sub(BAND_BITS);
+    usize::try_from(u128::from(shift << BAND_BITS) + (amount >> shift)).expect("there are few bands")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn answers_are_those_of_a_look_at_every_node(
+            changes in prop::collection::vec((0usize..3000, -50i128..3000), 1..400),
+            asked in 1u64..3000,
+        ) {
+            let (mut room, mut free) = (Room::default(), [0; 3000]);
+            for (node, amount) in changes {
+                room.set(node, amount);
+                free[node] = amount;
+            }
+            let mut nodes: NodeSet = (0..3000).collect();
+            room.keep_fitting(&mut nodes, asked);
+            let fitting: Vec<Slot> = (0..3000).filter(|node| free[*node] >= asked.into()).collect();
+            prop_assert_eq!(&nodes.iter().collect::<Vec<_>>(), &fitting);
+            let amounts = || fitting.iter().map(|node| free[*node]);
+            prop_assert_eq!(room.emptiest(nodes.clone()).map(|node| free[node]), amounts().max());
+            let mut choice = Choice::among(&nodes);
+            room.keep_fullest(&mut choice, asked);
+            let lowest = fitting.iter().copied().filter(|node| Some(band(free[*node])) == amounts().map(band).min());
+            prop_assert_eq!(choice.iter().collect::<Vec<_>>(), lowest.collect::<Vec<_>>());
+            prop_assert!(choice.iter().all(|node| amounts().all(|other| free[node] * 8 <= other * 9)));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+/// Within a block of so many words there is no branch, so the processor compares several words at once.
+const BLOCK: usize = 16;
+
+/// The position of a node in all sets and lists of placement.
+pub(in crate::placement) type Slot = usize;
+
+/// A set of nodes, with one bit for each.
+#[derive(Debug, Clone, Default)]
+pub(in crate::placement) struct NodeSet(Vec<u64>);
+
+pub(in crate::placement) static NO_NODES: NodeSet = NodeSet(Vec::new());
+
+impl NodeSet {
+    pub(in crate::placement) fn set(&mut self, node: Slot, is_in: bool) {
+        let (at, bit) = (node / 64, 1 << (node % 64));
+        if is_in && at >= self.0.len() {
+            self.0.resize(at + 1, 0);
+        }
+        if let Some(word) = self.0.get_mut(at) {
+            *word = if is_in { *word | bit } else { *word & !bit };
+        }
+    }
+
+    pub(in crate::placement) fn contains(&self, node: Slot) -> bool {
+        self.word(node / 64) & (1 << (node % 64)) != 0
+    }
+
+    pub(in crate::placement) fn is_empty(&self) -> bool {
+        self.is_subset(&NO_NODES)
+    }
+
+    pub(super) fn is_subset(&self, other: &NodeSet) -> bool {
+        covers(&other.0, &self.0)
+    }
+
+    /// Keeps the nodes that are in `other` too.
+    pub(super) fn intersect(&mut self, other: &NodeSet) {
+        self.0.truncate(other.0.len());
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word &= other);
+        self.trim();
+    }
+
+    pub(in crate::placement) fn remove(&mut self, other: &NodeSet) {
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word &= !other);
+        self.trim();
+    }
+
+    /// Keeps the nodes that are in `certain`, and of those in `possible` the ones that pass the test. `certain` is a
+    /// subset of `possible`.
+    pub(in crate::placement) fn keep(
+        &mut self,
+        certain: &NodeSet,
+        possible: &NodeSet,
+        passes: impl Fn(Slot) -> bool,
+    ) {
+        self.intersect(possible);
+        for (block, words) in self.0.chunks_mut(BLOCK).enumerate() {
+            let first = block * BLOCK;
+            if covers(certain.0.get(first..).unwrap_or_default(), words) {
+                continue;
+            }
+            for (at, word) in (first..).zip(words) {
+                for bit in bits(*word & !certain.word(at)) {
+                    *word ^= u64::from(!passes(at * 64 + bit)) << bit;
+                }
+            }
+        }
+    }
+
+    pub(in crate::placement) fn iter(&self) -> impl Iterator<Item = Slot> {
+        self.outside(&NO_NODES)
+    }
+
+    /// The nodes that are not in `other`, in ascending order.
+    pub(in crate::placement) fn outside(&self, other: &NodeSet) -> impl Iterator<Item = Slot> {
+        let words = self.0.iter().enumerate().map(|(at, word)| (at, word & !other.word(at)));
+        words.filter(|(_, word)| *word != 0).flat_map(|(at, word)| bits(word).map(move |bit| at * 64 + bit))
+    }
+
+    pub(super) fn intersects(&self, other: &NodeSet) -> bool {
+        self.0.iter().zip(&other.0).any(|(word, other)| word & other != 0)
+    }
+
+    /// Drops the empty words at the end, so that later questions look at fewer.
+    fn trim(&mut self) {
+        self.0.truncate(self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1));
+    }
+
+    fn word(&self, at: usize) -> u64 {
+        self.0.get(at).copied().unwrap_or(0)
+    }
+}
+
+/// The nodes among which one is chosen. Each step of the choice leaves fewer, so only the words with a node are kept,
+/// each with its position.
+pub(super) struct Choice(Vec<(usize, u64)>);
+
+impl Choice {
+    pub(in crate::placement) fn among(nodes: &NodeSet) -> Choice {
+        let (mut words, mut kept) = (vec![(0, 0); nodes.0.len()], 0);
+        for (at, word) in nodes.0.iter().copied().enumerate() {
+            // A branch here could not be predicted.
+            words[kept] = (at, word);
+            kept += usize::from(word != 0);
+        }
+        words.truncate(kept);
+        Choice(words)
+    }
+
+    /// Keeps the nodes that are in the fewest of these sets. Each set must be a subset of the one before.
+    pub(super) fn keep_least_nested(&mut self, mut sets: &[NodeSet]) {
+        while !sets.is_empty() && !matches!(self.0[..], [(_, word)] if word.is_power_of_two()) {
+            let middle = sets.len() / 2;
+            sets = if self.prefer_outside(&sets[middle]) { &sets[..middle] } else { &sets[middle + 1..] };
+        }
+    }
+
+    /// Keeps the nodes that are not in a set, if there are any. Returns true then.
+    fn prefer_outside(&mut self, set: &NodeSet) -> bool {
+        let Some(first) = self.0.iter().position(|(at, word)| word & !set.word(*at) != 0) else {
+            return false;
+        };
+        let mut kept = 0;
+        for from in first..self.0.len() {
+            let (at, word) = self.0[from];
+            self.0[kept] = (at, word & !set.word(at));
+            kept += usize::from(self.0[kept].1 != 0);
+        }
+        self.0.truncate(kept);
+        true
+    }
+
+    pub(in crate::placement) fn iter(&self) -> impl Iterator<Item = Slot> {
+        self.0.iter().flat_map(|&(at, word)| bits(word).map(move |bit| at * 64 + bit))
+    }
+}
+
+/// True if `all` has every bit of `some`.
+fn covers(all: &[u64], some: &[u64]) -> bool {
+    let (beside, beyond) = some.split_at(some.len().min(all.len()));
+    let lacks = |(some, all): (&[u64], &[u64])| {
+        some.iter().zip(all).fold(0, |lacking, (some, all)| lacking | some & !all)
+    };
+    beside.chunks(BLOCK).zip(all.chunks(BLOCK)).all(|blocks| lacks(blocks) == 0)
+        && beyond.iter().all(|word| *word == 0)
+}
+
+/// The positions of the bits of a word, the lowest first.
+fn bits(mut word: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
+        word &= word - 1;
+        Some(bit)
+    })
+}
+
+impl FromIterator<Slot> for NodeSet {
+    fn from_iter<I: IntoIterator<Item = Slot>>(nodes: I) -> NodeSet {
+        let mut set = NodeSet::default();
+        nodes.into_iter().for_each(|node| set.set(node, true));
+        set
+    }
+}

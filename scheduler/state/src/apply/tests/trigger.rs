@@ -1,0 +1,6 @@
+//! Tests of automatic run creation.
+
+mod backfill;
+mod downstream;
+mod event_queue;
+mod schedules;
