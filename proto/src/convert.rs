@@ -2,24 +2,18 @@
 //! everything that the types of `berth-types` promise. `to_proto` cannot fail.
 
 mod error;
-mod choice;
-mod field;
-
-pub mod reason;
-
 pub mod facts;
-pub mod notify;
-
+mod field;
 pub mod job_spec;
+pub mod notify;
+pub mod order;
 pub mod pool;
+pub mod progress;
+pub mod reason;
+pub mod report;
+pub mod status;
 pub mod tenant;
 pub mod token;
 
-pub mod order;
-pub mod progress;
-pub mod report;
-
-pub mod status;
-
-pub use choice::Choice;
 pub use error::{Error, Fault};
+pub use field::Choice;

@@ -4,20 +4,16 @@
 //!
 //! Most forms begin with the fields of their message, less those that `build.rs` leaves out, and then set what differs.
 
-mod pool;
-
 use serde_json::{Value, json};
 
 use crate::convert::job_spec::schedule_from_proto;
 use crate::v1::{
-    AttemptView, DeedView, EndReason, FindReply, JobView, MemberView, NodeView, NoticeView, Notify,
-    OutcomeView, Pattern, Pause, Progress, QueuedStep, Release, RunView, Schedule, SecretView, StatusReply,
-    StepView, TaskUsage, TaskView, TenantView, TokenView, UpgradeStatusReply, VolumeView, WaitReason,
-    WhoAmIReply, end_reason, pattern,
+    AttemptView, DeedView, EndReason, FindReply, JobView, MachineView, MemberView, NodeView, NoticeView,
+    Notify, OutcomeView, Pattern, Pause, PoolView, Progress, QueuedStep, Release, RunView, Schedule,
+    SecretView, StatusReply, StepView, TaskUsage, TaskView, TenantView, TokenView, UpgradeStatusReply,
+    VolumeView, WaitReason, WhoAmIReply, end_reason, pattern,
 };
 use crate::words;
-
-pub use pool::pool;
 
 pub fn run(run: &RunView) -> Value {
     let mut json = json!(run);
@@ -292,4 +288,20 @@ pub fn usage(task: &TaskUsage) -> Value {
 
 fn some(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
+}
+
+pub fn pool(pool: &PoolView) -> Value {
+    let spec = pool.spec.clone().unwrap_or_default();
+    let mut json = json!(pool);
+    json["name"] = json!(spec.name);
+    json["policy"] = json!(spec.policy);
+    json["scaling"] = json!(spec.scaling);
+    json["machines"] = pool.machines.iter().map(machine).collect();
+    json
+}
+
+fn machine(machine: &MachineView) -> Value {
+    let mut json = json!(machine);
+    json["state"] = words::machine_state(machine.state()).into();
+    json
 }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use jiff::civil::{Date, DateTime, Time};
 
-use crate::instant::Precision;
+use crate::zone::Precision;
 
 /// A pattern on civil time.
 pub(crate) trait CivilPattern: Debug + Send + Sync {

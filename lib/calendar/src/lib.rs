@@ -9,29 +9,15 @@
 //! ```
 //! It asks no clock and does no I/O, except that it reads the time zone data of the machine.
 
-mod mistake;
-mod instant;
-
+mod pattern;
+mod diagnostic;
 mod civil;
 mod zone;
 
-mod fields;
-mod unix;
-mod quartz;
-mod systemd;
-
 mod wall_clock;
-mod iso;
-mod every;
 
-mod source;
 mod plan;
-mod plans;
-mod warnings;
 
-pub use instant::{ClockChange, Instant};
-pub use mistake::{Mistake, Part};
-pub use plan::Plan;
-pub use plans::{Plans, differs_by_owner};
-pub use warnings::warnings;
-pub use zone::{day_in, find as time_zone, offsets};
+pub use diagnostic::{Mistake, Part, warnings};
+pub use plan::{Plan, Plans, differs_by_owner};
+pub use zone::{ClockChange, Instant, day_in, find as time_zone, offsets};

@@ -15,7 +15,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp as JiffTimestamp};
 
 use crate::civil::{CivilPattern, Understood};
-use crate::instant::{ClockChange, Instant, Precision};
+use crate::zone::{ClockChange, Instant, Precision};
 
 /// After a longer gap, the clock is taken as corrected. Times that it skipped are not made up for.
 const MADE_UP_MAX: SignedDuration = SignedDuration::from_hours(3);

@@ -1,5 +1,9 @@
 //! Makes the `JobSpec` of `berth-types` from fields without mistakes.
 
+pub(crate) mod data;
+pub(crate) mod implicit_tasks;
+pub(crate) mod schedule;
+
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     After, CatchUp, Cause, Container, Count, EVENTS_PARAM, Events, FakeProgram, GANG_TIMEOUT, Handling,
@@ -9,16 +13,14 @@ use berth_types::model::PARALLEL_DEFAULT;
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
 use crate::check::Graph;
-use crate::conditions::{Conditional, expand};
-use crate::data;
 use crate::fields::{
     DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields, TaskFields,
 };
 use crate::reader::Slot;
-use crate::shape::cause::Causes;
-use crate::shape::command::Command;
-use crate::shape::count::CountShape;
-use crate::shape::transfer::transfer;
+use crate::shape::builtin::transfer;
+use crate::shape::program::Command;
+use crate::shape::task::{Causes, CountShape};
+use implicit_tasks::{Conditional, expand};
 
 /// Returns the job, or `None` if a field is missing or wrong. The reader has noted that mistake already.
 pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {

@@ -8,25 +8,18 @@ mod task;
 
 use berth_types::job_spec::CATCH_UP_LIMIT;
 
-use crate::object::{Layout, Object, object};
 use crate::reader::At;
-use crate::shape::after::AfterShape;
-use crate::shape::catch_up::CatchUpShape;
+use crate::reader::object::{Layout, Object, object};
+use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
-use crate::shape::deadline::DeadlineShape;
-use crate::shape::document::{ApiVersion, Kind};
 use crate::shape::duration::DurationIn;
-use crate::shape::notify::NotifyList;
+use crate::shape::job::{ApiVersion, Kind, NotifyList, Params, TaskList};
 use crate::shape::number::IntIn;
-use crate::shape::one_or_more::OneOrMore;
-use crate::shape::params::Params;
-use crate::shape::schedule::{Expression, Instant, Period};
-use crate::shape::task_list::TaskList;
+use crate::shape::schedule::{AfterShape, CatchUpShape, DeadlineShape, Expression, Instant, Period};
 use crate::shape::template::ValueText;
-use crate::shape::text::{FreeText, Name};
-use crate::shape::word::{
-    DialectWord, DstWord, Flag, JoinWord, MissedWord, OccasionWord, OverlapWord, ParamType, StaleWord,
-    UponWord,
+use crate::shape::text::{
+    DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
+    StaleWord, UponWord,
 };
 
 pub(crate) use copies::{ConditionFields, RemoteFields, TransferFields, WaitFields};

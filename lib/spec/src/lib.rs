@@ -1,7 +1,7 @@
 //! The text of a job spec, in YAML or JSON, and what can be wrong with it.
 //!
 //! ```text
-//!   bytes ── encoding ──> Source ── yaml ──> tree with places
+//!   bytes ── validate ──> Source ── yaml ──> tree with places
 //!                                              │  fields (tables) + shape (types of values)
 //!                                              ▼
 //!   Report <── mistakes ── reader, check ── fields with places ── build ──> JobSpec
@@ -15,54 +15,34 @@
 //! node, its tenants) with [`Parsed::diagnostic_at`].
 
 pub mod limits;
-mod quote;
-
-mod source;
-
+mod syntax;
 mod diagnostic;
-mod explain;
-mod render;
-mod report;
 
-mod encoding;
-mod suggest;
-mod tree;
-mod yaml;
-
-mod object;
 mod reader;
 mod shape;
 
 mod fields;
-mod gather;
-mod when;
 
 mod build;
-mod changes;
 mod check;
-mod conditions;
-mod data;
 
 mod parse;
 mod schema;
-mod typed;
 mod tenants;
 mod write;
 
-pub use crate::changes::{Change, changes};
-pub use crate::diagnostic::{Diagnostic, Related};
-pub use crate::explain::{NoSuchField, explain, field_paths};
+pub use crate::diagnostic::wording::{escape, nearest};
+pub use crate::diagnostic::{Diagnostic, Related, Report};
 pub use crate::parse::{Parsed, parse, too_long};
-pub use crate::quote::escape;
-pub use crate::report::Report;
+pub use crate::schema::explain::{NoSuchField, explain, field_paths};
 pub use crate::schema::{json_schema, reference};
 pub use crate::shape::secret::looks_like_secret;
-pub use crate::source::{Source, Span};
-pub use crate::suggest::nearest;
+pub use crate::shape::standalone::{NotTyped, parse_amount, parse_span};
+pub use crate::syntax::source::{Source, Span};
 pub use crate::tenants::parse_tenants;
-pub use crate::typed::{NotTyped, parse_amount, parse_span};
+pub use crate::write::diff::{Change, changes};
 pub use crate::write::{bytes, milli, schedule_fields, to_yaml};
 pub use berth_types::code::{self, Code, NoSuchCode, Severity, catalogue};
 
 /// The version of the format that this crate reads.
-pub use crate::shape::document::API_VERSION;
+pub use crate::shape::job::API_VERSION;

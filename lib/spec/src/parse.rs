@@ -6,22 +6,18 @@ use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::name::counted;
 
-use crate::build;
+use crate::build::implicit_tasks::gather;
+use crate::build::{self, data};
 use crate::check::check;
 use crate::code::Code;
-use crate::data;
-use crate::diagnostic::Diagnostic;
-use crate::encoding;
+use crate::diagnostic::wording::quote;
+use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
-use crate::gather::gather;
-use crate::quote::quote;
 use crate::reader::Reader;
-use crate::report::Report;
-use crate::shape::Shape;
-use crate::shape::document;
-use crate::source::{Source, Span};
-use crate::tree::{Node, Value};
-use crate::yaml::{self, Documents};
+use crate::shape::{Shape, job};
+use crate::syntax::source::{self, Source, Span};
+use crate::syntax::tree::{Node, Value};
+use crate::syntax::yaml::{self, Documents};
 
 /// The result for a text without errors.
 #[derive(Debug)]
@@ -38,7 +34,7 @@ pub struct Parsed {
 /// # Errors
 /// Every mistake, in the order of the text.
 pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
-    let source = encoding::decode(text, name).map_err(|refused| {
+    let source = source::decode(text, name).map_err(|refused| {
         let (source, refused) = *refused;
         Report::new(source, vec![refused])
     })?;
@@ -64,7 +60,7 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
 /// Returns the report of [`parse`] for a text beyond [`crate::limits::TEXT_BYTES_MAX`]. This is for callers
 /// that do not read such a text. `bytes` is its length, or `None` if its end was not read.
 pub fn too_long(name: &str, bytes: Option<u64>) -> Report {
-    Report::new(Source::new(name, ""), vec![encoding::too_long(bytes)])
+    Report::new(Source::new(name, ""), vec![source::too_long(bytes)])
 }
 
 fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
@@ -89,8 +85,8 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
         }
         return None;
     }
-    if document::is_foreign(root) {
-        document::note_foreign(root, reader);
+    if job::is_foreign(root) {
+        job::note_foreign(root, reader);
         return None;
     }
     let mut fields = JobFields::read(root, reader)?;
@@ -103,12 +99,8 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {
-    Diagnostic::new(
-        Code::WrongDocument,
-        span,
-        format!("{what}; this server speaks {}", document::API_VERSION),
-    )
-    .help("a spec begins with `apiVersion: berth/v1`, `kind: Job` and `name: ...`")
+    Diagnostic::new(Code::WrongDocument, span, format!("{what}; this server speaks {}", job::API_VERSION))
+        .help("a spec begins with `apiVersion: berth/v1`, `kind: Job` and `name: ...`")
 }
 
 impl Parsed {

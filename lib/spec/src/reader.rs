@@ -1,13 +1,14 @@
 //! Walks through a tree and notes every mistake. It always goes on, so a wrong field never hides another.
 
+mod map;
+pub(crate) mod object;
+
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
-use crate::quote::quote;
+use crate::diagnostic::wording::quote;
 use crate::shape::Shape;
-use crate::source::{Source, Span};
-use crate::tree::{Meaning, Node, Scalar, Value};
-
-mod map;
+use crate::syntax::source::{Source, Span};
+use crate::syntax::tree::{Meaning, Node, Scalar, Value};
 
 /// The most mistakes that are noted. Nobody reads more, and a hostile text could cause millions.
 const NOTED_MAX: usize = 1_000;

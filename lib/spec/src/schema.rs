@@ -1,13 +1,15 @@
 //! The tables of fields in other forms: as JSON schema for editors, and as Markdown for people.
 
+pub(crate) mod explain;
+
 use std::fmt::Write;
 
 use berth_types::code::{Code, catalogue};
 use serde_json::Value;
 
 use crate::fields::{JobFields, layouts};
-use crate::object::{Object, Presence};
-use crate::shape::document::API_VERSION;
+use crate::reader::object::{Object, Presence};
+use crate::shape::job::API_VERSION;
 
 pub fn json_schema() -> Value {
     let mut schema = JobFields::LAYOUT.schema();

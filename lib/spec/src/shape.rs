@@ -1,44 +1,26 @@
 //! The types of values that fields can have. Each type can be read from a node, and has a JSON schema.
 
+pub(crate) mod amount;
+pub(crate) mod builtin;
+pub(crate) mod collection;
+pub(crate) mod data;
+pub(crate) mod duration;
+pub(crate) mod job;
+pub(crate) mod number;
+pub(crate) mod program;
+pub(crate) mod schedule;
+pub(crate) mod secret;
+pub(crate) mod standalone;
+pub(crate) mod task;
+pub(crate) mod template;
+pub(crate) mod text;
+
 use berth_types::job_spec::OnDisconnect;
 use serde_json::{Value, json};
 
 use crate::fields::StopAfterFields;
 use crate::reader::{At, Reader};
-use crate::tree::Node;
-
-pub(crate) mod decimal;
-pub(crate) mod text;
-
-pub(crate) mod after;
-pub(crate) mod amount;
-pub(crate) mod catch_up;
-pub(crate) mod cause;
-pub(crate) mod command;
-pub(crate) mod constraint;
-pub(crate) mod count;
-pub(crate) mod data;
-pub(crate) mod deadline;
-pub(crate) mod document;
-pub(crate) mod duration;
-pub(crate) mod env;
-pub(crate) mod file;
-pub(crate) mod notify;
-pub(crate) mod number;
-pub(crate) mod one_or_more;
-pub(crate) mod pairs;
-pub(crate) mod params;
-pub(crate) mod ports;
-pub(crate) mod remote;
-pub(crate) mod schedule;
-pub(crate) mod spread;
-pub(crate) mod secret;
-pub(crate) mod task_list;
-pub(crate) mod template;
-pub(crate) mod transfer;
-pub(crate) mod volume;
-pub(crate) mod wait;
-pub(crate) mod word;
+use crate::syntax::tree::Node;
 
 /// A type of value.
 pub(crate) trait Shape: Sized {
@@ -81,7 +63,7 @@ impl Shape for OnDisconnectShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         const WANTED: &str = "`{ stop_after: 10m }`, `keep_running` or `replace`";
         match node.scalar() {
-            None if matches!(node.value, crate::tree::Value::Map(_)) => {
+            None if matches!(node.value, crate::syntax::tree::Value::Map(_)) => {
                 let fields = StopAfterFields::read(node, reader)?;
                 Some(OnDisconnectShape(OnDisconnect::StopAfter(fields.stop_after.value()?.0)))
             }

@@ -5,19 +5,18 @@ use berth_types::resources::NamedResources;
 use serde_json::{Value, json};
 
 use crate::code::Code;
-use crate::diagnostic::Diagnostic;
-use crate::object::object;
+use crate::diagnostic::{Diagnostic, Report};
+use crate::reader::object::object;
 use crate::reader::{At, Reader, Slot};
-use crate::report::Report;
 use crate::shape::Shape;
 use crate::shape::amount::Amount;
-use crate::shape::notify::NotifyList;
+use crate::shape::job::NotifyList;
 use crate::shape::number::IntIn;
+use crate::shape::standalone::parse_amount;
 use crate::shape::text::Name;
-use crate::source::Span;
-use crate::tree::Node;
-use crate::typed::parse_amount;
-use crate::{encoding, yaml};
+use crate::syntax::source::{self, Span};
+use crate::syntax::tree::Node;
+use crate::syntax::yaml;
 
 const COUNT_MAX: u64 = u32::MAX as u64;
 
@@ -83,7 +82,7 @@ impl Shape for Amounts {
 /// # Errors
 /// Every mistake, in the order of the text.
 pub fn parse_tenants(text: &[u8], name: &str) -> Result<Vec<TenantInTree>, Report> {
-    let source = encoding::decode(text, name).map_err(|refused| Report::new(refused.0, vec![refused.1]))?;
+    let source = source::decode(text, name).map_err(|refused| Report::new(refused.0, vec![refused.1]))?;
     let (documents, mut reader) = (yaml::read(&source), Reader::new(&source));
     documents.problems.iter().for_each(|problem| reader.note(problem.clone()));
     let file = match documents.roots.as_slice() {

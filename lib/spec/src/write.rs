@@ -2,8 +2,8 @@
 
 mod copies;
 mod data;
+pub(crate) mod diff;
 mod schedule;
-mod value;
 
 use std::fmt::Write;
 
@@ -16,13 +16,13 @@ use berth_types::job_spec::{
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
 
-use crate::quote::{escape, quoted};
-use crate::shape::document::API_VERSION;
+use crate::diagnostic::wording::{escape, quoted};
+use crate::shape::amount::MEMORY_UNITS;
+use crate::shape::job::API_VERSION;
 
 pub(crate) use data::data_fields;
+
 pub use schedule::schedule_fields;
-pub use value::{bytes, milli};
-use value::{list, map, plain_or_quoted, template, texts};
 
 /// Returns the job as canonical YAML. Fields that usually have their default are left out if they have it.
 pub fn to_yaml(job: &JobSpec) -> String {
@@ -283,4 +283,43 @@ fn resources(task: &TaskSpec) -> String {
     parts.extend(task.cpu_max.map(|max| format!("cpu_max: {max}m")));
     parts.extend(task.disk_max.map(|max| format!("disk_max: {}", bytes(max))));
     map(parts)
+}
+
+/// Formats an amount of memory in the largest unit that gives a whole number.
+pub fn bytes(amount: u64) -> String {
+    let (unit, size) = MEMORY_UNITS
+        .iter()
+        .filter(|(unit, _)| unit.ends_with('i'))
+        .find(|(_, size)| amount != 0 && amount.is_multiple_of(*size))
+        .copied()
+        .unwrap_or(("B", 1));
+    format!("{}{unit}", amount / size)
+}
+
+/// Formats thousandths as a decimal number.
+pub fn milli(amount: u64) -> String {
+    let text = format!("{}.{:03}", amount / 1000, amount % 1000);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    format!("[{}]", items.collect::<Vec<_>>().join(", "))
+}
+
+/// Fields as a map on one line.
+fn map(fields: impl IntoIterator<Item = String>) -> String {
+    format!("{{ {} }}", Vec::from_iter(fields).join(", "))
+}
+
+fn template(template: &Template) -> String {
+    quoted(&template.to_string())
+}
+
+fn plain_or_quoted(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_lowercase() || c == '_') { word.to_owned() } else { quoted(word) }
+}
+
+/// A field with a list of texts, unless there are none.
+fn texts(field: &str, texts: &[String]) -> Option<String> {
+    (!texts.is_empty()).then(|| format!("{field}: {}", list(texts.iter().map(|text| quoted(text)))))
 }

@@ -1,4 +1,4 @@
-//! Opens connections as a client.
+//! Outgoing connections, and the stream type shared by plain and TLS connections.
 
 use std::future::Future;
 use std::io;
@@ -6,10 +6,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -18,7 +20,6 @@ use tower_service::Service;
 use crate::authority::{Fingerprint, SERVER_NAME};
 use crate::incoming::Admits;
 use crate::keys::Keys;
-use crate::stream::{GREETING_MAX, Stream};
 use crate::trust;
 
 /// Connects as a client.
@@ -121,3 +122,13 @@ impl Service<Uri> for Connector {
         })
     }
 }
+
+/// The longest time until both ends know each other.
+pub(crate) const GREETING_MAX: Duration = Duration::from_secs(5);
+
+pub trait Duplex: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin> Duplex for T {}
+
+/// A connection over TCP, encrypted or not, or over a socket of this machine.
+pub type Stream = Box<dyn Duplex>;

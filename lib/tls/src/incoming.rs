@@ -16,8 +16,8 @@ use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::{Connected, TcpIncoming};
 
 use crate::authority::Who;
+use crate::connect::{GREETING_MAX, Stream};
 use crate::keys::Keys;
-use crate::stream::{GREETING_MAX, Stream};
 use crate::trust;
 
 /// Every greeting of TLS begins with this byte, and no request in plain HTTP/2 does.

@@ -10,28 +10,26 @@
 //! | `replaced` | the statement of a later epoch | servers that must never start again |
 
 mod epoch;
-mod own;
+pub(crate) mod storage;
 
-use std::fmt;
 use std::fs::{self, DirBuilder};
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
-use self::own::{certified, pair, parts};
 use crate::authority::{Authority, Fingerprint, VALID, Who};
-use crate::private_file::write_private_file;
-use crate::provider::provider;
 use crate::statement::Statement;
+use crate::trust::provider;
+use storage::{certified, pair, parts, write_private_file};
 
-pub use own::OwnKey;
+pub use storage::OwnKey;
 
 const AUTHORITY: &str = "authority.crt";
 const AUTHORITY_KEY: &str = "authority.key";

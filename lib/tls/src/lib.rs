@@ -13,21 +13,17 @@ mod authority;
 mod connect;
 mod incoming;
 mod keys;
-mod private_file;
-mod provider;
 mod public;
 mod statement;
-mod stream;
 mod trust;
 
 pub use authority::{Authority, Fingerprint, NotAFingerprint, Who};
-pub use connect::{Connector, Dialer, Peering};
+pub use connect::{Connector, Dialer, Duplex, Peering, Stream};
 pub use incoming::{Accepted, Admits, Newcomer, incoming};
+pub use keys::storage::write_private_file;
 pub use keys::{Error, Keys, Letter, OwnKey};
-pub use private_file::write_private_file;
 pub use public::PublicCertificate;
 pub use statement::{FIRST_EPOCH, Statement};
-pub use stream::{Duplex, Stream};
 
 #[cfg(test)]
 mod tests;

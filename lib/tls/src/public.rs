@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use crate::connect::{GREETING_MAX, Stream};
 use crate::keys::Error;
-use crate::provider::provider;
-use crate::stream::{GREETING_MAX, Stream};
+use crate::trust::provider;
 
 /// A certificate with its chain and key. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -1,11 +1,11 @@
-//! Whom each end of a connection trusts.
+//! TLS configuration: the crypto provider, and how each end verifies its peer.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -16,7 +16,6 @@ use rustls::{
 
 use crate::authority::Fingerprint;
 use crate::keys::Keys;
-use crate::provider::provider;
 
 /// What both ends speak above TLS.
 const HTTP_2: &[u8] = b"h2";
@@ -133,4 +132,10 @@ impl ServerCertVerifier for Pinned {
     fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
         None
     }
+}
+
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "other providers have a newer key exchange and take minutes to build")]
+    let provider = ring::default_provider();
+    Arc::new(provider)
 }

@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use crate::check::task::called;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{did_you_mean, nearest, quote};
 use crate::fields::TaskFields;
-use crate::quote::quote;
 use crate::reader::Reader;
-use crate::shape::task_list::TaskList;
-use crate::source::Span;
-use crate::suggest::{did_you_mean, nearest};
+use crate::shape::job::TaskList;
+use crate::syntax::source::Span;
 
 /// The tasks, by position in the text, and the arrows between them.
 #[derive(Debug)]

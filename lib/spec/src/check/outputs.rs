@@ -6,15 +6,14 @@ use crate::check::graph::Graph;
 use crate::check::task::called;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{did_you_mean, nearest, quote};
 use crate::fields::TaskFields;
-use crate::quote::quote;
 use crate::reader::Reader;
-use crate::shape::command::Command;
-use crate::shape::count::CountShape;
-use crate::shape::task_list::TaskList;
+use crate::shape::job::TaskList;
+use crate::shape::program::Command;
+use crate::shape::task::CountShape;
 use crate::shape::template::place_within;
-use crate::source::Span;
-use crate::suggest::{did_you_mean, nearest};
+use crate::syntax::source::Span;
 
 /// A use of an output.
 struct Use<'a> {

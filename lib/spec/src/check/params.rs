@@ -5,11 +5,10 @@ use berth_types::job_spec::template::{Template, Variable};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
 use crate::fields::JobFields;
-use crate::quote::{list, quote};
 use crate::reader::{Reader, Slot};
 use crate::shape::template::place_within;
-use crate::suggest::{did_you_mean, nearest};
 
 /// Notes every mistake about parameters.
 pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {

@@ -3,13 +3,13 @@
 use berth_calendar::{Mistake, Part, Plan, warnings};
 use berth_types::job_spec::{Missed, Overlap, Owner, PATTERNS_MAX};
 
+use crate::build::schedule::Draft;
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
 use crate::fields::{JobFields, ScheduleFields};
 use crate::reader::{At, Reader, Slot};
 use crate::shape::text::Name;
-use crate::source::Span;
-use crate::when::Draft;
+use crate::syntax::source::Span;
 
 /// Notes every mistake of a schedule, and what has no effect in it.
 pub(super) fn check(job: &JobFields, schedule: &At<ScheduleFields>, reader: &mut Reader<'_>) {

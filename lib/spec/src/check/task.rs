@@ -5,12 +5,12 @@ use berth_types::job_spec::{ExecutorKind, GANG_MAX, TaskFile, Trigger};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{grouped, list, quote};
 use crate::fields::{ResourceFields, RetryFields, TaskFields};
-use crate::quote::{grouped, list, quote};
 use crate::reader::{At, Reader, Slot};
-use crate::shape::count::CountShape;
+use crate::shape::task::CountShape;
 use crate::shape::template::place_within;
-use crate::source::Span;
+use crate::syntax::source::Span;
 
 /// Notes what is wrong between the fields of a task.
 pub(super) fn check(task: &At<TaskFields>, reader: &mut Reader<'_>) {

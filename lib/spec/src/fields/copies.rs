@@ -1,17 +1,14 @@
 //! The tables of copies, and of what tasks wait for.
 
 use super::{HOUR, SECOND, Timeout};
-use crate::object::object;
+use crate::reader::object::object;
 use crate::shape::amount::Memory;
+use crate::shape::builtin::{ConditionShape, Place};
+use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
-use crate::shape::one_or_more::OneOrMore;
-use crate::shape::pairs::Pairs;
 use crate::shape::template::TemplateText;
-use crate::shape::text::FreeText;
-use crate::shape::transfer::Place;
-use crate::shape::wait::ConditionShape;
-use crate::shape::word::{ArchiveWord, Flag, OnTimeoutWord, OverwriteWord, RowsWord, VerifyWord};
+use crate::shape::text::{ArchiveWord, Flag, FreeText, OnTimeoutWord, OverwriteWord, RowsWord, VerifyWord};
 
 object! {
     /// A copy of a folder or of one file. What the destination has already is not copied again.

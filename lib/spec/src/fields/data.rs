@@ -3,14 +3,13 @@
 use berth_types::job_spec::BACK_MAX;
 
 use super::DAY;
-use crate::object::object;
+use crate::reader::object::object;
+use crate::shape::collection::OneOrMore;
 use crate::shape::data::{UriText, ZoneName};
 use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
-use crate::shape::one_or_more::OneOrMore;
 use crate::shape::template::TemplateText;
-use crate::shape::text::Name;
-use crate::shape::word::{Flag, SizeWord};
+use crate::shape::text::{Flag, Name, SizeWord};
 
 object! {
     /// The time that one run makes data for.

@@ -3,19 +3,15 @@
 use berth_types::job_spec::Rights;
 
 use super::DAY;
-use crate::object::object;
 use crate::reader::Slot;
+use crate::reader::object::object;
 use crate::shape::amount::Memory;
-use crate::shape::command::Command;
+use crate::shape::collection::OneOrMore;
 use crate::shape::duration::DurationIn;
-use crate::shape::file::Checksum;
 use crate::shape::number::IntIn;
-use crate::shape::one_or_more::OneOrMore;
-use crate::shape::ports::Ports;
+use crate::shape::program::{Checksum, Command, Ports, VolumePath};
 use crate::shape::template::{AnyText, TemplateText};
-use crate::shape::text::{FreeText, Name};
-use crate::shape::volume::VolumePath;
-use crate::shape::word::Flag;
+use crate::shape::text::{Flag, FreeText, Name};
 
 object! {
     /// A program of the node.

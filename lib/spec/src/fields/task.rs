@@ -1,25 +1,18 @@
 //! The tables of a task: what it asks for, and how it is tried again.
 
 use super::{DAY, DockerFields, ExecFields, FakeFields, HOUR, RightsFields, Timeout, TransferFields};
-use crate::object::object;
 use crate::reader::At;
+use crate::reader::object::object;
 use crate::shape::OnDisconnectShape;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::cause::Causes;
-use crate::shape::constraint::ConstraintText;
-use crate::shape::count::CountShape;
+use crate::shape::builtin::{RemoteShape, WaitShape};
+use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::{DurationIn, WithoutContact};
-use crate::shape::env::Env;
-use crate::shape::file::FileMap;
 use crate::shape::number::{Factor, IntIn};
-use crate::shape::one_or_more::OneOrMore;
-use crate::shape::remote::RemoteShape;
-use crate::shape::spread::{Attribute, Shares};
-use crate::shape::text::{FreeText, Name};
-use crate::shape::volume::VolumeList;
-use crate::shape::wait::WaitShape;
-use crate::shape::word::{DistinctWord, Flag, NetworkWord, TriggerWord};
+use crate::shape::program::{Env, FileMap, VolumeList};
+use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
+use crate::shape::text::{DistinctWord, Flag, FreeText, Name, NetworkWord, TriggerWord};
 
 /// How long a wait may be.
 pub(crate) type Wait = DurationIn<1, { 7 * DAY }>;

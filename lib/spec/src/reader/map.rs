@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::object::{Field, Layout, Presence};
-use crate::quote::{list, quote};
+use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
+use crate::reader::object::{Field, Layout, Presence};
 use crate::reader::{At, Reader, Slot};
 use crate::shape::Shape;
-use crate::source::Span;
-use crate::suggest::{did_you_mean, nearest};
-use crate::tree::{Entry, Node, Value};
+use crate::syntax::source::Span;
+use crate::syntax::tree::{Entry, Node, Value};
 
 /// A map whose keys are checked.
 #[derive(Debug)]

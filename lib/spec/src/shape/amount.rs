@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{grouped, quote};
 use crate::limits::{AMOUNT_MILLI_MAX, CPU_MILLI_MAX, MEMORY_BYTES_MAX};
-use crate::quote::{grouped, quote};
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::shape::decimal::{Decimal, Inexact};
-use crate::tree::Node;
+use crate::shape::number::{Decimal, Inexact};
+use crate::syntax::tree::Node;
 
 /// Cpu in thousandths of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use berth_types::time::window::Size;
 use serde_json::{Value, json};
 
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::quote;
 use crate::fields::{InputFields, OutputFields, WindowFields};
-use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
 use crate::shape::template::{TemplateText, parse};
-use crate::shape::word::SizeWord;
-use crate::tree::{self, Node};
+use crate::shape::text::SizeWord;
+use crate::syntax::tree::{self, Node};
 
 /// Reads a text in which `{window:...}` needs no `$`.
 pub(crate) fn with_window(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::quote::quote;
+use crate::diagnostic::wording::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::tree::{Meaning, Node};
+use crate::syntax::tree::{Meaning, Node};
 
 /// A span of time from `MIN` to `MAX` milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +112,7 @@ fn suggestion(text: &str, meaning: Meaning) -> String {
         _ => "",
     };
     if let Some((_, size)) = UNITS.iter().find(|(name, _)| *name == unit)
-        && let Some((Ok(number), "")) = crate::shape::decimal::Decimal::split(number)
+        && let Some((Ok(number), "")) = crate::shape::number::Decimal::split(number)
         && let Ok(millis) = number.in_units(*size)
     {
         return format!("write {}", Millis(millis));

@@ -1,16 +1,18 @@
-//! The values of schedules: periods, instants, expressions and words.
+//! Values that determine when a job runs: schedules, catch-up policies, deadlines and upstream jobs.
 
-use berth_types::job_spec::PATTERN_BYTES_MAX;
+use berth_types::job_spec::{CatchUp, Deadline, Join, PATTERN_BYTES_MAX, Upon};
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::quote::quote;
-use crate::reader::Reader;
+use crate::diagnostic::wording::quote;
+use crate::fields::{AfterFields, CatchUpFields, DeadlineFields, Timeout};
+use crate::reader::{At, Reader, Slot};
 use crate::shape::Shape;
 use crate::shape::duration::{self, PATTERN};
-use crate::tree::Node;
+use crate::shape::text::{MissedWord, Name};
+use crate::syntax::tree::{self, Node};
 
 /// The period of a schedule, from a second to 366 days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,5 +93,79 @@ impl Shape for Expression {
 
     fn schema() -> Value {
         json!({ "type": "string", "minLength": 1, "maxLength": PATTERN_BYTES_MAX })
+    }
+}
+
+/// `latest`, or `{ policy: all, window: 7d }`.
+#[derive(Debug)]
+pub(crate) struct CatchUpShape(pub(crate) CatchUp);
+
+impl Shape for CatchUpShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            let MissedWord(missed) = MissedWord::read(node, reader)?;
+            return Some(CatchUpShape(CatchUp { missed, ..CatchUp::default() }));
+        }
+        let fields = CatchUpFields::read(node, reader)?;
+        Some(CatchUpShape(CatchUp {
+            missed: fields.policy.value()?.0,
+            window: fields.window.value().map(|window| window.0),
+            max: fields.max.value().and_then(|max| u32::try_from(max.0).ok()),
+        }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [MissedWord::schema(), CatchUpFields::schema()] })
+    }
+}
+
+/// `2h`, or `{ after: 2h, cancel: true }`.
+#[derive(Debug)]
+pub(crate) struct DeadlineShape(pub(crate) Deadline);
+
+impl Shape for DeadlineShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            return Some(DeadlineShape(Deadline { after: Timeout::read(node, reader)?.0, cancel: false }));
+        }
+        let fields = DeadlineFields::read(node, reader)?;
+        let (after, cancel) = (fields.after.value()?.0, fields.cancel.value()?.0);
+        Some(DeadlineShape(Deadline { after, cancel }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [Timeout::schema(), DeadlineFields::schema()] })
+    }
+}
+
+/// `[import, clean]`, or `{ jobs: [import, clean], join: latest }`.
+#[derive(Debug)]
+pub(crate) struct AfterShape {
+    pub(crate) jobs: Vec<At<Name>>,
+    /// `None` for the default, which depends on the schedule.
+    pub(crate) join: Option<Join>,
+    pub(crate) on: Upon,
+}
+
+impl Shape for AfterShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let shape = if matches!(node.value, tree::Value::Map(_)) {
+            let fields = AfterFields::read(node, reader)?;
+            let join = fields.join.value().map(|join| join.0);
+            let on = fields.on.value()?.0;
+            let Slot::Good(jobs) = fields.jobs else { return None };
+            AfterShape { jobs: jobs.value, join, on }
+        } else {
+            AfterShape { jobs: reader.items(node, "a list of jobs")?, join: None, on: Upon::Succeeded }
+        };
+        if shape.jobs.is_empty() {
+            return reader
+                .refuse(reader.illegal(node.span, "`after` names no job").help("remove it, or name one"));
+        }
+        Some(shape)
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [<Vec<At<Name>>>::schema(), AfterFields::schema()] })
     }
 }

@@ -4,11 +4,11 @@ use berth_types::job_spec::template::Template;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::quote;
 use crate::fields::SecretFields;
-use crate::quote::quote;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::tree::{Entry, Node};
+use crate::syntax::tree::{Entry, Node};
 
 /// Parts of a name that announce a secret.
 const TELLING: [&str; 14] = [

@@ -5,12 +5,11 @@ use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::quote::{list, quote};
+use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::source::Span;
-use crate::suggest::{did_you_mean, nearest};
-use crate::tree::{Meaning, Node};
+use crate::syntax::source::Span;
+use crate::syntax::tree::{Meaning, Node};
 
 /// A text in which `${...}` is replaced.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 
 use berth_types::job_spec::{Data, Events, Input, JobSpec, Output};
 
-use super::value::{list, map, template, texts};
-use crate::quote::quoted;
+use super::{list, map, template, texts};
+use crate::diagnostic::wording::quoted;
 
 /// The fields by their names in specs, each with its text. `None` if the job does not have it.
 pub(crate) fn data_fields(job: &JobSpec) -> [(&'static str, Option<String>); 5] {
