@@ -72,7 +72,7 @@ impl Options {
     /// Returns the options that a seed decides.
     pub fn of_seed(seed: u64, seconds: u64) -> Options {
         let mut random = Random::new(seed, "options");
-        Options {
+        let options = Options {
             seed,
             weather: Weather::Any,
             tells_story: false,
@@ -102,7 +102,9 @@ impl Options {
             nodes_rest: random.between(1, 3) == 1,
             slow_disks_every: random.between(60_000, 240_000),
             batching_threshold: random.pick(&[1, 2, 3, Settings::default().batching_threshold]),
-        }
+        };
+        // With so short a log, a server that was away for a few seconds needs a snapshot.
+        if seed.is_multiple_of(4) { Options { snapshot_every: 25, log_kept: 3, ..options } } else { options }
     }
 
     /// Returns the options of the same seed in another weather.
