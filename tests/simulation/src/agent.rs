@@ -1,5 +1,7 @@
 //! A machine with an agent: the production supervisor and the fake executor, over a simulated disk.
 
+pub(crate) mod connection;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
@@ -20,10 +22,10 @@ use berth_types::model::{ExecutorOffer, NodeFacts};
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Timestamp;
 
-use super::agenda::{Event, Life};
-use super::connection::{Up, address};
-use super::server::SERVERS;
-use super::simulation::{EPOCH, Simulation};
+use crate::agent::connection::{Up, address};
+use crate::runtime::events::{Event, Life};
+use crate::server::SERVERS;
+use crate::simulation::{EPOCH, Simulation};
 
 pub(crate) const AGENTS: usize = 5;
 /// The most events of an executor that wait; more than there are attempts on one node.
@@ -221,8 +223,8 @@ impl Simulation {
                 agent.up = Some(process);
                 let life = agent.life;
                 self.trace.note(&[number as u64, life, running]);
-                self.ledger.lock().tell(|| format!("agent {number} is up, with {running} attempts"));
-                self.agenda.plan(now, Event::AgentTick { agent: number, life });
+                self.history.lock().tell(|| format!("agent {number} is up, with {running} attempts"));
+                self.events.plan(now, Event::AgentTick { agent: number, life });
             }
             Err(what) => self.fail(what),
         }
@@ -241,7 +243,7 @@ impl Simulation {
         agent.disk.lock().repair();
         let life = agent.life;
         let fate = self.faults.agent_fate(&self.options, self.quiet);
-        self.ledger.lock().tell(|| format!("agent {number} dies: {fate:?}"));
+        self.history.lock().tell(|| format!("agent {number} dies: {fate:?}"));
         if fate.facts_change {
             self.agents[number].change_facts();
         }
@@ -257,7 +259,7 @@ impl Simulation {
             self.agents[number].wipe();
             self.counts.agents_wiped += 1;
         }
-        self.agenda.plan(now + fate.away, Event::RestartAgent { agent: number, life });
+        self.events.plan(now + fate.away, Event::RestartAgent { agent: number, life });
     }
 
     /// Lets an agent notice that its machine has changed.
@@ -309,7 +311,7 @@ impl Simulation {
         let Some(process) = self.process(number, life) else { return };
         let mut outputs = process.supervisor.handle(input, now);
         if self.tells_story && !outputs.is_empty() {
-            self.ledger.lock().tell(|| format!("agent {number} {told}: {outputs:?}"));
+            self.history.lock().tell(|| format!("agent {number} {told}: {outputs:?}"));
         }
         let Some(process) = self.process(number, life) else { return };
         let dies = process.doomed && !outputs.is_empty();
@@ -335,13 +337,13 @@ impl Simulation {
         let agent = &self.agents[number];
         let Some(process) = agent.up.as_ref().filter(|up| up.supervisor.all_reported()) else { return };
         let ended = process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.end.is_some());
-        let mut ledger = self.ledger.lock();
-        let attempts = &ledger.latest().tables().attempts;
+        let mut history = self.history.lock();
+        let attempts = &history.latest().tables().attempts;
         let mut unknown =
             ended.filter(|(handle, _)| attempts.get(*handle).is_some_and(|known| known.is_live()));
         if let Some((handle, attempt)) = unknown.next() {
             let name = &agent.name;
-            ledger
+            history
                 .violate(format!("{name} has reported all, and {handle:?} lives in the state: {attempt:?}"));
         }
     }
@@ -368,7 +370,7 @@ impl Simulation {
         }
         process.performing = true;
         let took = self.faults.agent_disk_time(self.quiet);
-        self.agenda.plan(self.now + took, Event::Performed { agent: number, life });
+        self.events.plan(self.now + took, Event::Performed { agent: number, life });
     }
 
     /// Performs what the disk was given, and what was collected since.
@@ -400,7 +402,7 @@ impl Simulation {
             let at = end.0.saturating_sub(EPOCH).max(self.now);
             if agent.work_planned.is_none_or(|planned| at < planned) {
                 agent.work_planned = Some(at);
-                self.agenda.plan(at, Event::WorkEnds { agent: number });
+                self.events.plan(at, Event::WorkEnds { agent: number });
             }
         }
         let life = agent.life;
@@ -408,7 +410,7 @@ impl Simulation {
         process.told.extend(process.events.try_iter());
         if !process.told.is_empty() && !process.hears {
             process.hears = true;
-            self.agenda.plan(soon, Event::AgentEvents { agent: number, life });
+            self.events.plan(soon, Event::AgentEvents { agent: number, life });
         }
     }
 
@@ -419,7 +421,7 @@ impl Simulation {
         let at = (process.supervisor.wake().0 + booted).saturating_sub(1_000).max(now + 1);
         if at < process.wakes {
             process.wakes = at;
-            self.agenda.plan(at, Event::AgentTick { agent: number, life });
+            self.events.plan(at, Event::AgentTick { agent: number, life });
         }
     }
 

@@ -1,5 +1,7 @@
 //! The users. Their client follows the rounds of the SDK. When it gives up, they ask again with the same key.
 
+mod workload;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -16,14 +18,14 @@ use berth_types::model::RunState;
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
-use super::agenda::Event;
-use super::agent::AGENTS;
-use super::network::Site;
-use super::options::Options;
-use super::random::Random;
-use super::server::SERVERS;
-use super::simulation::{EPOCH, Simulation};
-use super::workload::{self, CPU_MAX, TENANTS};
+use crate::agent::AGENTS;
+use crate::client::workload::{CPU_MAX, TENANTS};
+use crate::options::Options;
+use crate::runtime::events::Event;
+use crate::runtime::network::Site;
+use crate::runtime::random::Random;
+use crate::server::SERVERS;
+use crate::simulation::{EPOCH, Simulation};
 
 /// After this time without an answer, the client asks another server.
 const PATIENCE_MS: u64 = 1_500;
@@ -251,7 +253,7 @@ impl Simulation {
         if seconds % 2 == 1 {
             self.client_asks(guarantees(), 3_000);
         }
-        self.agenda.plan(3_000, Event::ClientThinks);
+        self.events.plan(3_000, Event::ClientThinks);
     }
 
     pub(crate) fn on_client_thinks(&mut self) {
@@ -261,7 +263,7 @@ impl Simulation {
         let (command, wait) = self.client.thinks(self.now);
         self.client_asks(command, wait);
         let gap = self.client.random.gap(self.client.ask_every);
-        self.agenda.plan(self.now + gap, Event::ClientThinks);
+        self.events.plan(self.now + gap, Event::ClientThinks);
     }
 
     /// When the faults are mended, the users raise every limit, admit and open every node, and end every
@@ -282,8 +284,8 @@ impl Simulation {
     /// with their power, so that another machine has their name.
     pub(crate) fn client_names_the_dead(&mut self) {
         let replaced: BTreeSet<String> = {
-            let ledger = self.ledger.lock();
-            ledger.latest().index().replaced.iter().map(|(name, _)| name.clone()).collect()
+            let history = self.history.lock();
+            history.latest().index().replaced.iter().map(|(name, _)| name.clone()).collect()
         };
         for node in replaced.into_iter().filter(|_| self.client.is_satisfied()).collect::<Vec<_>>() {
             self.client_asks(Command::RemoveNode { node, dead: true }, 0);
@@ -297,7 +299,7 @@ impl Simulation {
             let named = with_cursor.map(|(_, job)| (state.tenant(job.tenant).name.clone(), job.name.clone()));
             named.collect::<Vec<_>>()
         };
-        let jobs = jobs(self.ledger.lock().latest());
+        let jobs = jobs(self.history.lock().latest());
         for (tenant, job) in jobs {
             self.client_asks(Command::StopJob { tenant, job }, 0);
         }
@@ -307,7 +309,7 @@ impl Simulation {
         self.counts.requests += 1;
         let request = self.client.add(command, self.now + wait);
         let server = self.client.prefers;
-        self.agenda.plan(self.now + wait, Event::ClientSends { request, try_number: 1, server });
+        self.events.plan(self.now + wait, Event::ClientSends { request, try_number: 1, server });
     }
 
     pub(crate) fn on_client_sends(&mut self, request: usize, try_number: u32, server: u64) {
@@ -319,9 +321,9 @@ impl Simulation {
         self.counts.repeated_requests += u64::from(try_number > 1);
         if !self.network.is_cut(Site::Client, Site::Server(server)) && !self.network.loses() {
             let at = self.now + self.network.delay();
-            self.agenda.plan(at, Event::Asked { request, try_number, server });
+            self.events.plan(at, Event::Asked { request, try_number, server });
         }
-        self.agenda.plan(self.now + PATIENCE_MS, Event::ClientWaited { request, try_number });
+        self.events.plan(self.now + PATIENCE_MS, Event::ClientWaited { request, try_number });
     }
 
     pub(crate) fn on_client_waited(&mut self, request: usize, try_number: u32) {
@@ -359,7 +361,7 @@ impl Simulation {
         });
         let (try_number, server) = (asked.tries + 1, *asked.round.server());
         let wait = u64::try_from(pause.as_millis()).expect("less than the deadline");
-        self.agenda.plan(now + wait, Event::ClientSends { request, try_number, server });
+        self.events.plan(now + wait, Event::ClientSends { request, try_number, server });
     }
 
     pub(crate) fn on_answered(&mut self, request: usize, try_number: u32, server: u64, answer: Answer) {
@@ -403,7 +405,7 @@ impl Simulation {
         if let Reply::Submitted { run: Some(run), .. } = reply {
             self.client.runs.push(run);
         }
-        let wrong = acknowledged_and_absent(self.ledger.lock().latest(), &command, &reply);
+        let wrong = acknowledged_and_absent(self.history.lock().latest(), &command, &reply);
         if let Some(what) = wrong {
             self.fail(what);
         }

@@ -1,3 +1,5 @@
+//! Coverage counters of a simulation.
+
 use std::fmt;
 use std::ops::AddAssign;
 

@@ -1,12 +1,12 @@
 //! What goes wrong, and when.
 
-use super::agenda::Event;
-use super::agent::AGENTS;
-use super::network::{Cut, Site};
-use super::options::Options;
-use super::random::Random;
-use super::server::SERVERS;
-use super::simulation::Simulation;
+use crate::agent::AGENTS;
+use crate::options::Options;
+use crate::runtime::events::Event;
+use crate::runtime::network::{Cut, Site};
+use crate::runtime::random::Random;
+use crate::server::SERVERS;
+use crate::simulation::Simulation;
 use berth_raft::driver::Input;
 
 /// A kind of fault. Each comes again and again.
@@ -186,7 +186,7 @@ impl Faults {
 impl Simulation {
     pub(crate) fn plan_fault(&mut self, fault: Fault) {
         let gap = self.faults.random.gap(Faults::every(&self.options, fault));
-        self.agenda.plan(self.now + gap, Event::Fault(fault));
+        self.events.plan(self.now + gap, Event::Fault(fault));
     }
 
     pub(crate) fn on_fault(&mut self, fault: Fault) {
@@ -203,8 +203,8 @@ impl Simulation {
                 };
                 let number = self.network.cut(cut);
                 self.counts.cuts += 1;
-                self.ledger.lock().tell(|| format!("cut {number}: {cut:?} for {span}"));
-                self.agenda.plan(self.now + span, Event::Heal(number));
+                self.history.lock().tell(|| format!("cut {number}: {cut:?} for {span}"));
+                self.events.plan(self.now + span, Event::Heal(number));
             }
             Fault::Stall => {
                 let (server, span) = (self.faults.a_server(), self.faults.disk.between(100, 3_000));
@@ -257,7 +257,7 @@ impl Simulation {
             _ => {
                 self.doom(id);
                 let life = self.server(id).life;
-                self.agenda.plan(self.now + 1_000, Event::CrashServer { server: id, life });
+                self.events.plan(self.now + 1_000, Event::CrashServer { server: id, life });
             }
         }
     }

@@ -5,40 +5,23 @@
 //!            Client ──asks──> servers: Member (raft driver, log, snapshots, applier) + Leader
 //!              ^                 │ ^ raft messages, chunks           │ ^ sessions
 //!              └──answers────────┘ └── Network (delay, loss, cuts) ──┘ │
-//!   Agenda (virtual time) ──events──> all of them          agents: Supervisor + FakeExecutor
+//!   EventQueue (virtual time) ──events──> all of them      agents: Supervisor + FakeExecutor
 //!   Faults ──crashes, cuts, stalls──> all of them
-//!   Ledger <── every entry that any member applies: the invariants
+//!   History <── every entry that any member applies: the invariants
 //! ```
 //! First comes chaos, then quiet: all faults are mended, and everything must be over within a time limit.
 //!
 //! The simulation owns clock, network and disks. Each concern has its own sequence of random numbers, so that
 //! a change in one does not affect the others.
 
-mod random;
-mod trace;
-
-pub mod options;
-pub mod counts;
-
-mod agenda;
-mod network;
-
-mod fires;
-mod ledger;
-mod watched;
-
-mod server;
-mod clocks;
-mod lead;
-mod connection;
 mod agent;
-
-mod workload;
+mod checks;
 mod client;
+pub mod counts;
 mod faults;
-
-mod overlap;
-mod judge;
+pub mod options;
+mod runtime;
+mod server;
 pub mod simulation;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,9 +76,9 @@ impl std::fmt::Display for Violation {
 /// The first rule that did not hold.
 pub fn run(options: &Options) -> Result<Report, Box<Violation>> {
     let simulation = Simulation::new(options.clone());
-    let ledger = simulation.ledger();
+    let history = simulation.history();
     let violation = |at_ms, what| {
-        let story = ledger.lock().take_story();
+        let story = history.lock().take_story();
         Box::new(Violation { options: options.clone(), at_ms, what, story })
     };
     let ended = catch_unwind(AssertUnwindSafe(|| simulation.run()));

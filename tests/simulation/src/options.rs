@@ -1,8 +1,10 @@
+//! Simulation parameters, derived from the seed.
+
 use std::fmt;
 
 use berth_raft::config::Settings;
 
-use super::random::Random;
+use crate::runtime::random::Random;
 
 /// Everything that a seed decides. Times are in simulated milliseconds; `_every` is the mean time between two
 /// events.

@@ -1,4 +1,7 @@
-//! A server: the production member over simulated disks, driven by the agenda.
+//! A server: the production member over simulated disks, driven by the event queue.
+
+mod clocks;
+pub(crate) mod leader;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,12 +24,12 @@ use berth_types::id;
 use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
-use super::agenda::{Event, Life};
-use super::lead::Arrival;
-use super::network::Site;
-use super::options::Options;
-use super::simulation::Simulation;
-use super::watched::{Shared, Watched, Watcher};
+use crate::checks::machine::{CheckedMachine, Shared, Watcher};
+use crate::options::Options;
+use crate::runtime::events::{Event, Life};
+use crate::runtime::network::Site;
+use crate::server::leader::Arrival;
+use crate::simulation::Simulation;
 
 pub(crate) const SERVERS: u64 = 3;
 pub(crate) const CLUSTER: id::ClusterId = id::ClusterId(7);
@@ -60,7 +63,7 @@ pub(crate) type Outcome = (u64, Ticket, Result<(EntryId, Arc<Applied>), NotAppli
 
 #[derive(Debug)]
 pub(crate) struct Running {
-    pub(crate) member: Member<Watched>,
+    pub(crate) member: Member<CheckedMachine>,
     watcher: Watcher,
     pub(crate) views: Views,
     pub(crate) clock: Clock,
@@ -120,7 +123,7 @@ impl Server {
 
     /// The time on the server's wall clock.
     pub(crate) fn wall(&self, now: u64) -> Timestamp {
-        Timestamp((super::simulation::EPOCH + now + self.skew).saturating_add_signed(self.wrong))
+        Timestamp((crate::simulation::EPOCH + now + self.skew).saturating_add_signed(self.wrong))
     }
 
     pub(crate) fn clocks(&self, now: u64) -> clock::Now {
@@ -132,19 +135,19 @@ impl Server {
         now - self.up.as_ref().map_or(0, |up| up.started)
     }
 
-    fn open(&mut self, options: &Options, ledger: &Shared, now: u64) -> Result<Running, String> {
+    fn open(&mut self, options: &Options, history: &Shared, now: u64) -> Result<Running, String> {
         let membership = Membership::first((1..=SERVERS).map(|id| (id, format!("member-{id}:1"))));
         let identity = Identity { cluster: ClusterId(CLUSTER.0), member: self.id, incarnation: self.id };
         let birth = if self.born { Birth::Existing } else { Birth::Bootstrap { identity, membership } };
         let settings = settings(options);
-        let initial = Watched::new(ledger.clone());
+        let initial = CheckedMachine::new(history.clone());
         let seed = options.seed ^ self.life;
         let member =
             Member::open(self.log.backend(), self.snapshots.backend(), &birth, initial, &settings, seed)
                 .map_err(|error| format!("server {} does not start from its disk: {error:?}", self.id))?;
         self.born = true;
         let (publisher, views) = Publisher::new();
-        let mut watcher = Watcher { publisher, ledger: ledger.clone(), restored: 0 };
+        let mut watcher = Watcher { publisher, history: history.clone(), restored: 0 };
         watcher.on_restored(member.machine(), member.applied());
         watcher.restored = 0;
         let clocks = self.clocks(now);
@@ -202,7 +205,7 @@ impl Simulation {
     }
 
     pub(crate) fn start_server(&mut self, id: u64) {
-        let (now, options, ledger) = (self.now, self.options.clone(), self.ledger.clone());
+        let (now, options, history) = (self.now, self.options.clone(), self.history.clone());
         let server = self.server(id);
         server.life += 1;
         // A server that was to lose power may have been killed before.
@@ -212,15 +215,15 @@ impl Simulation {
             self.doom(id);
         }
         let server = self.server(id);
-        match server.open(&options, &ledger, now) {
+        match server.open(&options, &history, now) {
             Ok(running) => server.up = Some(running),
             Err(_) if server.doomed => return self.server_loses_power(id),
             Err(what) => return self.fail(what),
         }
         let life = server.life;
-        self.agenda.plan(now + 7 * id, Event::RaftTick { server: id, life });
-        self.agenda.plan(now + 11 * id, Event::LeadTick { server: id, life });
-        self.agenda.plan(now, Event::ClockRound { server: id, life });
+        self.events.plan(now + 7 * id, Event::RaftTick { server: id, life });
+        self.events.plan(now + 11 * id, Event::LeadTick { server: id, life });
+        self.events.plan(now, Event::ClockRound { server: id, life });
         self.settle(id);
     }
 
@@ -265,7 +268,7 @@ impl Simulation {
         let life = server.life;
         self.counts.server_crashes += 1;
         self.server_connections_end(id);
-        self.agenda.plan(now + away, Event::RestartServer { server: id, life });
+        self.events.plan(now + away, Event::RestartServer { server: id, life });
     }
 
     fn step(&mut self, id: u64, life: Life, input: Input<Arc<Applied>>) {
@@ -288,13 +291,13 @@ impl Simulation {
         if elapsed_ticks > 1 {
             running.member.step(Input::TicksMissed { ticks: elapsed_ticks - 1 });
         }
-        self.agenda.plan(now + TICK_MS, Event::RaftTick { server: id, life });
+        self.events.plan(now + TICK_MS, Event::RaftTick { server: id, life });
         self.step(id, life, Input::Tick);
     }
 
     pub(crate) fn on_lead_tick(&mut self, id: u64, life: Life) {
         if self.running(id, life).is_some() {
-            self.agenda.plan(self.now + LEAD_TICK_MS, Event::LeadTick { server: id, life });
+            self.events.plan(self.now + LEAD_TICK_MS, Event::LeadTick { server: id, life });
             self.lead_tick(id);
             self.settle(id);
         }
@@ -310,7 +313,7 @@ impl Simulation {
         let (now, stalled_until) = (self.now, self.server(id).stalled_until);
         let Some(running) = self.running(id, life) else { return };
         if stalled_until > now {
-            return self.agenda.plan(stalled_until, Event::Written { server: id, life });
+            return self.events.plan(stalled_until, Event::Written { server: id, life });
         }
         running.writing = false;
         let written = running.member.write();
@@ -369,7 +372,7 @@ impl Simulation {
         let messages = running.member.take_messages();
         let answers = running.member.take_answers();
         if status.role == Role::Leader {
-            self.ledger.lock().leads(status.term, id);
+            self.history.lock().leads(status.term, id);
         }
         for message in messages {
             self.send(id, message);
@@ -399,7 +402,7 @@ impl Simulation {
         self.counts.batching_step_downs += u64::from(previous.leads && !leads && held > 0);
         if let Some(at) = deadline.filter(|_| deadline != previous.deadline) {
             let at = u64::try_from(at.as_millis()).expect("virtual time fits 64 bits");
-            self.agenda.plan(at, Event::BatchDeadline { server: id, life });
+            self.events.plan(at, Event::BatchDeadline { server: id, life });
         }
     }
 
@@ -415,7 +418,7 @@ impl Simulation {
         }
         let at = self.network.arrival(from, to, self.now);
         let life = self.server(to).life;
-        self.agenda.plan(at, Event::Raft { from, to, life, message: Box::new(message) });
+        self.events.plan(at, Event::Raft { from, to, life, message: Box::new(message) });
     }
 
     fn answer(&mut self, id: u64, answer: Answer<Arc<Applied>>) {
@@ -458,16 +461,16 @@ impl Simulation {
         let fetch_now = begins(&mut running.fetching, wants_chunk);
         let news = running.leader.is_some() && running.views.latest().applied > running.seen;
         if write_now {
-            self.agenda.plan(disk_free + write, Event::Written { server: id, life });
+            self.events.plan(disk_free + write, Event::Written { server: id, life });
         }
         if apply_now {
-            self.agenda.plan(now + apply, Event::Apply { server: id, life });
+            self.events.plan(now + apply, Event::Apply { server: id, life });
         }
         if build_now {
-            self.agenda.plan(now + build, Event::Build { server: id, life });
+            self.events.plan(now + build, Event::Build { server: id, life });
         }
         if fetch_now {
-            self.agenda.plan(now + fetch, Event::Fetch { server: id, life });
+            self.events.plan(now + fetch, Event::Fetch { server: id, life });
         }
         if news {
             self.plan_lead_turn(id);

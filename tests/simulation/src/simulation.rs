@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use berth_types::command::reply::Reply;
 
-use super::Report;
-use super::agenda::{Agenda, Event};
-use super::agent::{AGENTS, Agent};
-use super::client::Client;
-use super::connection::Connection;
-use super::counts::Counts;
-use super::faults::{FAULTS, Faults};
-use super::ledger::Ledger;
-use super::network::Network;
-use super::options::Options;
-use super::server::{SERVERS, Server};
-use super::trace::Trace;
-use super::watched::Shared;
+use crate::Report;
+use crate::agent::connection::Connection;
+use crate::agent::{AGENTS, Agent};
+use crate::checks::history::History;
+use crate::checks::machine::Shared;
+use crate::client::Client;
+use crate::counts::Counts;
+use crate::faults::{FAULTS, Faults};
+use crate::options::Options;
+use crate::runtime::events::{Event, EventQueue, Trace};
+use crate::runtime::network::Network;
+use crate::server::{SERVERS, Server};
 
 /// The wall clock when a simulation begins, in milliseconds since the Unix epoch: half a minute before an hour comes
 /// twice in Europe.
@@ -36,14 +35,14 @@ pub struct Simulation {
     pub(crate) options: Options,
     /// Simulated milliseconds since the beginning.
     pub(crate) now: u64,
-    pub(crate) agenda: Agenda,
+    pub(crate) events: EventQueue,
     pub(crate) network: Network,
     pub(crate) faults: Faults,
     pub(crate) servers: Vec<Server>,
     pub(crate) agents: Vec<Agent>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) client: Client,
-    pub(crate) ledger: Shared,
+    pub(crate) history: Shared,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
     /// When the last wrong clock was set right.
@@ -65,14 +64,14 @@ impl Simulation {
         let agents = (0..AGENTS).map(|number| Agent::new(number, options.seed, faults.skew(skew))).collect();
         Simulation {
             now: 0,
-            agenda: Agenda::default(),
+            events: EventQueue::default(),
             network: Network::new(&options),
             faults,
             servers,
             agents,
             connections: Vec::new(),
             client: Client::new(&options),
-            ledger: Shared::new(Ledger::new(options.tells_story)),
+            history: Shared::new(History::new(options.tells_story)),
             trace: Trace::new(),
             counts: Counts::default(),
             clock_right_since: None,
@@ -86,8 +85,8 @@ impl Simulation {
     }
 
     /// The record of what happened so far. A clone of it survives a panic of the simulation.
-    pub(crate) fn ledger(&self) -> Shared {
-        self.ledger.clone()
+    pub(crate) fn history(&self) -> Shared {
+        self.history.clone()
     }
 
     /// Runs to the end. An error says which rule was broken, and when.
@@ -99,15 +98,15 @@ impl Simulation {
             self.start_agent(agent);
         }
         self.client_begins();
-        self.agenda.plan(self.options.seconds * 1_000, Event::Quiet);
+        self.events.plan(self.options.seconds * 1_000, Event::Quiet);
         for fault in FAULTS {
             self.plan_fault(fault);
         }
-        while let Some((at, event)) = self.agenda.next() {
+        while let Some((at, event)) = self.events.next() {
             self.now = at;
-            self.ledger.lock().now_is(at);
+            self.history.lock().now_is(at);
             self.handle(event);
-            let violation = self.ledger.lock().take_violation();
+            let violation = self.history.lock().take_violation();
             if let Some(what) = violation.or_else(|| self.failure.take()) {
                 return Err((at, what));
             }
@@ -131,7 +130,7 @@ impl Simulation {
         let server = event.server().map_or(0, |id| self.server(id).paused_until);
         let agent = event.agent().map_or(0, |agent| self.agents[agent].paused_until);
         if server.max(agent) > self.now {
-            return self.agenda.plan(server.max(agent), event);
+            return self.events.plan(server.max(agent), event);
         }
         self.trace.note(&[self.now, event.word()]);
         for running in self.servers.iter_mut().flat_map(|server| &mut server.up) {
@@ -180,7 +179,7 @@ impl Simulation {
             }
             Event::Asked { request, try_number, server } => self.on_asked(request, try_number, server),
             Event::Answered { request, try_number, server, answer } => {
-                if let super::client::Answer::Applied(index, _) = &answer {
+                if let crate::client::Answer::Applied(index, _) = &answer {
                     self.trace.note(&[*index]);
                 }
                 self.on_answered(request, try_number, server, answer);
@@ -191,7 +190,7 @@ impl Simulation {
             Event::Quiet => {
                 self.mend();
                 self.client_ends();
-                self.agenda.plan(self.now + SCHEDULES_STOP_AFTER_MS, Event::Look);
+                self.events.plan(self.now + SCHEDULES_STOP_AFTER_MS, Event::Look);
             }
             Event::Look => self.on_look(),
         }
@@ -204,7 +203,7 @@ impl Simulation {
                 if self.now > self.options.seconds * 1_000 + ELECTION_MAX_MS + CATCH_UP_MS {
                     return self.fail("no stable leader after the faults were mended".to_owned());
                 }
-                return self.agenda.plan(self.now + LOOK_MS, Event::Look);
+                return self.events.plan(self.now + LOOK_MS, Event::Look);
             }
             self.schedules_stopped = true;
             self.every_due_fire_is_decided();
@@ -215,7 +214,7 @@ impl Simulation {
             let what = self.what_is_not_over();
             return self.fail(what);
         }
-        self.agenda.plan(self.now + LOOK_MS, Event::Look);
+        self.events.plan(self.now + LOOK_MS, Event::Look);
     }
 
     fn is_over(&self) -> bool {
@@ -224,7 +223,7 @@ impl Simulation {
 
     fn all_counts(&self) -> Counts {
         let mut counts = self.counts;
-        counts += self.ledger.lock().counts();
+        counts += self.history.lock().counts();
         for process in self.agents.iter().filter_map(|agent| agent.up.as_ref()) {
             let figures = process.supervisor.figures();
             counts.sessions += figures.sessions;

@@ -1,5 +1,4 @@
-//! Checks what ran on the machines: no attempt twice, and no two attempts of one task at the same time where
-//! that is promised.
+//! Checks that no attempt ran twice, and that attempts of one task overlapped only where the spec allows it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +7,7 @@ use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
 use berth_types::job_spec::OnDisconnect;
 
-use super::simulation::{EPOCH, Simulation};
+use crate::simulation::{EPOCH, Simulation};
 
 /// One start of an attempt, and its machine.
 #[derive(Debug, Clone, Copy)]

@@ -1,5 +1,5 @@
-//! Connections of agents. Each has two streams, which keep their sequence, stop while the network is cut, and
-//! deliver what was sent even after the sender has died.
+//! Agent connections. Each has two ordered streams that stall during a partition and still deliver messages
+//! after the sender has died.
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,10 @@ use berth_agent::supervisor::Input;
 use berth_proto::agent;
 use berth_scheduler::leader::ConnectionId;
 
-use super::agenda::{Event, Life};
-use super::lead::Arrival;
-use super::network::Site;
-use super::simulation::Simulation;
+use crate::runtime::events::{Event, Life};
+use crate::runtime::network::Site;
+use crate::server::leader::Arrival;
+use crate::simulation::Simulation;
 
 /// How soon a stream that cannot go on is tried again.
 const RETRY_MS: u64 = 100;
@@ -101,7 +101,7 @@ impl Simulation {
         if !self.network.is_cut(Site::Agent(agent), Site::Server(server)) && !self.network.loses() {
             let at = self.now + self.network.delay();
             let life = self.agents[agent].life;
-            self.agenda.plan(at, Event::Dialed { agent, life, session, server });
+            self.events.plan(at, Event::Dialed { agent, life, session, server });
         }
     }
 
@@ -147,7 +147,7 @@ impl Simulation {
     pub(crate) fn say(&mut self, connection: ConnectionId, what: Down) {
         let at = self.now + self.network.delay();
         if let Some(at) = self.connection(connection.0).down.push(at, what) {
-            self.agenda.plan(at, Event::Down(connection.0));
+            self.events.plan(at, Event::Down(connection.0));
         }
     }
 
@@ -162,7 +162,7 @@ impl Simulation {
         };
         let arrives = self.now + self.network.delay() + self.connections[at].slow;
         if let Some(planned) = self.connections[at].up.push(arrives, what) {
-            self.agenda.plan(planned, Event::Up(at as u64));
+            self.events.plan(planned, Event::Up(at as u64));
         }
     }
 
@@ -175,7 +175,7 @@ impl Simulation {
         let first = self.connection(id).up.first();
         if stuck && self.waits(id, first) {
             self.connection(id).up.planned = true;
-            return self.agenda.plan(now + RETRY_MS, Event::Up(id));
+            return self.events.plan(now + RETRY_MS, Event::Up(id));
         }
         let server_life = self.connection(id).server_life;
         while let Some(item) = self.connection(id).up.pop(now) {
@@ -186,7 +186,7 @@ impl Simulation {
             self.arrive(server, server_life, arrival);
         }
         if let Some(at) = self.connection(id).up.next() {
-            self.agenda.plan(at, Event::Up(id));
+            self.events.plan(at, Event::Up(id));
         }
     }
 
@@ -201,7 +201,7 @@ impl Simulation {
         let first = self.connection(id).down.first();
         if stuck && self.waits(id, first) {
             self.connection(id).down.planned = true;
-            return self.agenda.plan(now + RETRY_MS, Event::Down(id));
+            return self.events.plan(now + RETRY_MS, Event::Down(id));
         }
         while let Some(item) = self.connection(id).down.pop(now) {
             let input = match item {
@@ -215,7 +215,7 @@ impl Simulation {
             self.tell_agent(agent, life, input);
         }
         if let Some(at) = self.connection(id).down.next() {
-            self.agenda.plan(at, Event::Down(id));
+            self.events.plan(at, Event::Down(id));
         }
     }
 
@@ -252,7 +252,7 @@ impl Simulation {
             if (self.connections[at].agent, self.connections[at].agent_life) == (agent, life) {
                 let arrives = self.now + self.network.delay() + self.connections[at].slow;
                 if let Some(planned) = self.connections[at].up.push(arrives, Up::End) {
-                    self.agenda.plan(planned, Event::Up(at as u64));
+                    self.events.plan(planned, Event::Up(at as u64));
                 }
             }
         }

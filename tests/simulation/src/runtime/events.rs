@@ -1,4 +1,4 @@
-//! Virtual time, and the events that are planned in it.
+//! The event queue in virtual time, and the hash of all events that verifies a replay.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -7,8 +7,8 @@ use berth_agent::session::SessionId;
 use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
-use super::client::Answer;
-use super::faults::Fault;
+use crate::client::Answer;
+use crate::faults::Fault;
 
 /// Numbers the processes of a machine, so that what was meant for an earlier one does not reach a later one.
 pub(crate) type Life = u64;
@@ -246,12 +246,12 @@ struct Entry {
 
 /// The planned events. Of events at the same moment, the first that was planned comes first.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct EventQueue {
     entries: BinaryHeap<Entry>,
     planned: u64,
 }
 
-impl Agenda {
+impl EventQueue {
     pub(crate) fn plan(&mut self, at: u64, event: Event) {
         self.planned += 1;
         self.entries.push(Entry { at, order: self.planned, event });
@@ -281,5 +281,25 @@ impl Ord for Entry {
     /// first.
     fn cmp(&self, other: &Entry) -> Ordering {
         (other.at, other.order).cmp(&(self.at, self.order))
+    }
+}
+
+/// A hash over everything that happens. Two runs of one seed must have the same hash.
+#[derive(Debug, Clone)]
+pub(crate) struct Trace(u64);
+
+impl Trace {
+    pub(crate) fn new() -> Trace {
+        Trace(0xcbf2_9ce4_8422_2325)
+    }
+
+    pub(crate) fn note(&mut self, words: &[u64]) {
+        for word in words {
+            self.0 = (self.0 ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
+        }
+    }
+
+    pub(crate) fn hash(&self) -> u64 {
+        self.0
     }
 }

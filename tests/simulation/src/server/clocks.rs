@@ -4,10 +4,10 @@
 use berth_scheduler::clock::{Boot, Reading};
 use berth_types::time::Timestamp;
 
-use super::agenda::{Event, Life};
-use super::network::Site;
-use super::server::SERVERS;
-use super::simulation::Simulation;
+use crate::runtime::events::{Event, Life};
+use crate::runtime::network::Site;
+use crate::server::SERVERS;
+use crate::simulation::Simulation;
 
 /// The time between two rounds of questions.
 const ROUND_MS: u64 = 500;
@@ -37,10 +37,10 @@ impl Simulation {
             let (sent, arrives) = (self.now, self.now + there);
             let wall = self.server(peer).wall(arrives);
             let answer = Event::ClockAnswer { server: id, life, peer, sent, wall };
-            self.agenda.plan(arrives + back, answer);
+            self.events.plan(arrives + back, answer);
         }
         self.look_at_clock(id);
-        self.agenda.plan(self.now + ROUND_MS, Event::ClockRound { server: id, life });
+        self.events.plan(self.now + ROUND_MS, Event::ClockRound { server: id, life });
     }
 
     pub(crate) fn on_clock_answer(&mut self, id: u64, life: Life, peer: u64, sent: u64, wall: Timestamp) {
@@ -70,9 +70,9 @@ impl Simulation {
             return;
         }
         self.counts.wrong_clocks += 1;
-        self.ledger.lock().tell(|| format!("the clock of server {id} is wrong by {by} for {span}"));
+        self.history.lock().tell(|| format!("the clock of server {id} is wrong by {by} for {span}"));
         self.server(id).wrong = by;
-        self.agenda.plan(self.now + span, Event::ClockIsRight { server: id });
+        self.events.plan(self.now + span, Event::ClockIsRight { server: id });
     }
 
     pub(crate) fn on_clock_is_right(&mut self, id: u64) {

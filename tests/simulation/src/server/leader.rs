@@ -1,4 +1,4 @@
-//! The server code around a [`Leader`], as in production, in virtual time.
+//! Drives the production [`Leader`] and handles client requests, as the server does, in virtual time.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use berth_scheduler::raft_log::Request;
 use berth_types::command::reply::Applied;
 use berth_types::time::Millis;
 
-use super::agenda::{Event, Life};
-use super::client::Answer;
-use super::connection::Down;
-use super::network::Site;
-use super::server::{CLUSTER, Waiting};
-use super::simulation::Simulation;
+use crate::agent::connection::Down;
+use crate::client::Answer;
+use crate::runtime::events::{Event, Life};
+use crate::runtime::network::Site;
+use crate::server::{CLUSTER, Waiting};
+use crate::simulation::Simulation;
 
 /// What arrives from agents.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Simulation {
         let life = server.life;
         let Some(running) = server.up.as_mut().filter(|running| !running.turning) else { return };
         running.turning = true;
-        self.agenda.plan(at, Event::LeadTurn { server: id, life });
+        self.events.plan(at, Event::LeadTurn { server: id, life });
     }
 
     /// Makes a leader when the first entry of its term is applied, and drops it when the term ends.
@@ -230,7 +230,7 @@ impl Simulation {
     fn reply(&mut self, server: u64, request: usize, try_number: u32, answer: Answer) {
         if !self.network.is_cut(Site::Server(server), Site::Client) && !self.network.loses() {
             let at = self.now + self.network.delay();
-            self.agenda.plan(at, Event::Answered { request, try_number, server, answer });
+            self.events.plan(at, Event::Answered { request, try_number, server, answer });
         }
     }
 
@@ -241,7 +241,7 @@ impl Simulation {
             let (here, there) = (Site::Server(id), Site::Server(*leader));
             !self.network.is_cut(here, there) && !self.network.is_cut(there, here)
         });
-        let address = reached.map(super::connection::address).unwrap_or_default();
+        let address = reached.map(crate::agent::connection::address).unwrap_or_default();
         let member = &self.server(id).up.as_ref().expect("only a server that is up is asked").member;
         Box::new(elsewhere(id, member.status(), address))
     }

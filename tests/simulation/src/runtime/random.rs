@@ -1,3 +1,5 @@
+//! Seeded pseudorandom numbers.
+
 /// A sequence of numbers that look random and follow from a seed: SplitMix64 (Steele, Lea, Flood 2014). Each
 /// concern has its own sequence.
 #[derive(Debug, Clone)]

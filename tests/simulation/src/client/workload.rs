@@ -10,7 +10,7 @@ use berth_types::job_spec::{
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
-use super::random::Random;
+use crate::runtime::random::Random;
 
 pub(crate) const TENANTS: [&str; 3] = ["default", "acme", "umbra"];
 /// The most cpu that one task asks for; no tenant's limit is lower.

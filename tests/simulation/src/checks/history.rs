@@ -1,4 +1,4 @@
-//! Records what every member applies, and checks the rules that hold at every index.
+//! Records the entries that every member applies, and checks the invariants at each log index.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use berth_types::command::reply::{Applied, Refusal, Reply};
 use berth_types::command::{Command, Envelope};
 use berth_types::time::{Millis, Timestamp};
 
-use super::counts::Counts;
-use super::fires::Fires;
-use super::simulation::EPOCH;
+use crate::checks::fires::Fires;
+use crate::counts::Counts;
+use crate::simulation::EPOCH;
 
 /// Every step from one state to the next is checked. The whole state is checked only at every index that is a
 /// multiple of this number, because that takes long. An error in a state stays there, so it is found a few
@@ -32,7 +32,7 @@ struct Record {
 
 /// The one history that all members share.
 #[derive(Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct History {
     records: BTreeMap<u64, Record>,
     /// The state after the last entry that any member applied.
     latest: State,
@@ -46,9 +46,9 @@ pub(crate) struct Ledger {
     story: Option<Vec<String>>,
 }
 
-impl Ledger {
-    pub(crate) fn new(tells_story: bool) -> Ledger {
-        Ledger {
+impl History {
+    pub(crate) fn new(tells_story: bool) -> History {
+        History {
             records: BTreeMap::new(),
             latest: State::new(),
             leaders: BTreeMap::new(),

@@ -1,9 +1,9 @@
-//! Which ends of the network reach each other, and how long messages take.
+//! The simulated network: partitions, message loss and latency.
 
 use std::collections::BTreeMap;
 
-use super::options::Options;
-use super::random::Random;
+use crate::options::Options;
+use crate::runtime::random::Random;
 
 /// An end of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

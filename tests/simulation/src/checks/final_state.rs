@@ -1,12 +1,12 @@
-//! Checks what must be true when everything is over.
+//! Checks of the final state, after all faults have ended.
 
 use berth_calendar::Plans;
 use berth_state::{State, due, invariants, snapshot};
 use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 
-use super::client::acknowledged_and_absent;
-use super::simulation::{EPOCH, Simulation};
+use crate::client::acknowledged_and_absent;
+use crate::simulation::{EPOCH, Simulation};
 
 /// The longest time for the decision of a due instant, once the faults are mended.
 const FIRE_BOUND_MS: u64 = 2_500;
@@ -14,14 +14,14 @@ const FIRE_BOUND_MS: u64 = 2_500;
 impl Simulation {
     /// True when no run, attempt or message is left that could change anything.
     pub(crate) fn nothing_goes_on(&self) -> bool {
-        let ledger = self.ledger.lock();
-        let last = ledger.last();
+        let history = self.history.lock();
+        let last = history.last();
         let caught_up = self
             .servers
             .iter()
             .all(|server| server.up.as_ref().is_some_and(|running| running.member.applied().index >= last));
         caught_up
-            && ledger.latest().index().active_runs.is_empty()
+            && history.latest().index().active_runs.is_empty()
             && self.agents.iter().all(|agent| agent.up.is_some())
             && self.live_on_agents().values().all(|live| *live == 0)
             && self
@@ -32,8 +32,8 @@ impl Simulation {
 
     /// Describes what is not over when the time for it has passed.
     pub(crate) fn what_is_not_over(&self) -> String {
-        let ledger = self.ledger.lock();
-        let state = ledger.latest();
+        let history = self.history.lock();
+        let state = history.latest();
         let mut what = format!(
             "not everything is over: {} unanswered requests, live on agents {:?}",
             self.client.unanswered(),
@@ -42,7 +42,7 @@ impl Simulation {
         for server in &self.servers {
             let stands =
                 server.up.as_ref().map(|running| (running.member.applied(), running.member.status().role));
-            what.push_str(&format!("\n  server {} {stands:?} of {}", server.id, ledger.last()));
+            what.push_str(&format!("\n  server {} {stands:?} of {}", server.id, history.last()));
         }
         for (_, node) in state.tables().nodes.iter() {
             what.push_str(&format!(
@@ -67,7 +67,7 @@ impl Simulation {
     /// Checks that no due instant is undecided once the faults are mended.
     pub(crate) fn every_due_fire_is_decided(&mut self) {
         let now = Timestamp(EPOCH + self.now - FIRE_BOUND_MS);
-        let late = due::fires(self.ledger.lock().latest(), &mut Plans::default(), now, 1);
+        let late = due::fires(self.history.lock().latest(), &mut Plans::default(), now, 1);
         if let Some(fire) = late.first() {
             self.fail(format!("{:?} has not decided {:?}", fire.job, fire.decisions));
         }
@@ -75,7 +75,7 @@ impl Simulation {
 
     /// Checks the final state.
     pub(crate) fn judge(&mut self) -> Result<(), String> {
-        let state = self.ledger.lock().latest().clone();
+        let state = self.history.lock().latest().clone();
         for server in &self.servers {
             let member = &server.up.as_ref().ok_or("a server is down at the end")?.member;
             let hash = member.machine().machine().state().hash();
@@ -87,7 +87,7 @@ impl Simulation {
         every_run_has_ended(&state)?;
         a_snapshot_gives_the_same_state(&state)?;
         for (key, command, index, reply) in self.client.acknowledged() {
-            if index > self.ledger.lock().last() {
+            if index > self.history.lock().last() {
                 return Err(format!("the acknowledged entry {index} is past the end of the log"));
             }
             if let Some(what) = acknowledged_and_absent(&state, command, reply) {

@@ -1,4 +1,4 @@
-//! Checks that every due instant of a schedule is decided exactly once.
+//! Checks that every scheduled time is decided exactly once.
 
 use std::collections::BTreeSet;
 
