@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::BENCHMARKS;
-use crate::page::Page;
-use crate::row::Row;
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
+use crate::report::row::Row;
+use crate::report::table::Page;
 
 /// The page with the last ratios, from the root of the repository.
 const PAGE: &str = "docs/benchmarks.md";
@@ -87,5 +87,5 @@ fn of_cargo(file: &Path) -> Result<Option<Row>> {
     let seconds = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
     let [took, fixed] = seconds[..] else { bail!("{} must have two numbers", file.display()) };
     let name = file.file_name().unwrap_or_default().to_string_lossy().replace('-', " ");
-    Ok(Some(Row::time(&title("cargo", &name), took, &Yardstick::took("a fixed build", fixed))))
+    Ok(Some(Row::time(&title("cargo", &name), took, &Baseline::took("a fixed build", fixed))))
 }

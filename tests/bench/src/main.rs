@@ -23,69 +23,35 @@
 
 #![expect(clippy::print_stdout, reason = "printing figures is what it is for")]
 
-mod distribution;
-mod size;
-
-mod yardstick;
-
-mod row;
-
-mod report;
-
-mod state;
-
-mod time;
-
-mod placement;
-
-mod lineage;
-
-mod log;
-
-mod nodes;
-
-mod cluster;
-mod launch;
-
-mod array;
-
-mod crowd;
-
-mod fires;
-
-mod copies;
-
-mod search;
-
-mod footprint;
-
-mod page;
-
 mod all;
+mod baseline;
+mod components;
+mod end_to_end;
+mod in_process;
+mod report;
 
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 
-use report::{Form, Report};
-use size::Size;
+use report::{Form, Report, Size};
 
 /// Runs the measurements of a benchmark and reports their rows.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
 const BENCHMARKS: [(&str, Benchmark); 12] = [
-    ("state", state::run),
-    ("time", time::run),
-    ("placement", placement::run),
-    ("lineage", lineage::run),
-    ("log", log::run),
-    ("launch", launch::run),
-    ("array", array::run),
-    ("cluster", crowd::run),
-    ("fires", fires::run),
-    ("copies", copies::run),
-    ("search", search::run),
-    ("footprint", footprint::run),
+    ("state", in_process::state::run),
+    ("time", in_process::schedules::run),
+    ("placement", in_process::placement::run),
+    ("lineage", in_process::lineage::run),
+    ("log", components::raft_log::run),
+    ("launch", end_to_end::launch::run),
+    ("array", end_to_end::array::run),
+    ("cluster", end_to_end::large_cluster::run),
+    ("fires", end_to_end::fires::run),
+    ("copies", components::transfers::run),
+    ("search", components::search::run),
+    ("footprint", end_to_end::footprint::run),
 ];
 
 /// The same as in `berth`.
@@ -97,8 +63,8 @@ fn main() -> Result<ExitCode> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
         ["all", options @ ..] => all::run(options),
-        ["log-member", member] => log::member::run(member),
-        ["nodes", count, servers] => nodes::run(count, servers),
+        ["log-member", member] => components::raft_log::member::run(member),
+        ["nodes", count, servers] => end_to_end::nodes::run(count, servers),
         [name] => run(name, Size::Full, Form::People),
         // For trials. Small states give better figures than large ones.
         [name, "--short"] => run(name, Size::Short, Form::People),

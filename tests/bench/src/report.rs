@@ -1,8 +1,13 @@
+//! Collects and prints the results of a benchmark.
+
+pub(crate) mod row;
+pub(crate) mod table;
+
 use std::process::ExitCode;
 
 use anyhow::Result;
 
-use crate::row::{Kind, Row, short};
+use crate::report::row::{Kind, Row, short};
 
 /// Collects the rows of a benchmark, and prints them for people with all that explains them.
 #[derive(Debug)]
@@ -89,6 +94,24 @@ impl Report {
     fn print(&self, line: &str) {
         if self.form == Form::People {
             println!("{line}");
+        }
+    }
+}
+
+/// How much a benchmark does. The limits are made for the full size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    Full,
+    /// A part of it, for `berth-bench all`.
+    Short,
+}
+
+impl Size {
+    /// Returns the first value at full size, and the second one in the short form.
+    pub(crate) fn pick<T>(self, full: T, short: T) -> T {
+        match self {
+            Size::Full => full,
+            Size::Short => short,
         }
     }
 }

@@ -8,12 +8,10 @@ use anyhow::{Context, Result};
 use berth_client::{Client, JobSpec, RunFilter, Submit};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
-use crate::cluster::Cluster;
-use crate::distribution::Distribution;
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick;
+use crate::baseline;
+use crate::end_to_end::cluster::Cluster;
+use crate::report::row::{Distribution, Row};
+use crate::report::{Report, Size};
 
 /// Jobs that start once a second.
 const JOBS: usize = 1_000;
@@ -33,11 +31,11 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let span = size.pick(Duration::from_secs(15), Duration::from_secs(5));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let directory = tempfile::tempdir()?;
-    let disk = yardstick::syncs(directory.path(), SYNCS)?;
+    let disk = baseline::syncs(directory.path(), SYNCS)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 3))?;
     let (idle, busy, late) = runtime.block_on(measure(&cluster.client()?, span))?;
     cluster.stop()?;
-    let disk = disk.mean(yardstick::syncs(directory.path(), SYNCS)?);
+    let disk = disk.mean(baseline::syncs(directory.path(), SYNCS)?);
 
     report.section(&format!("{JOBS} jobs that start each second"));
     report.tell("runs", &late.len().to_string());

@@ -15,12 +15,10 @@ use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, Used};
-use crate::distribution::Distribution;
-use crate::report::Report;
-use crate::row::{Row, short};
-use crate::size::Size;
-use crate::yardstick;
+use crate::baseline;
+use crate::end_to_end::cluster::{Cluster, Used};
+use crate::report::row::{Distribution, Row, short};
+use crate::report::{Report, Size};
 
 /// Submissions in flight at once.
 const IN_FLIGHT: usize = 64;
@@ -39,8 +37,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let directory = tempfile::tempdir()?;
 
-    let disk = yardstick::syncs(directory.path(), SYNCS)?;
-    let plain = yardstick::spawns(jobs)?;
+    let disk = baseline::syncs(directory.path(), SYNCS)?;
+    let plain = baseline::spawns(jobs)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 3))?;
     let measured = runtime.block_on(async {
         let client = cluster.client()?;
@@ -64,8 +62,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         }
     };
     cluster.stop()?;
-    let disk = disk.mean(yardstick::syncs(directory.path(), SYNCS)?);
-    let plain = plain.mean(yardstick::spawns(jobs)?);
+    let disk = disk.mean(baseline::syncs(directory.path(), SYNCS)?);
+    let plain = plain.mean(baseline::spawns(jobs)?);
 
     report.section(&format!("{jobs} jobs of /bin/true, {IN_FLIGHT} submissions at once"));
     report.tell("a plain loop of spawn and wait", &format!("{} /s", short(plain.value)));

@@ -1,4 +1,5 @@
-//! Simple work that is measured in the same run as a benchmark. A slow or busy machine slows down both.
+//! Baselines: simple workloads measured in the same run as a benchmark, so that a slow machine affects both.
+//! Also reads this process's memory and CPU time.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -13,40 +14,40 @@ use anyhow::{Context, Result, ensure};
 
 /// What figures are compared with.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Yardstick {
+pub(crate) struct Baseline {
     pub(crate) name: &'static str,
     /// How often a second its work is done. For sizes: bytes.
     pub(crate) value: f64,
 }
 
-impl Yardstick {
+impl Baseline {
     /// Sizes do not depend on the speed of the machine, so their yardsticks are fixed.
-    pub(crate) const KIB: Yardstick = Yardstick { name: "1 KiB", value: 1024.0 };
-    pub(crate) const MIB: Yardstick = Yardstick { name: "1 MiB", value: 1024.0 * 1024.0 };
+    pub(crate) const KIB: Baseline = Baseline { name: "1 KiB", value: 1024.0 };
+    pub(crate) const MIB: Baseline = Baseline { name: "1 MiB", value: 1024.0 * 1024.0 };
 
     /// Work that took so many seconds.
-    pub(crate) fn took(name: &'static str, seconds: f64) -> Yardstick {
-        Yardstick { name, value: 1.0 / seconds }
+    pub(crate) fn took(name: &'static str, seconds: f64) -> Baseline {
+        Baseline { name, value: 1.0 / seconds }
     }
 
     /// The mean of two measurements, one before and one after a benchmark.
-    pub(crate) fn mean(self, after: Yardstick) -> Yardstick {
-        Yardstick { value: f64::midpoint(self.value, after.value), ..self }
+    pub(crate) fn mean(self, after: Baseline) -> Baseline {
+        Baseline { value: f64::midpoint(self.value, after.value), ..self }
     }
 }
 
 /// Starts `/bin/true` and waits for it, `count` times.
-pub(crate) fn spawns(count: usize) -> Result<Yardstick> {
+pub(crate) fn spawns(count: usize) -> Result<Baseline> {
     let began = Instant::now();
     for _ in 0..count {
         ensure!(Command::new("/bin/true").status()?.success(), "/bin/true failed");
     }
     let value = count as f64 / began.elapsed().as_secs_f64();
-    Ok(Yardstick { name: "a loop of spawn and wait", value })
+    Ok(Baseline { name: "a loop of spawn and wait", value })
 }
 
 /// Changes a plain map of a million numbers on one core.
-pub(crate) fn changes() -> Yardstick {
+pub(crate) fn changes() -> Baseline {
     const KEYS: u64 = 1_000_000;
     const SPAN: Duration = Duration::from_millis(500);
     let mut map: BTreeMap<u64, u64> = (0..KEYS).map(|key| (key, key)).collect();
@@ -62,7 +63,7 @@ pub(crate) fn changes() -> Yardstick {
         }
         done += 1_000;
     }
-    Yardstick { name: "changes of a plain map", value: done as f64 / began.elapsed().as_secs_f64() }
+    Baseline { name: "changes of a plain map", value: done as f64 / began.elapsed().as_secs_f64() }
 }
 
 const BLOCK: usize = 4 * 1024;
@@ -72,7 +73,7 @@ const BLOCKS: u64 = 4 * 1024;
 
 /// Writes 4 KiB and calls `fdatasync`, again and again. Three writers do so at once, because three servers
 /// share the disk too. Returns how often a second each of them does it.
-pub(crate) fn syncs(directory: &Path, span: Duration) -> Result<Yardstick> {
+pub(crate) fn syncs(directory: &Path, span: Duration) -> Result<Baseline> {
     let files: Vec<File> =
         (0..3).map(|number| prepared(&directory.join(format!("writer-{number}")))).collect::<Result<_>>()?;
     let start = Barrier::new(files.len());
@@ -81,7 +82,7 @@ pub(crate) fn syncs(directory: &Path, span: Duration) -> Result<Yardstick> {
         let joined = writers.into_iter().map(|writer| writer.join().ok().context("a writer panicked")?);
         joined.collect::<Result<Vec<f64>>>()
     })?;
-    Ok(Yardstick { name: "a sync of 4 KiB", value: rates.iter().sum::<f64>() / rates.len() as f64 })
+    Ok(Baseline { name: "a sync of 4 KiB", value: rates.iter().sum::<f64>() / rates.len() as f64 })
 }
 
 fn prepared(path: &Path) -> Result<File> {
@@ -104,4 +105,18 @@ fn write(file: &File, start: &Barrier, span: Duration) -> Result<f64> {
         written += 1;
     }
     Ok(written as f64 / began.elapsed().as_secs_f64())
+}
+
+/// The resident memory of this process, in bytes.
+pub(crate) fn resident_bytes() -> Result<u64> {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).context("the kernel says no VmRSS")?;
+    let kib: u64 = line.split_whitespace().nth(1).context("VmRSS without a number")?.parse()?;
+    Ok(kib * 1024)
+}
+
+/// For how long this thread had a core, in nanoseconds.
+pub(crate) fn core_nanos() -> u64 {
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    text.split_whitespace().next().and_then(|nanos| nanos.parse().ok()).unwrap_or_default()
 }

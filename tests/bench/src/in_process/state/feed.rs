@@ -13,8 +13,8 @@ use berth_types::command::{Command, Envelope, Origin};
 use berth_types::id::RequestId;
 use berth_types::time::Timestamp;
 
-use super::resident;
-use crate::distribution::Distribution;
+use crate::baseline::core_nanos;
+use crate::report::row::Distribution;
 
 /// Commands that are applied before a view is published.
 pub(crate) const BATCH: usize = 64;
@@ -103,7 +103,7 @@ impl Feed {
 
     fn apply_batch(&mut self, entries: &[Vec<u8>], measured: &mut Measured) -> Vec<(EntryId, Arc<Applied>)> {
         let mut outcomes = Vec::with_capacity(entries.len());
-        let core = resident::core_nanos();
+        let core = core_nanos();
         let began = Instant::now();
         let mut last = began;
         for (at, entry) in entries.iter().enumerate() {
@@ -119,7 +119,7 @@ impl Feed {
             last = now;
         }
         measured.busy += last - began;
-        measured.core_nanos += resident::core_nanos() - core;
+        measured.core_nanos += core_nanos() - core;
         measured.bytes += entries.iter().map(Vec::len).sum::<usize>();
         outcomes
     }

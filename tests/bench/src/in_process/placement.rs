@@ -15,10 +15,9 @@ use berth_types::fixtures::{a_job, a_node, a_task};
 use berth_types::id::{EntryId, RequestId};
 use berth_types::job_spec::{Constraint, Count, JobSpec, TaskSpec};
 
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline};
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 const TENANTS: u64 = 1_000;
 const PARENTS: u64 = 20;
@@ -29,7 +28,7 @@ const FEW: u64 = 10_000;
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let (nodes, jobs) = size.pick((10_000, 100_000), (2_000, 20_000));
-    let (changes, idle) = (yardstick::changes(), cluster(nodes)?);
+    let (changes, idle) = (baseline::changes(), cluster(nodes)?);
     let (few, many) = (with_jobs(&idle, FEW, 1)?, with_jobs(&idle, jobs, 10)?);
     report.section(&format!(
         "{nodes} nodes, {TENANTS} tenants, {} tasks of {jobs} jobs in {CLASSES} classes",
@@ -46,7 +45,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.row(Row::time("a review of the full cluster", began.elapsed().as_secs_f64(), &changes));
 
     let (with_few, with_many) = (second_pass(&few)?, second_pass(&many)?);
-    let yardstick = Yardstick::took("the same with 10,000 waiting", with_few);
+    let yardstick = Baseline::took("the same with 10,000 waiting", with_few);
     report.limit(Row::time("1,000 placements of a pass", with_many, &yardstick), 1.5 * with_few);
     Ok(())
 }

@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::{copy, median, timed};
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 const ROUNDS: usize = 3;
 /// The least parts of the speed of the others.
@@ -98,7 +97,7 @@ pub(super) fn blobs(
     }
     let (ours, theirs) = (median(ours), median(theirs));
     let part = if is_large { OF_RCLONE_LARGE } else { OF_RCLONE_SMALL };
-    let row = Row::time(&format!("{name} to a blob service"), ours, &Yardstick::took("rclone", theirs));
+    let row = Row::time(&format!("{name} to a blob service"), ours, &Baseline::took("rclone", theirs));
     report.limit(row, theirs / part);
     Ok(())
 }
@@ -162,7 +161,7 @@ pub(super) fn tables(report: &mut Report, home: &Path, size: Size) -> Result<()>
         theirs.push(timed(piped.args(["-c", script, "sh"]).arg(&programs).args([url("crm"), url("dwh")]))?);
     }
     let (ours, theirs) = (median(ours), median(theirs));
-    let row = Row::time("a table, in one transaction", ours, &Yardstick::took("pg_dump and psql", theirs));
+    let row = Row::time("a table, in one transaction", ours, &Baseline::took("pg_dump and psql", theirs));
     report.limit(row, theirs / OF_PSQL);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The benchmark `cluster`: three servers with all syncs, and a crowd of simulated nodes. They share this machine, so the
-//! processor time of the leader says more than the rates do.
+//! The `cluster` benchmark: three servers with fsync, and thousands of simulated nodes. They share this machine, so the
+//! leader's CPU time is more meaningful than the rates.
 
 mod load;
 
@@ -11,12 +11,12 @@ use anyhow::{Context as _, Result};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{self, Cluster};
-use crate::nodes::{CORES, Nodes};
-use crate::report::Report;
-use crate::row::{Row, short};
-use crate::size::Size;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline};
+use crate::end_to_end::cluster::{self, Cluster};
+use crate::end_to_end::nodes::{CORES, Nodes};
+use crate::report::row::{Row, short};
+use crate::report::{Report, Size};
+
 use load::Load;
 
 const LEADER_SECONDS_MAX: f64 = 100e-6;
@@ -34,8 +34,8 @@ struct Bench<'a> {
     cluster: &'a Cluster,
     load: Load,
     report: &'a mut Report,
-    changes: Yardstick,
-    syncs: Yardstick,
+    changes: Baseline,
+    syncs: Baseline,
 }
 
 /// What some work has cost, in seconds.
@@ -48,8 +48,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let count = size.pick(5_000, 200);
     // Not in /tmp, which may be in memory.
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
-    let (changes, syncs) =
-        (yardstick::changes(), yardstick::syncs(directory.path(), Duration::from_secs(1))?);
+    let (changes, syncs) = (baseline::changes(), baseline::syncs(directory.path(), Duration::from_secs(1))?);
     // The clients do not wait behind the nodes.
     let (of_nodes, of_clients) = (Runtime::new()?, Runtime::new()?);
     let cluster = start_servers(directory.path())?;
@@ -100,7 +99,7 @@ impl Bench<'_> {
             self.cluster.memory()?.into_iter().zip(before).map(|(now, before)| now.saturating_sub(before));
         let bytes = grown.max().unwrap_or(0) as f64 / live as f64;
         self.report.tell("live tasks", &live.to_string());
-        self.report.limit(Row::size("a server's memory a live task", bytes, &Yardstick::KIB), LIVE_BYTES_MAX);
+        self.report.limit(Row::size("a server's memory a live task", bytes, &Baseline::KIB), LIVE_BYTES_MAX);
         self.load.cancel(&run).await
     }
 

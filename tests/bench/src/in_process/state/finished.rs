@@ -7,10 +7,9 @@ use berth_state::{Tables, snapshot};
 use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
 use berth_types::model::DoneTask;
 
-use super::resident;
+use crate::baseline::{Baseline, resident_bytes};
 use crate::report::Report;
-use crate::row::Row;
-use crate::yardstick::Yardstick;
+use crate::report::row::Row;
 
 const TASKS: u64 = 1_000_000;
 /// The most bytes of a finished task, in memory and in a snapshot.
@@ -20,7 +19,7 @@ const BYTES_MAX: f64 = 32.0;
 /// measurement.
 pub(super) fn measure(report: &mut Report) -> Result<Tables> {
     report.section("finished tasks of arrays");
-    let before = resident::bytes()?;
+    let before = resident_bytes()?;
     let mut tables = Tables::new();
     for number in 0..TASKS {
         let done = DoneTask {
@@ -32,10 +31,10 @@ pub(super) fn measure(report: &mut Report) -> Result<Tables> {
         };
         tables.done_tasks.insert(TaskHandle(number), done);
     }
-    let growth = resident::bytes()?.saturating_sub(before);
+    let growth = resident_bytes()?.saturating_sub(before);
     let stored: usize = snapshot::encode(&tables).map(|chunk| chunk.len()).sum();
     for (name, bytes) in [("in memory", growth as f64), ("in a snapshot", stored as f64)] {
-        let row = Row::size(&format!("a finished task {name}"), bytes / TASKS as f64, &Yardstick::KIB);
+        let row = Row::size(&format!("a finished task {name}"), bytes / TASKS as f64, &Baseline::KIB);
         report.limit(row, BYTES_MAX);
     }
     Ok(tables)

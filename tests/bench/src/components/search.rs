@@ -16,10 +16,9 @@ use berth_logstore::search::{self, Hits};
 use berth_logstore::store::Store;
 use berth_logstore::tally::Tally;
 
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 const MB_PER_SECOND_MIN: f64 = 10.0;
 const QUERY_SECONDS_MAX: f64 = 0.2;
@@ -58,9 +57,9 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     }
     report.section(&format!("{megabytes} MB of logs of 4 tenants, in {} packs", all.len()));
     let (rate, read_rate) =
-        (megabytes / began.elapsed().as_secs_f64(), Yardstick::took("reading all", reading / megabytes));
+        (megabytes / began.elapsed().as_secs_f64(), Baseline::took("reading all", reading / megabytes));
     report.limit(Row::rate("MB indexed", rate, &read_rate), MB_PER_SECOND_MIN);
-    let text = Yardstick { name: "the text", value: bytes as f64 };
+    let text = Baseline { name: "the text", value: bytes as f64 };
     report.row(Row::size("packs", bytes_in(dir.path())? as f64, &text));
     report.row(Row::size("index", bytes_in(&dir.path().join(index::DIR))? as f64, &text));
 
@@ -70,7 +69,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         tries.sort_by_key(|(took, _)| *took);
         let (took, tally) = &tries[2];
         report.limit(
-            Row::time(name, took.as_secs_f64(), &Yardstick::took("reading all", reading)),
+            Row::time(name, took.as_secs_f64(), &Baseline::took("reading all", reading)),
             QUERY_SECONDS_MAX,
         );
         report

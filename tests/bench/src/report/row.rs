@@ -1,6 +1,10 @@
+//! One result of a benchmark, and latency distributions.
+
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
 
 /// A figure of a benchmark, beside its yardstick.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,20 +29,20 @@ pub(crate) enum Kind {
 }
 
 impl Row {
-    pub(crate) fn rate(name: &str, a_second: f64, yardstick: &Yardstick) -> Row {
+    pub(crate) fn rate(name: &str, a_second: f64, yardstick: &Baseline) -> Row {
         Row::new(name, Kind::Rate, a_second, yardstick, a_second / yardstick.value)
     }
 
     /// The ratio says how often the yardstick's work would be done in the same time.
-    pub(crate) fn time(name: &str, seconds: f64, yardstick: &Yardstick) -> Row {
+    pub(crate) fn time(name: &str, seconds: f64, yardstick: &Baseline) -> Row {
         Row::new(name, Kind::Time, seconds, yardstick, seconds * yardstick.value)
     }
 
-    pub(crate) fn size(name: &str, bytes: f64, yardstick: &Yardstick) -> Row {
+    pub(crate) fn size(name: &str, bytes: f64, yardstick: &Baseline) -> Row {
         Row::new(name, Kind::Size, bytes, yardstick, bytes / yardstick.value)
     }
 
-    fn new(name: &str, kind: Kind, value: f64, yardstick: &Yardstick, ratio: f64) -> Row {
+    fn new(name: &str, kind: Kind, value: f64, yardstick: &Baseline, ratio: f64) -> Row {
         Row { name: name.to_owned(), kind, value, yardstick: yardstick.name.to_owned(), ratio }
     }
 
@@ -75,17 +79,55 @@ pub(crate) fn short(value: f64) -> String {
     }
 }
 
+/// A set of measured durations.
+#[derive(Debug, Default)]
+pub(crate) struct Distribution {
+    sorted: Vec<Duration>,
+}
+
+impl Distribution {
+    pub(crate) fn of(mut spans: Vec<Duration>) -> Distribution {
+        spans.sort_unstable();
+        Distribution { sorted: spans }
+    }
+
+    /// The duration that `share` thousandths of all durations do not exceed; zero when there are none.
+    pub(crate) fn per_mille(&self, share: usize) -> Duration {
+        let at = (self.sorted.len() * share / 1000).min(self.sorted.len().saturating_sub(1));
+        self.sorted.get(at).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.sorted.len()
+    }
+
+    pub(crate) fn max(&self) -> Duration {
+        self.sorted.last().copied().unwrap_or_default()
+    }
+}
+
+impl std::fmt::Display for Distribution {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [half, most, nearly] = [500, 990, 999].map(|share| millis(self.per_mille(share)));
+        write!(f, "p50 {half:.3}, p99 {most:.3}, p99.9 {nearly:.3}, max {:.3} ms", millis(self.max()))
+    }
+}
+
+pub(crate) fn millis(span: Duration) -> f64 {
+    span.as_secs_f64() * 1000.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TENTH: Yardstick = Yardstick { name: "ten a second", value: 10.0 };
+    const TENTH: Baseline = Baseline { name: "ten a second", value: 10.0 };
 
     #[test]
     fn a_ratio_compares_with_the_yardstick_of_the_same_run() {
         assert_eq!(Row::rate("rate", 5.0, &TENTH).ratio, 0.5);
         assert_eq!(Row::time("time", 0.2, &TENTH).ratio, 2.0);
-        assert_eq!(Row::size("size", 2_097_152.0, &Yardstick::MIB).ratio, 2.0);
+        assert_eq!(Row::size("size", 2_097_152.0, &Baseline::MIB).ratio, 2.0);
     }
 
     #[test]

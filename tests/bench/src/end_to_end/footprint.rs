@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::{self, Cluster};
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
+use crate::end_to_end::cluster::{self, Cluster};
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 const POLL: Duration = Duration::from_millis(200);
 /// The memory has settled when so many readings in a row are equal.
@@ -27,9 +26,9 @@ pub(crate) fn run(_: Size, report: &mut Report) -> Result<()> {
     cluster.stop()?;
 
     report.section("footprint");
-    report.row(Row::size("the binary", binary as f64, &Yardstick::MIB));
+    report.row(Row::size("the binary", binary as f64, &Baseline::MIB));
     for (name, bytes) in ["memory of an idle server", "memory of an idle agent"].iter().zip(memory) {
-        report.row(Row::size(name, bytes as f64, &Yardstick::MIB));
+        report.row(Row::size(name, bytes as f64, &Baseline::MIB));
     }
     Ok(())
 }

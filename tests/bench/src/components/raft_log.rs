@@ -1,18 +1,19 @@
 //! Sends proposals of 200 bytes through three members, each a process with its log on disk. The comparison is
 //! the rate of three writers on the same disk in the same run.
 
-mod disk;
 pub(crate) mod member;
 mod trio;
 
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use redb::{Database, Durability, TableDefinition};
 
-use crate::report::Report;
-use crate::row::{Row, short};
-use crate::size::Size;
-use crate::yardstick;
+use crate::baseline;
+use crate::report::row::{Row, short};
+use crate::report::{Report, Size};
+
 use trio::Trio;
 
 /// Proposals in flight, and the aim as a multiple of the disk's rate.
@@ -43,12 +44,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let directory = tempfile::tempdir()?;
 
     report.section("the disk: three writers at once, 4 KiB and fdatasync each");
-    let before = yardstick::syncs(directory.path(), span)?;
+    let before = baseline::syncs(directory.path(), span)?;
     report.tell("each of them", &format!("{} writes/s", short(before.value)));
 
     report.section("redb alone: one thread, one durable transaction for each batch of 200 byte entries");
     for (batch, _) in LEVELS {
-        let commits = disk::redb_rate(directory.path(), batch, span / 2)?;
+        let commits = redb_rate(directory.path(), batch, span / 2)?;
         let entries = commits * batch as f64;
         report.tell(
             &format!("batch of {batch}"),
@@ -64,7 +65,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         }
     }
     trio.stop()?;
-    let after = yardstick::syncs(directory.path(), span)?;
+    let after = baseline::syncs(directory.path(), span)?;
     let disk = before.mean(after);
     report.section("committed and applied proposals, three processes with fsync");
     report.tell(
@@ -81,4 +82,28 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         report.tell("", &more);
     }
     Ok(())
+}
+
+/// Returns how many durable transactions a second redb commits, when each adds `batch` entries at the end of
+/// a table.
+fn redb_rate(directory: &Path, batch: usize, span: Duration) -> Result<f64> {
+    const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
+    let database = Database::create(directory.join(format!("alone-{batch}.redb")))?;
+    let entry = [7; PROPOSAL_BYTES];
+    let (mut commits, mut index) = (0u64, 0u64);
+    let began = Instant::now();
+    while began.elapsed() < span {
+        let mut transaction = database.begin_write()?;
+        transaction.set_durability(Durability::Immediate)?;
+        {
+            let mut table = transaction.open_table(ENTRIES)?;
+            for _ in 0..batch {
+                table.insert(index, entry.as_slice())?;
+                index += 1;
+            }
+        }
+        transaction.commit()?;
+        commits += 1;
+    }
+    Ok(commits as f64 / began.elapsed().as_secs_f64())
 }

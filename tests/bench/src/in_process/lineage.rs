@@ -15,12 +15,10 @@ use berth_types::job_spec::{Data, Input, JobSpec, Output, Uri};
 use berth_types::model::Reach;
 use berth_types::time::window;
 
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::state::feed::{Feed, Measured};
-use crate::state::resident;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline, resident_bytes};
+use crate::in_process::state::feed::{Feed, Measured};
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 const HOURS: usize = 8_760;
 const EDGE_BYTES: f64 = 64.0;
@@ -36,15 +34,15 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         let (tenant, job, spec) = (spec.tenant.clone(), spec.name.clone(), Some(Arc::new(spec)));
         apply(&mut feed, Command::Submit(Submit { tenant, job, spec, ..Submit::default() }));
     }
-    let before = resident::bytes()?;
+    let before = resident_bytes()?;
     // An accepted window has the same record as one that a run has made, and leaves no run behind.
     for (job, month) in (0..jobs).flat_map(|job| (1..=12).map(move |month| (job, month))) {
         apply(&mut feed, Command::Accept(windows(job, &format!("2022-{month:02}"))));
     }
-    let each = resident::bytes()?.saturating_sub(before) as f64 / edges as f64;
-    report.limit(Row::size("an edge", each, &Yardstick::KIB), EDGE_BYTES);
+    let each = resident_bytes()?.saturating_sub(before) as f64 / edges as f64;
+    report.limit(Row::size("an edge", each, &Baseline::KIB), EDGE_BYTES);
 
-    let (state, plain) = (feed.state(), yardstick::changes());
+    let (state, plain) = (feed.state(), baseline::changes());
     let stages: Vec<StageHandle> = state.tables().stages.iter().map(|(stage, _)| *stage).collect();
     let mut time = |name: &str, wanted: usize, answer: &dyn Fn() -> Result<usize>| {
         let began = Instant::now();

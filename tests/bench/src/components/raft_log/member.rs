@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{From, PROPOSAL_BYTES};
-use crate::distribution::{Distribution, millis};
+use crate::report::row::{Distribution, millis};
 
 /// The identity of a member. Its process receives it as JSON.
 #[derive(Debug, Clone, Serialize, Deserialize)]

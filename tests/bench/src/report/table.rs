@@ -1,6 +1,6 @@
-//! The page that keeps the last ratios: a Markdown table in `docs/benchmarks.md`, with text around it.
+//! Reads and updates the Markdown table of recorded ratios in `docs/benchmarks.md`.
 
-use crate::row::{Row, short};
+use crate::report::row::{Row, short};
 
 /// A row is called slower when it became worse by more than this factor.
 const SLOWER: f64 = 1.25;
@@ -78,7 +78,7 @@ fn parse(line: &str) -> Option<(&str, f64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::yardstick::Yardstick;
+    use crate::baseline::Baseline;
 
     const TEXT: &str = "\
 # Title
@@ -90,7 +90,7 @@ mod tests {
 
 The end.
 ";
-    const LOOP: Yardstick = Yardstick { name: "a loop", value: 1000.0 };
+    const LOOP: Baseline = Baseline { name: "a loop", value: 1000.0 };
 
     #[test]
     fn new_rows_replace_old_ones_and_others_stay() {

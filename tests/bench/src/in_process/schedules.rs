@@ -12,13 +12,10 @@ use berth_types::fixtures;
 use berth_types::job_spec::{Calendar, JobSpec, Overlap, Owner, Pattern, Schedule, When};
 use berth_types::time::Timestamp;
 
-use crate::distribution::Distribution;
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::state::feed::{Feed, Measured};
-use crate::state::resident;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline, resident_bytes};
+use crate::in_process::state::feed::{Feed, Measured};
+use crate::report::row::{Distribution, Row};
+use crate::report::{Report, Size};
 
 const BODIES: u32 = 1_000;
 /// The most bytes of resident memory that a waiting schedule may use.
@@ -35,11 +32,11 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.section(&format!("{idle} schedules that wait, with {BODIES} different bodies"));
     // This comes first, because memory that was freed before would be missing in it.
     let mut feed = Feed::new();
-    let before = resident::bytes()?;
+    let before = resident_bytes()?;
     submit(&mut feed, "idle", idle, &Pattern::Cron("0 2 * * *".to_owned()), BODIES);
     fire(&mut feed, &mut plans, &mut Vec::new());
-    let each = resident::bytes()?.saturating_sub(before) as f64 / f64::from(idle);
-    report.limit(Row::size("a schedule that waits", each, &Yardstick::KIB), SCHEDULE_BYTES);
+    let each = resident_bytes()?.saturating_sub(before) as f64 / f64::from(idle);
+    report.limit(Row::size("a schedule that waits", each, &Baseline::KIB), SCHEDULE_BYTES);
     drop(feed);
 
     report.section(&format!("{due} schedules that are due at one instant"));
@@ -54,7 +51,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let took = begun.elapsed().as_secs_f64();
     assert_eq!(feed.state().tables().runs.len(), due as usize);
     report.tell("commands", &format!("{} with at most {TRANSITIONS_MAX} changes", holds.len()));
-    let plain = yardstick::changes();
+    let plain = baseline::changes();
     report.limit(Row::rate("due schedules that become runs", f64::from(due) / took, &plain), DUE_RATE);
     let holds = Distribution::of(holds);
     report.limit(Row::time("the longest command", holds.max().as_secs_f64(), &plain), COMMAND_SECS);

@@ -10,11 +10,10 @@ use anyhow::{Context, Result, ensure};
 use berth_client::{Client, Submit};
 use serde_json::{Value, json};
 
-use crate::cluster::{self, Cluster};
-use crate::report::Report;
-use crate::row::{Row, short};
-use crate::size::Size;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline};
+use crate::end_to_end::cluster::{self, Cluster};
+use crate::report::row::{Row, short};
+use crate::report::{Report, Size};
 
 /// The share of the plain loop's rate that Berth aims at.
 const AIM: f64 = 0.35;
@@ -31,12 +30,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     // Not in /tmp, which may be in memory.
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
-    let plain = yardstick::spawns(tasks)?;
+    let plain = baseline::spawns(tasks)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
     let measured = runtime.block_on(async { tokio::time::timeout(DONE_MAX, measure(&cluster, tasks)).await });
     let (took, shim) = measured.context("the tasks took too long")??;
     cluster.stop()?;
-    let plain = plain.mean(yardstick::spawns(tasks)?);
+    let plain = plain.mean(baseline::spawns(tasks)?);
 
     let rate = tasks as f64 / took.as_secs_f64();
     report.section(&format!("an array of {tasks} /bin/true"));
@@ -55,12 +54,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     ] {
         match measured {
             Ok(value) => {
-                report.row(Row::rate(&format!("tasks beside {name}"), rate, &Yardstick { name, value }))
+                report.row(Row::rate(&format!("tasks beside {name}"), rate, &Baseline { name, value }))
             }
             Err(error) => report.tell(name, &format!("not measured: {error}")),
         }
     }
-    report.limit(Row::size("own memory of an idle shim", shim as f64, &Yardstick::KIB), SHIM_BYTES_MAX);
+    report.limit(Row::size("own memory of an idle shim", shim as f64, &Baseline::KIB), SHIM_BYTES_MAX);
     Ok(())
 }
 

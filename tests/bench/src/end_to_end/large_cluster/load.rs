@@ -13,7 +13,7 @@ use berth_types::time::Millis;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::distribution::Distribution;
+use crate::report::row::Distribution;
 
 /// Jobs come from several tenants, because a server limits the pace of each.
 const TENANTS: u32 = 8;

@@ -1,4 +1,4 @@
-//! Copies by `berth-transfer`, beside `cp`, rclone and `pg_dump`.
+//! Transfers by `berth-transfer`, compared with `cp`, rclone and `pg_dump`.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -8,10 +8,9 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use crate::report::Report;
-use crate::row::Row;
-use crate::size::Size;
-use crate::yardstick::Yardstick;
+use crate::baseline::Baseline;
+use crate::report::row::Row;
+use crate::report::{Report, Size};
 
 mod stores;
 
@@ -45,7 +44,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             "{files} files of {} KiB, with verification, until all is on the disk, the median of {rounds}",
             bytes >> 10
         ));
-        report.limit(Row::time(name, ours, &Yardstick::took("cp and sync", theirs)), theirs / OF_CP);
+        report.limit(Row::time(name, ours, &Baseline::took("cp and sync", theirs)), theirs / OF_CP);
         stores::blobs(report, home.path(), &source, name, files == 1)?;
         fs::remove_dir_all(&source)?;
     }

@@ -1,3 +1,5 @@
+//! Starts and stops the server and agent processes of a benchmark.
+
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

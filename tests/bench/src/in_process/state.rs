@@ -5,17 +5,16 @@ pub(crate) mod feed;
 mod finished;
 mod fleet;
 mod frozen;
-pub(crate) mod resident;
 mod work;
 
 use anyhow::Result;
 use berth_state::State;
 use berth_types::model::TaskState;
 
-use crate::report::Report;
-use crate::row::{Row, short};
-use crate::size::Size;
-use crate::yardstick::{self, Yardstick};
+use crate::baseline::{self, Baseline, resident_bytes};
+use crate::report::row::{Row, short};
+use crate::report::{Report, Size};
+
 use feed::{Feed, Measured};
 use fleet::Fleet;
 use work::Grain;
@@ -40,22 +39,22 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let _finished = finished::measure(report)?;
     let mut fleet = Fleet::new(jobs);
     let mut feed = Feed::new();
-    let before = resident::bytes()?;
+    let before = resident_bytes()?;
 
     report.section(&format!("filling: {jobs} jobs of {TASKS_A_JOB} tasks on {NODES} nodes"));
     work::fill(&mut fleet, &mut feed, report);
     check(feed.state(), fleet.tasks());
-    let growth = resident::bytes()?.saturating_sub(before);
+    let growth = resident_bytes()?.saturating_sub(before);
 
     report.section("memory");
     let a_task = growth as f64 / f64::from(fleet.tasks());
     report.tell("resident memory grew by", &format!("{:.1} MiB", growth as f64 / f64::from(1 << 20)));
-    report.limit(Row::size("a live task in memory", a_task, &Yardstick::KIB), TASK_BYTES);
+    report.limit(Row::size("a live task in memory", a_task, &Baseline::KIB), TASK_BYTES);
 
     report.section("applying, at full size (decode, apply, publish a view every 64 commands)");
     let steady = work::steady(&mut fleet, &mut feed, Grain::COALESCED, rounds);
     tell(report, &steady);
-    let plain = yardstick::changes();
+    let plain = baseline::changes();
     report.limit(Row::rate("task transitions", steady.rate(), &plain), TRANSITIONS_RATE);
     let single = work::steady(&mut fleet, &mut feed, Grain::SINGLE, rounds / 5);
     report.row(Row::rate("task transitions, each a command", single.rate(), &plain));

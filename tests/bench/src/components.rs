@@ -1,0 +1,5 @@
+//! Benchmarks of one I/O-bound component each: the Raft log, transfers and log search.
+
+pub(crate) mod raft_log;
+pub(crate) mod search;
+pub(crate) mod transfers;

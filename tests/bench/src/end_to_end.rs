@@ -1,0 +1,11 @@
+//! Benchmarks of real server and agent processes.
+//!
+//! [`cluster`] starts the processes, and [`nodes`] simulates thousands of agents. The other modules are one benchmark each.
+
+pub(crate) mod array;
+pub(crate) mod cluster;
+pub(crate) mod fires;
+pub(crate) mod footprint;
+pub(crate) mod large_cluster;
+pub(crate) mod launch;
+pub(crate) mod nodes;
