@@ -29,6 +29,10 @@ impl Connection {
     pub(crate) fn keep(&self) {
         self.is_known.store(true, Ordering::Relaxed);
     }
+
+    pub(crate) fn is_known(&self) -> bool {
+        self.is_known.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -79,7 +83,7 @@ impl Connections {
 }
 
 fn is_stranger(connection: &Weak<Connection>) -> bool {
-    connection.upgrade().is_none_or(|connection| !connection.is_known.load(Ordering::Relaxed))
+    connection.upgrade().is_none_or(|connection| !connection.is_known())
 }
 
 /// With IPv6, one machine can use every address of its /64.

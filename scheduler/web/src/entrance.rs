@@ -1,27 +1,33 @@
 //! Signs browsers in and out, and finds the client with which a request is passed on.
 
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use axum::extract::{FromRequestParts, State};
+use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::Response;
 use berth_client::{Client, Repeat};
 use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
-use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
-use http::{HeaderMap, StatusCode};
 use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use crate::body::JsonBody;
+use crate::connections::Connection;
 use crate::origins::Origin;
 use crate::problem::Problem;
-use crate::response::{self, Response};
+use crate::response;
 use crate::sessions::{LIFETIME, LinkState, Rights, Secrets, Session, Sessions};
 
 /// The header with the second secret of a session.
 pub(crate) const CSRF_HEADER: &str = "berth-csrf";
 /// Links and sessions end by the wall clock, which goes on while a laptop sleeps. So no single timer can wait for that.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+const SIGN_IN_BYTES_MAX: usize = 1 << 10;
 
 /// The ways in which callers come in.
 #[derive(Debug)]
@@ -41,15 +47,45 @@ pub(crate) enum SignIn {
 }
 
 /// What a request shows of its sender.
-pub(crate) struct Sender<'a> {
-    pub(crate) headers: &'a HeaderMap,
-    pub(crate) origin: &'a Origin,
-    pub(crate) address: IpAddr,
+pub(crate) struct Sender {
+    headers: HeaderMap,
+    origin: Origin,
+    address: IpAddr,
 }
 
+impl<S: Sync> FromRequestParts<S> for Sender {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Sender, Problem> {
+        let (Some(origin), Some(connection)) =
+            (parts.extensions.get::<Origin>(), parts.extensions.get::<Arc<Connection>>())
+        else {
+            return Err(Problem::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the request bypassed the origin check",
+            ));
+        };
+        Ok(Sender { headers: parts.headers.clone(), origin: origin.clone(), address: connection.from })
+    }
+}
+
+/// Extractor that requires a session or a bearer token.
 pub(crate) struct Caller {
     pub(crate) client: Client,
     session: Option<Session>,
+}
+
+impl FromRequestParts<Arc<Callers>> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, callers: &Arc<Callers>) -> Result<Caller, Problem> {
+        let caller = callers.identify(&Sender::from_request_parts(parts, callers).await?)?;
+        // An invalid token must not make this process parse specs or follow topics.
+        if parts.method != Method::GET {
+            caller.verify().await?;
+        }
+        Ok(caller)
+    }
 }
 
 impl Caller {
@@ -58,7 +94,7 @@ impl Caller {
     }
 
     /// Makes sure that the caller is no stranger. Only a server knows whether a token is valid, so this makes a cheap read.
-    pub(crate) async fn verify(&self) -> Result<(), Problem> {
+    async fn verify(&self) -> Result<(), Problem> {
         if self.session.is_none() {
             let read = ListTenantsRequest { page_size: 1, stale_ok: true, ..Default::default() };
             self.client
@@ -103,11 +139,11 @@ impl Callers {
         }
     }
 
-    pub(crate) fn takes_tokens(&self) -> bool {
+    fn takes_tokens(&self) -> bool {
         self.entrance.by_token.is_some()
     }
 
-    pub(crate) fn identify(&self, sender: &Sender<'_>) -> Result<Caller, Problem> {
+    fn identify(&self, sender: &Sender) -> Result<Caller, Problem> {
         if let Some(token) = sender.token() {
             return Ok(Caller {
                 client: self.client(&Rights::Token(token.to_owned()), sender)?,
@@ -119,33 +155,13 @@ impl Callers {
         Ok(Caller { client: self.client(&session.rights, sender)?, session: Some(session) })
     }
 
-    pub(crate) async fn sign_in(&self, shown: SignIn, sender: &Sender<'_>) -> Result<Response, Problem> {
-        let Secrets { cookie, csrf_token } = match shown {
-            SignIn::Code(code) => self.sessions().use_link(&code, SystemTime::now()).ok_or_else(|| {
-                let message = "this link was used before or is too old; `berth ui` gives a new one";
-                Problem::new(StatusCode::UNAUTHORIZED, message)
-            })?,
-            SignIn::Token(token) => {
-                let rights = Rights::Token(token.trim().to_owned());
-                let tenant = self.client(&rights, sender)?.who_am_i().await?.tenant;
-                self.sessions().begin(rights, tenant, SystemTime::now())
-            }
-        };
-        Ok(with_cookie(&json!({ "csrf_token": csrf_token }), sender.origin, &cookie, LIFETIME))
-    }
-
     /// The server gives this request none of the client's rights.
     pub(crate) async fn emit_signed(&self, request: EmitSignedRequest) -> Result<EmitReply, Problem> {
         let client = self.entrance.by_token.as_ref().or(self.entrance.by_link.as_ref());
         Ok(client.ok_or_else(|| self.stranger())?.emit_signed(request).await?)
     }
 
-    pub(crate) fn sign_out(&self, sender: &Sender<'_>) -> Response {
-        sender.secrets().for_each(|secrets| self.sessions().end(&secrets));
-        with_cookie(&json!({}), sender.origin, "", Duration::ZERO)
-    }
-
-    fn client(&self, rights: &Rights, sender: &Sender<'_>) -> Result<Client, Problem> {
+    fn client(&self, rights: &Rights, sender: &Sender) -> Result<Client, Problem> {
         match (rights, &self.entrance) {
             (Rights::Own, Entrance { by_link: Some(client), .. }) => Ok(client.clone()),
             (Rights::Token(token), Entrance { by_token: Some(client), .. }) => {
@@ -172,7 +188,7 @@ impl Callers {
     }
 }
 
-impl Sender<'_> {
+impl Sender {
     fn token(&self) -> Option<&str> {
         let (scheme, token) = self.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -188,6 +204,37 @@ impl Sender<'_> {
             Some(Secrets { cookie: cookie.to_owned(), csrf_token: csrf_token?.to_owned() })
         })
     }
+}
+
+/// `GET /v1/session`
+pub(crate) async fn describe(State(callers): State<Arc<Callers>>) -> Response {
+    response::json(&json!({ "takes_tokens": callers.takes_tokens() }))
+}
+
+/// `POST /v1/session`
+pub(crate) async fn sign_in(
+    State(callers): State<Arc<Callers>>,
+    sender: Sender,
+    JsonBody(credential): JsonBody<SignIn, SIGN_IN_BYTES_MAX>,
+) -> Result<Response, Problem> {
+    let Secrets { cookie, csrf_token } = match credential {
+        SignIn::Code(code) => callers.sessions().use_link(&code, SystemTime::now()).ok_or_else(|| {
+            let message = "this link was used before or is too old; `berth ui` gives a new one";
+            Problem::new(StatusCode::UNAUTHORIZED, message)
+        })?,
+        SignIn::Token(token) => {
+            let rights = Rights::Token(token.trim().to_owned());
+            let tenant = callers.client(&rights, &sender)?.who_am_i().await?.tenant;
+            callers.sessions().begin(rights, tenant, SystemTime::now())
+        }
+    };
+    Ok(with_cookie(&json!({ "csrf_token": csrf_token }), &sender.origin, &cookie, LIFETIME))
+}
+
+/// `DELETE /v1/session`
+pub(crate) async fn sign_out(State(callers): State<Arc<Callers>>, sender: Sender) -> Response {
+    sender.secrets().for_each(|secrets| callers.sessions().end(&secrets));
+    with_cookie(&json!({}), &sender.origin, "", Duration::ZERO)
 }
 
 fn with_cookie(body: &Value, origin: &Origin, value: &str, lifetime: Duration) -> Response {

@@ -2,14 +2,14 @@
 
 use std::sync::LazyLock;
 
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue, StatusCode};
 use ring::digest::{SHA256, digest};
 
 use crate::problem::Problem;
-use crate::response::{self, Response};
 
 /// Paths and contents.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -39,13 +39,14 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 });
 
 /// A file below `/page/`. Every other path is a view, which `index.html` shows. No file has data of the cluster.
-pub(crate) fn get(path: &str, headers: &HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let path = uri.path();
     match FILES.iter().find(|(known, _)| *known == path) {
-        Some((_, text)) => Ok(answer(path, text, headers)),
+        Some((_, text)) => Ok(answer(path, text, &headers)),
         None if path.starts_with("/page/") => {
             Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"))
         }
-        None => Ok(answer("index.html", &INDEX, headers)),
+        None => Ok(answer("index.html", &INDEX, &headers)),
     }
 }
 
@@ -57,14 +58,13 @@ pub(crate) fn answer(name: &str, text: &'static str, headers: &HeaderMap) -> Res
     } else {
         (StatusCode::OK, text)
     };
-    let mut response = response::whole(content_type(name), text);
-    *response.status_mut() = status;
-    response.headers_mut().extend([(ETAG, tag), (CACHE_CONTROL, HeaderValue::from_static("no-cache"))]);
-    response
+    (status, [(CONTENT_TYPE, content_type(name)), (CACHE_CONTROL, "no-cache")], [(ETAG, tag)], text)
+        .into_response()
 }
 
 /// Adds the headers that every response has.
-pub(crate) fn protect(headers: &mut HeaderMap) {
+pub(crate) async fn add_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, POLICY.clone());
     for (name, value) in [
         ("cache-control", "no-store"),
@@ -75,6 +75,7 @@ pub(crate) fn protect(headers: &mut HeaderMap) {
     ] {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
+    response
 }
 
 fn content_type(path: &str) -> &'static str {

@@ -1,10 +1,11 @@
 //! Takes connections, and hands their requests to the gateway.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use axum::Router;
+use axum::extract::Request;
 use berth_daemon::listen;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_tls::{PublicCertificate, Stream};
@@ -15,11 +16,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio::time::{interval, sleep};
 use tokio_io_timeout::TimeoutStream;
+use tower_service::Service;
 
 use crate::config::{Config, Error};
 use crate::connections::{Connection, Connections};
 use crate::entrance::{Callers, Entrance};
-use crate::gateway::Gateway;
+use crate::gateway;
 use crate::origins::Origins;
 
 /// A connection ends when its reader takes no byte of an answer for so long.
@@ -59,9 +61,10 @@ impl Listener {
     pub fn serve(self, entrance: Entrance, tasks: &Tasks) -> Page {
         let url = self.url();
         let (callers, code) = Callers::new(entrance);
-        let gateway = Arc::new(Gateway { origins: self.origins, callers });
-        tasks.spawn("page", OnFailure::StopProcess, self.port.run(Arc::clone(&gateway), tasks.clone()));
-        Page { url, code, gateway }
+        let callers = Arc::new(callers);
+        let router = gateway::router(self.origins, Arc::clone(&callers));
+        tasks.spawn("page", OnFailure::StopProcess, self.port.run(router, tasks.clone()));
+        Page { url, code, callers }
     }
 }
 
@@ -69,7 +72,7 @@ impl Listener {
 pub struct Page {
     url: String,
     code: Option<String>,
-    gateway: Arc<Gateway>,
+    callers: Arc<Callers>,
 }
 
 impl Page {
@@ -83,7 +86,7 @@ impl Page {
     /// Waits for the end of the link's session, and makes a new link. Returns false if nobody follows the link in time.
     pub async fn renew_link(&mut self) -> bool {
         if self.code.is_some() {
-            self.code = self.gateway.callers.next_code().await;
+            self.code = self.callers.next_code().await;
         }
         self.code.is_some()
     }
@@ -103,7 +106,7 @@ struct Port {
 }
 
 impl Port {
-    async fn run(mut self, gateway: Arc<Gateway>, tasks: Tasks) {
+    async fn run(mut self, router: Router, tasks: Tasks) {
         let (mut open, mut renewals) = (Connections::default(), interval(READ_CERTIFICATE_EVERY));
         loop {
             let accepted = tokio::select! {
@@ -119,10 +122,10 @@ impl Port {
                 continue;
             };
             let Some(connection) = open.admit(from.ip(), tasks.child_token()) else { continue };
-            let (gateway, certificate) = (Arc::clone(&gateway), self.certificate.clone());
+            let (router, certificate) = (router.clone(), self.certificate.clone());
             tasks.spawn("page connection", OnFailure::Log, async move {
                 let served = Box::pin(async {
-                    converse(secure(stream, certificate).await?, &gateway, &connection, WRITE_WITHIN).await
+                    converse(secure(stream, certificate).await?, &router, &connection, WRITE_WITHIN).await
                 });
                 if let Some(Err(error)) = connection.closed.run_until_cancelled(served).await {
                     tracing::debug!(%from, %error, "a connection to the page has ended");
@@ -149,16 +152,19 @@ async fn secure(stream: TcpStream, certificate: Option<PublicCertificate>) -> io
     }
 }
 
+/// Serves one connection. `axum::serve` is not used because it has no settings for timeouts or the buffer size.
 async fn converse(
     stream: Stream,
-    gateway: &Gateway,
-    connection: &Connection,
+    router: &Router,
+    connection: &Arc<Connection>,
     write_within: Duration,
 ) -> io::Result<()> {
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(write_within));
-    let service =
-        service_fn(|request| async move { Ok::<_, Infallible>(gateway.answer(request, connection).await) });
+    let service = service_fn(|mut request: Request<_>| {
+        request.extensions_mut().insert(Arc::clone(connection));
+        router.clone().call(request)
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).max_buf_size(BUFFER_BYTES_MAX);
     http.serve_connection(TokioIo::new(Box::pin(stream)), service).await.map_err(io::Error::other)
@@ -176,11 +182,11 @@ mod tests {
     async fn a_caller_that_reads_no_answer_loses_its_connection() {
         let address = "127.0.0.1:80".parse().unwrap();
         let (callers, _) = Callers::new(Entrance { by_link: None, by_token: None });
-        let gateway = Gateway { origins: Origins::new(None, address, false), callers };
+        let router = gateway::router(Origins::new(None, address, false), Arc::new(callers));
         let connection = Connections::default().admit(address.ip(), CancellationToken::new()).unwrap();
         let (mut caller, stream) = duplex(64);
         caller.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-        let served = converse(Box::new(stream), &gateway, &connection, Duration::from_millis(10));
+        let served = converse(Box::new(stream), &router, &connection, Duration::from_millis(10));
         let error = timeout(HEAD_WITHIN / 2, served).await.unwrap().unwrap_err();
         assert!(format!("{error:?}").contains("TimedOut"), "{error:?}");
     }

@@ -6,20 +6,23 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::StatusCode;
+use axum::response::Response;
 use berth_client::Client;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
-use http::{Method, StatusCode};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::logs;
+use crate::body::JsonBody;
+use crate::entrance::Caller;
 use crate::problem::Problem;
 use crate::rest::Call;
 use crate::rest::routes::{Render, Reply};
+use crate::{logs, response};
 
 pub(crate) const TOPICS_MAX: usize = 200;
 /// How many topics of a connection are read at the same time. The others wait, so only so many answers are in memory.
@@ -44,10 +47,10 @@ pub(crate) struct Subscription {
 }
 
 /// Lines with `topic` and either `data` or `error`, without end.
-pub(crate) fn follow(
-    client: &Client,
-    wanted: Subscription,
-) -> Result<impl Stream<Item = Value> + use<>, Problem> {
+pub(crate) async fn follow(
+    caller: Caller,
+    JsonBody(wanted): JsonBody<Subscription>,
+) -> Result<Response, Problem> {
     if wanted.topics.len() > TOPICS_MAX {
         return Err(Problem::invalid(format!(
             "one connection follows at most {TOPICS_MAX} topics; close some tabs"
@@ -55,14 +58,15 @@ pub(crate) fn follow(
     }
     let turns = Arc::new(Semaphore::new(READS_AT_ONCE));
     let topics = wanted.topics.into_iter().map(|(name, target)| {
-        answers(client, &target, &turns).map(move |answer| {
+        answers(&caller.client, &target, &turns).map(move |answer| {
             let mut line = answer.map_or_else(Problem::into_json, |data| Value::from_iter([("data", data)]));
             line["topic"] = name.as_str().into();
             line
         })
     });
     let heartbeats = stream::repeat(()).then(|()| sleep(HEARTBEAT)).map(|()| json!({}));
-    Ok(stream::select(stream::select_all(topics), heartbeats))
+    let lines = stream::select(stream::select_all(topics), heartbeats);
+    Ok(response::lines(lines.take_until(caller.signed_out())))
 }
 
 fn answers(
@@ -70,7 +74,7 @@ fn answers(
     target: &str,
     turns: &Arc<Semaphore>,
 ) -> BoxStream<'static, Result<Value, Problem>> {
-    match Call::new(&Method::GET, target, Map::new()) {
+    match Call::for_topic(target) {
         Err(problem) => stream::iter([Err(problem)]).boxed(),
         Ok(call) => match call.route.reply {
             Reply::One(render) => {

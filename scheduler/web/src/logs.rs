@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use berth_client::{Client, LogDecoder, LogFrom, LogPiece, LogQuery, LogStream, RunRef};
 use berth_proto::v1::{self, read_logs_request};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
-use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

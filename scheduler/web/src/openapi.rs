@@ -5,7 +5,11 @@ mod reply;
 #[cfg(test)]
 mod golden;
 
-use http::Method;
+use std::sync::LazyLock;
+
+use axum::http::Method;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind};
 use serde_json::{Value, json};
 
@@ -13,7 +17,12 @@ use crate::response::{JSON, JSON_LINES};
 use crate::rest::fields;
 use crate::rest::routes::{ROUTES, Reply, Route};
 
-pub(crate) fn document() -> Value {
+pub(crate) async fn get() -> impl IntoResponse {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
+    ([(CONTENT_TYPE, JSON)], DOCUMENT.as_str())
+}
+
+fn document() -> Value {
     let mut paths = own::paths();
     for route in ROUTES {
         paths[route.path][route.verb.as_str().to_lowercase()] = operation(route);

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use http::header::{HOST, ORIGIN};
-use http::{HeaderMap, StatusCode, Uri};
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::{HeaderMap, StatusCode, Uri};
 
 use crate::problem::Problem;
 

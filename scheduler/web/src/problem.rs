@@ -1,12 +1,13 @@
 //! Why a request fails: a status of HTTP, and the error as `-o json` writes it.
 
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
 use berth_client::Error;
 use berth_spec::Code;
-use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
-use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
-use crate::response::{self, Response};
+use crate::response;
 
 #[derive(Debug, Clone, PartialEq, Hash)]
 pub(crate) struct Problem {
@@ -35,8 +36,10 @@ impl Problem {
         self.error["status"] = self.status.as_u16().into();
         json!({ "error": self.error })
     }
+}
 
-    pub(crate) fn into_response(self) -> Response {
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
         let status = self.status;
         let mut response = response::json(&self.into_json());
         *response.status_mut() = status;

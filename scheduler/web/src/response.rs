@@ -1,40 +1,23 @@
-//! The kinds of answers.
+//! JSON and newline-delimited JSON responses.
 
 use std::convert::Infallible;
 
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt};
-use http::HeaderValue;
-use http::header::CONTENT_TYPE;
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Bytes, Frame};
 use serde_json::Value;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 
-type Body = UnsyncBoxBody<Bytes, Infallible>;
-pub(crate) type Response = http::Response<Body>;
-
-pub(crate) fn whole(content_type: &'static str, body: impl Into<Bytes>) -> Response {
-    typed(content_type, Full::new(body.into()).boxed_unsync())
-}
-
 pub(crate) fn json(value: &Value) -> Response {
-    whole(JSON, format!("{value}\n"))
+    ([(CONTENT_TYPE, JSON)], format!("{value}\n")).into_response()
 }
 
-/// One value a line. Nothing is queued: the stream is asked for more when the connection takes more.
+/// Streams one value per line. Nothing is buffered: the stream is polled only when the connection accepts more data.
 pub(crate) fn lines(values: impl Stream<Item = Value> + Send + 'static) -> Response {
-    let frames = values.map(|value| Ok(Frame::data(Bytes::from(format!("{value}\n")))));
-    let mut response = typed(JSON_LINES, StreamBody::new(frames).boxed_unsync());
-    // Asks proxies to pass each line on at once.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
-}
-
-fn typed(content_type: &'static str, body: Body) -> Response {
-    let mut response = Response::new(body);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+    let body = Body::from_stream(values.map(|value| Ok::<_, Infallible>(format!("{value}\n"))));
+    // The second header disables buffering in proxies.
+    ([("content-type", JSON_LINES), ("x-accel-buffering", "no")], body).into_response()
 }

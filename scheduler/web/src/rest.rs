@@ -4,15 +4,79 @@ pub(crate) mod fields;
 mod replies;
 pub(crate) mod routes;
 
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::Response;
+use axum::routing::{MethodFilter, any};
 use berth_client::{Client, Error, Repeat, RequestKey};
 use berth_proto::{bearer, v1};
-use http::{Method, StatusCode};
+use futures_util::{StreamExt, stream};
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use serde_json::{Map, Value, json};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
-use self::routes::{PathFields, ROUTES, Render, Route};
+use self::routes::{Render, Reply, Route};
+use crate::body::JsonBody;
+use crate::entrance::{Caller, Callers};
 use crate::problem::Problem;
+use crate::{logs, response};
+
+/// How long the HTTP status of a log response waits for the first line. A followed task may print nothing.
+const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A router with every entry of [`routes::ROUTES`].
+pub(crate) fn router() -> Router<Arc<Callers>> {
+    let mut router = Router::new();
+    for (path, routes) in routes::by_path() {
+        let reject = move |_: Caller, uri: Uri| async move { method_not_allowed(uri.path(), routes) };
+        // Without its own handler, HEAD would be served as GET.
+        let mut methods = any(reject).head(reject);
+        for &route in routes {
+            let filter = MethodFilter::try_from(route.verb.clone()).expect("routes use standard methods");
+            methods = methods
+                .on(filter, move |caller, uri, headers, body| forward(route, caller, uri, headers, body));
+        }
+        router = router.route(path, methods);
+    }
+    router
+}
+
+async fn forward(
+    route: &'static Route,
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+    JsonBody(body): JsonBody<Map<String, Value>>,
+) -> Result<Response, Problem> {
+    // Parsing a large spec is slow, and this runtime also carries the server's Raft messages.
+    let call =
+        spawn_blocking(move || Call::new(route, uri.path(), uri.query().unwrap_or_default(), body)).await;
+    let call = call.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
+    let key =
+        headers.get("idempotency-key").map(|text| key(text.to_str().unwrap_or_default())).transpose()?;
+    match route.reply {
+        Reply::One(render) => Ok(response::json(&call.send(&caller.client, render, key).await?)),
+        // A token would outlive the session.
+        Reply::Token if caller.is_browser() => {
+            Err(Problem::new(StatusCode::FORBIDDEN, "a session cannot make tokens; use `berth token create`"))
+        }
+        Reply::Token if key.is_some() => Err(Problem::invalid(
+            "a token is shown only once, so this path takes no Idempotency-Key; after a lost answer, revoke the token",
+        )),
+        Reply::Token => Ok(response::json(&call.create_token(&caller.client).await?)),
+        Reply::Log => {
+            let mut lines = logs::read(&caller.client, &call).fuse();
+            let first = timeout(FIRST_LINE_TIMEOUT, lines.next()).await.ok().flatten().transpose()?;
+            let lines = stream::iter(first).chain(lines.map(|line| line.unwrap_or_else(Problem::into_json)));
+            Ok(response::lines(lines.take_until(caller.signed_out())))
+        }
+    }
+}
 
 /// A request that has a route, and fields of the right types.
 #[derive(Debug)]
@@ -22,17 +86,42 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Takes the fields of the request from the body, and from the path and the query of `target`.
-    pub(crate) fn new(verb: &Method, target: &str, mut given: Map<String, Value>) -> Result<Call, Problem> {
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let (route, in_path) = find(verb, path)?;
-        for (name, value) in in_path.into_iter().chain(form_urlencoded::parse(query.as_bytes()).into_owned())
+    /// Merges the parameters of the path and the query into the fields of the body.
+    fn new(
+        route: &'static Route,
+        path: &str,
+        query: &str,
+        mut given: Map<String, Value>,
+    ) -> Result<Call, Problem> {
+        // The router matches an empty segment, which a server would take for an omitted field.
+        if path.contains("//") {
+            return Err(not_found(path));
+        }
+        for (name, value) in
+            route.parameters(path).chain(form_urlencoded::parse(query.as_bytes()).into_owned())
         {
             if given.insert(name.clone(), value.into()).is_some() {
                 return Err(Problem::invalid(format!("`{name}` is given twice; write a list with commas")));
             }
         }
         Ok(Call { route, request: fields::message(&route.descriptor().input(), given)? })
+    }
+
+    /// The GET request for the target of a live topic. Topics are not HTTP requests, so this uses axum's path matcher directly.
+    pub(crate) fn for_topic(target: &str) -> Result<Call, Problem> {
+        static MATCHER: LazyLock<matchit::Router<&[&Route]>> = LazyLock::new(|| {
+            let mut matcher = matchit::Router::new();
+            for (path, routes) in routes::by_path() {
+                matcher
+                    .insert(*path, routes.as_slice())
+                    .expect("the HTTP router has accepted the same paths");
+            }
+            matcher
+        });
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let routes = *MATCHER.at(path).map_err(|_| not_found(path))?.value;
+        let route = routes.iter().find(|route| route.verb == Method::GET);
+        Call::new(route.ok_or_else(|| method_not_allowed(path, routes))?, path, query, Map::new())
     }
 
     /// Sends the request. If its method takes a key and the caller has given none, it gets a new one.
@@ -58,7 +147,7 @@ impl Call {
     }
 
     /// Sends a request for a token. Its secret is drawn here, as the SDK does it: the log gets only the hash.
-    pub(crate) async fn create_token(mut self, client: &Client) -> Result<Value, Problem> {
+    async fn create_token(mut self, client: &Client) -> Result<Value, Problem> {
         let (secret, hash) = berth_client::draw_token();
         self.request.set_field_by_name("hash", prost_reflect::Value::Bytes(hash.into()));
         let authority = self
@@ -69,37 +158,34 @@ impl Call {
 }
 
 /// Reads the header `Idempotency-Key`.
-pub(crate) fn key(text: &str) -> Result<RequestKey, Problem> {
+fn key(text: &str) -> Result<RequestKey, Problem> {
     let digits = text.trim_matches('"').replace('-', "");
     let uuid = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let key = uuid.map(|uuid| RequestKey::new(uuid.to_be_bytes())).or_else(|| digits.parse().ok());
     key.ok_or_else(|| Problem::invalid("Idempotency-Key takes a UUID, or the `key` of an earlier error"))
 }
 
-fn find(verb: &Method, path: &str) -> Result<(&'static Route, PathFields), Problem> {
-    let mut verbs = Vec::new();
-    for route in ROUTES {
-        match route.fields_in(path) {
-            Some(fields) if route.verb == *verb => return Ok((route, fields)),
-            Some(_) => verbs.push(route.verb.as_str()),
-            None => {}
-        }
-    }
-    Err(match verbs.is_empty() {
-        true => Problem::new(
-            StatusCode::NOT_FOUND,
-            format!("there is no {path}; /v1/openapi.json lists all paths"),
-        ),
-        false => Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("{path} takes {}", verbs.join(" or "))),
-    })
+pub(crate) fn not_found(path: &str) -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, format!("there is no {path}; /v1/openapi.json lists all paths"))
+}
+
+fn method_not_allowed(path: &str, routes: &[&Route]) -> Problem {
+    let methods: Vec<_> = routes.iter().map(|route| route.verb.as_str()).collect();
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("{path} takes {}", methods.join(" or ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Every POST request of these tests submits a job.
     fn call(verb: &str, target: &str, body: &Value) -> Result<Call, Problem> {
-        Call::new(&verb.parse().unwrap(), target, body.as_object().cloned().unwrap_or_default())
+        if verb == "GET" {
+            return Call::for_topic(target);
+        }
+        let submit = routes::ROUTES.iter().find(|route| route.method == "Jobs/Submit").unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        Call::new(submit, path, query, body.as_object().cloned().unwrap_or_default())
     }
 
     #[test]

@@ -1,18 +1,16 @@
 //! Which path stands for which method of the API.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use axum::http::Method;
 use berth_proto::{json as form, v1};
-use http::Method;
 use percent_encoding::percent_decode_str;
 use prost::{DecodeError, Message};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::{Value, json};
 
 use super::replies::{self, list, page};
-
-/// Names and values.
-pub(super) type PathFields = Vec<(String, String)>;
 
 /// Makes JSON of an encoded reply.
 pub(crate) type Render = fn(&[u8]) -> Result<Value, DecodeError>;
@@ -147,20 +145,25 @@ impl Route {
         found.expect("the test of OpenAPI finds the method of every route")
     }
 
-    /// The fields that a path gives, with their values; `None` if it is the path of another route.
-    pub(super) fn fields_in(&self, path: &str) -> Option<PathFields> {
-        let (mut parts, mut fields) = (path.split('/'), Vec::new());
-        for wanted in self.path.split('/') {
-            let part = parts.next()?;
-            if wanted.starts_with('{') && !part.is_empty() {
-                let value = percent_decode_str(part).decode_utf8_lossy().into_owned();
-                fields.push((wanted.trim_matches(['{', '}']).to_owned(), value));
-            } else if wanted != part {
-                return None;
-            }
-        }
-        parts.next().is_none().then_some(fields)
+    /// Names and percent-decoded values of the parameters in a path that matches this route. Invalid UTF-8 is replaced.
+    pub(super) fn parameters(&self, path: &str) -> impl Iterator<Item = (String, String)> {
+        self.path.split('/').zip(path.split('/')).filter_map(|(pattern, segment)| {
+            let name = pattern.strip_prefix('{')?.strip_suffix('}')?;
+            Some((name.to_owned(), percent_decode_str(segment).decode_utf8_lossy().into_owned()))
+        })
     }
+}
+
+/// The routes, grouped by path pattern.
+pub(super) fn by_path() -> &'static BTreeMap<&'static str, Vec<&'static Route>> {
+    static GROUPS: LazyLock<BTreeMap<&str, Vec<&Route>>> = LazyLock::new(|| {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for route in ROUTES {
+            groups.entry(route.path).or_default().push(route);
+        }
+        groups
+    });
+    &GROUPS
 }
 
 #[cfg(test)]

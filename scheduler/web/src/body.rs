@@ -1,0 +1,50 @@
+//! Extractors for request bodies, with a size limit and a timeout. Unlike axum's own, they reject with a JSON error.
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::{FromRequest, Request};
+use axum::http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::problem::Problem;
+
+/// The size limit for authenticated callers.
+const DEFAULT_BYTES_MAX: usize = 2 << 20;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A body of at most `BYTES_MAX` bytes.
+pub(crate) struct RawBody<const BYTES_MAX: usize>(pub(crate) Bytes);
+
+/// A JSON body, whatever its `Content-Type`. An empty body counts as an empty object.
+pub(crate) struct JsonBody<T, const BYTES_MAX: usize = DEFAULT_BYTES_MAX>(pub(crate) T);
+
+impl<S: Sync, const BYTES_MAX: usize> FromRequest<S> for RawBody<BYTES_MAX> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        // The token of a GET request is not verified in advance, so it may have no body.
+        let bytes_max = if request.method() == Method::GET { 0 } else { BYTES_MAX };
+        read(request.into_body(), bytes_max).await.map(RawBody)
+    }
+}
+
+impl<S: Sync, T: DeserializeOwned, const BYTES_MAX: usize> FromRequest<S> for JsonBody<T, BYTES_MAX> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        let RawBody(bytes) = RawBody::<BYTES_MAX>::from_request(request, state).await?;
+        serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }).map(JsonBody).map_err(|error| {
+            Problem::invalid(format!("the body is not the JSON object that this path takes: {error}"))
+        })
+    }
+}
+
+async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
+    let too_large = format!("the body of this request may have at most {bytes_max} bytes");
+    timeout(READ_TIMEOUT, to_bytes(body, bytes_max))
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
+        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))
+}

@@ -1,0 +1,277 @@
+//! Tests of the whole router. Its client has no server, so a request that passes the gateway gets HTTP 503.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::request::Builder;
+use berth_client::{Client, Config};
+use futures_util::{StreamExt, stream};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use tower_service::Service;
+
+use super::*;
+use crate::connections::Connections;
+use crate::entrance::Entrance;
+use crate::rest::routes::ROUTES;
+
+const FORWARDED: u16 = 503;
+
+struct Fixture {
+    router: Router,
+    connection: Arc<Connection>,
+    cookie: String,
+    csrf_token: String,
+}
+
+impl Fixture {
+    /// A router with one session.
+    async fn new() -> Fixture {
+        let address = "127.0.0.1:7080".parse().unwrap();
+        let config = Config::new(["unix:/nonexistent/berth.sock"]).deadline(Duration::from_millis(1));
+        let client = Client::connect(config).unwrap();
+        let (callers, code) =
+            Callers::new(Entrance { by_link: Some(client.clone()), by_token: Some(client) });
+        let mut fixture = Fixture {
+            router: router(Origins::new(None, address, false), Arc::new(callers)),
+            connection: Connections::default().admit(address.ip(), CancellationToken::new()).unwrap(),
+            cookie: String::new(),
+            csrf_token: String::new(),
+        };
+        let response = fixture.send(anonymous("POST /v1/session"), json!({ "code": code }).to_string()).await;
+        fixture.cookie = header(&response, "set-cookie").split(';').next().unwrap().to_owned();
+        fixture.csrf_token = json_of(response).await["csrf_token"].as_str().unwrap().to_owned();
+        fixture
+    }
+
+    fn signed_in(&self, line: &str) -> Builder {
+        anonymous(line).header("cookie", &self.cookie).header("berth-csrf", &self.csrf_token)
+    }
+
+    /// Also asserts that the response has the security headers.
+    async fn send(&self, request: Builder, body: impl Into<Body>) -> Response {
+        let request = request.extension(Arc::clone(&self.connection)).body(body.into()).unwrap();
+        let response = self.router.clone().call(request).await.unwrap();
+        assert!(header(&response, "content-security-policy").starts_with("default-src 'none'"));
+        assert!(["no-store", "no-cache"].contains(&header(&response, "cache-control")));
+        assert_eq!(header(&response, "x-content-type-options"), "nosniff");
+        for name in ["referrer-policy", "cross-origin-opener-policy", "cross-origin-resource-policy"] {
+            assert_eq!(header(&response, name), "same-origin");
+        }
+        response
+    }
+
+    /// The status and the message of a JSON error.
+    async fn error(&self, request: Builder, body: impl Into<Body>) -> (u16, String) {
+        let target = format!("{:?} {:?}", request.method_ref(), request.uri_ref());
+        let response = self.send(request, body).await;
+        assert_eq!(header(&response, "content-type"), "application/json", "{target}");
+        let status = response.status().as_u16();
+        let error = json_of(response).await["error"].take();
+        assert_eq!(error["status"], status, "{target}");
+        (status, error["message"].as_str().unwrap().to_owned())
+    }
+}
+
+/// `line` is a method and a target, such as `GET /v1/runs`.
+fn anonymous(line: &str) -> Builder {
+    let (method, target) = line.split_once(' ').unwrap();
+    Request::builder().method(method).uri(target).header("host", "localhost:7080")
+}
+
+fn header<'a>(response: &'a Response, name: &str) -> &'a str {
+    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
+}
+
+async fn json_of(response: Response) -> Value {
+    serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
+}
+
+fn stalled_body() -> Body {
+    Body::from_stream(stream::pending::<Result<Bytes, Infallible>>())
+}
+
+/// The path with a value for each parameter.
+fn example(path: &str) -> String {
+    let segments: Vec<_> =
+        path.split('/').map(|part| if part.starts_with('{') { "1" } else { part }).collect();
+    segments.join("/")
+}
+
+#[tokio::test]
+async fn every_route_is_served_and_requires_authentication() {
+    let fixture = Fixture::new().await;
+    for route in ROUTES {
+        let line = format!("{} {}?unknown=1", route.verb, example(route.path));
+        assert_eq!(fixture.error(anonymous(&line), "").await.0, 401, "{line}");
+        // The error lists the fields of the request message, which identifies the route.
+        let (status, message) = fixture.error(fixture.signed_in(&line), "").await;
+        assert_eq!(status, 400, "{line}");
+        let fields: Vec<_> =
+            rest::fields::of(&route.descriptor().input()).map(|field| field.name().to_owned()).collect();
+        let is_own = message.ends_with(&format!("[{}]", fields.join(", ")));
+        assert!(is_own || message.starts_with("`action` takes"), "{line}: {message}");
+    }
+}
+
+#[tokio::test]
+async fn unknown_paths_and_methods_get_json_errors_after_authentication() {
+    let fixture = Fixture::new().await;
+    for (line, status, part) in [
+        ("GET /v1/", 404, "there is no /v1/;"),
+        ("GET /v1/run", 404, "/v1/openapi.json lists all paths"),
+        ("GET /v1/jobs/acme", 404, "there is no"),
+        ("DELETE /v1/secrets//name", 404, "there is no"),
+        ("GET /v1/live", 404, "there is no"),
+        ("GET /v1/hooks/acme/order", 404, "there is no"),
+        ("PUT /v1/session", 404, "there is no"),
+        ("POST /v1/openapi.json", 404, "there is no"),
+        ("POST /docs/", 404, "there is no"),
+        ("POST /runs", 404, "there is no"),
+        ("GET /v1/runs/1z/cancel", 405, "/v1/runs/1z/cancel takes POST"),
+        ("OPTIONS /v1/jobs/a/b", 405, "takes GET or POST or DELETE"),
+    ] {
+        assert_eq!(fixture.error(anonymous(line), "").await.0, 401, "{line}");
+        let found = fixture.error(fixture.signed_in(line), "").await;
+        assert!(found.0 == status && found.1.contains(part), "{line}: {found:?}");
+    }
+    assert_eq!(fixture.send(fixture.signed_in("HEAD /v1/runs"), "").await.status(), 405);
+    for route in ROUTES {
+        for suffix in ["/", "/x/y/z"] {
+            let line = format!("{} {}{suffix}", route.verb, example(route.path));
+            assert_eq!(fixture.error(fixture.signed_in(&line), "").await.0, 404, "{line}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn foreign_hosts_and_origins_are_rejected_on_every_kind_of_route() {
+    let fixture = Fixture::new().await;
+    for line in [
+        "GET /",
+        "GET /docs/",
+        "GET /v1/runs",
+        "PUT /v1/runs",
+        "GET /v1/x",
+        "POST /v1/session",
+        "POST /v1/hooks/a/b",
+    ] {
+        let mut rebound = fixture.signed_in(line);
+        rebound.headers_mut().unwrap().insert("host", "evil.example:7080".parse().unwrap());
+        assert_eq!(fixture.error(rebound, "").await.0, 421, "{line}");
+        let cross_origin = fixture.signed_in(line).header("origin", "http://localhost:8000");
+        assert_eq!(fixture.error(cross_origin, "").await.0, 403, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_session_requires_both_the_cookie_and_the_csrf_token() {
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.error(fixture.signed_in("GET /v1/runs"), "").await.0, FORWARDED);
+    for missing in ["cookie", "berth-csrf"] {
+        let mut request = fixture.signed_in("GET /v1/runs");
+        request.headers_mut().unwrap().remove(missing);
+        let response = fixture.send(request, "").await;
+        assert_eq!((response.status().as_u16(), header(&response, "www-authenticate")), (401, "Bearer"));
+    }
+}
+
+#[tokio::test]
+async fn bodies_have_size_limits() {
+    let fixture = Fixture::new().await;
+    for (line, limit, status_at_limit) in [
+        ("POST /v1/session", 1 << 10, 400),
+        ("POST /v1/hooks/acme/order", 4 << 10, FORWARDED),
+        ("POST /v1/jobs/a/b", 2 << 20, 400),
+        ("POST /v1/live", 2 << 20, 400),
+        ("GET /v1/runs", 0, FORWARDED),
+    ] {
+        assert_eq!(
+            fixture.error(fixture.signed_in(line), "x".repeat(limit)).await.0,
+            status_at_limit,
+            "{line}"
+        );
+        assert_eq!(fixture.error(fixture.signed_in(line), "x".repeat(limit + 1)).await.0, 413, "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_body_times_out_and_is_not_read_before_authentication() {
+    let fixture = Fixture::new().await;
+    for line in ["POST /v1/jobs/a/b", "POST /v1/live"] {
+        assert_eq!(fixture.error(fixture.signed_in(line), stalled_body()).await.0, 408);
+        assert_eq!(fixture.error(anonymous(line), stalled_body()).await.0, 401);
+        // Only a server can verify a token.
+        let unverified = anonymous(line).header("authorization", "Bearer berth_unverified");
+        assert_eq!(fixture.error(unverified, stalled_body()).await.0, FORWARDED);
+    }
+}
+
+#[tokio::test]
+async fn path_parameters_are_percent_decoded_once() {
+    let fixture = Fixture::new().await;
+    for (line, status) in [
+        ("GET /v1/repairs/%31", FORWARDED),
+        ("GET /v1/repairs/%2531", 400),
+        ("GET /v1/nodes/a%2Fb", FORWARDED),
+        ("GET /v1/nodes/%FF", FORWARDED),
+        ("GET /v1/%6Eodes", 404),
+    ] {
+        assert_eq!(fixture.error(fixture.signed_in(line), "").await.0, status, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn public_routes_need_no_authentication() {
+    let fixture = Fixture::new().await;
+    for (line, status, content_type) in [
+        ("GET /", 200, "text/html"),
+        ("HEAD /runs/1z", 200, "text/html"),
+        ("GET /v1", 200, "text/html"),
+        ("GET /page/main.js", 200, "text/javascript"),
+        ("GET /page/none.js", 404, "application/json"),
+        ("GET /docs/", 200, "text/html"),
+        ("HEAD /docs/access.md", 200, "text/html"),
+        ("GET /docs/none.html", 404, "application/json"),
+        ("GET /v1/openapi.json", 200, "application/json"),
+        ("GET /v1/session", 200, "application/json"),
+        ("POST /v1/hooks/", 400, "application/json"),
+        ("POST /v1/hooks/acme", 400, "application/json"),
+    ] {
+        let response = fixture.send(anonymous(line), "").await;
+        assert_eq!(response.status(), status, "{line}");
+        assert!(header(&response, "content-type").starts_with(content_type), "{line}");
+    }
+    let redirect = fixture.send(anonymous("GET /docs"), "").await;
+    assert_eq!((redirect.status().as_u16(), header(&redirect, "location")), (308, "/docs/"));
+    let index = fixture.send(anonymous("GET /"), "").await;
+    let cached = anonymous("GET /").header("if-none-match", header(&index, "etag"));
+    assert_eq!(fixture.send(cached, "").await.status(), 304);
+    assert!(!fixture.connection.is_known());
+}
+
+#[tokio::test]
+async fn live_topics_are_streamed_until_sign_out() {
+    let fixture = Fixture::new().await;
+    fixture.error(fixture.signed_in("GET /v1/runs"), "").await;
+    assert!(!fixture.connection.is_known(), "a failed request proves nothing");
+    let topics = json!({ "topics": { "a": "/v1/repairs/%31", "b": "/v1/run", "c": "/v1/runs/1z/cancel" } });
+    let response = fixture.send(fixture.signed_in("POST /v1/live"), topics.to_string()).await;
+    assert_eq!(header(&response, "content-type"), "application/x-ndjson");
+    assert_eq!(header(&response, "x-accel-buffering"), "no");
+    assert!(fixture.connection.is_known());
+
+    let mut lines = response.into_body().into_data_stream();
+    let mut statuses = serde_json::Map::new();
+    while statuses.len() < 3 {
+        let mut line: Value = serde_json::from_slice(&lines.next().await.unwrap().unwrap()).unwrap();
+        let status = line["error"]["status"].take();
+        statuses.extend(line["topic"].as_str().map(|topic| (topic.to_owned(), status)));
+    }
+    assert_eq!(Value::from(statuses), json!({ "a": FORWARDED, "b": 404, "c": 405 }));
+
+    assert_eq!(fixture.send(fixture.signed_in("DELETE /v1/session"), "").await.status(), 200);
+    assert!(lines.next().await.is_none());
+    assert_eq!(fixture.error(fixture.signed_in("GET /v1/runs"), "").await.0, 401);
+}
