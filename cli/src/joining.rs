@@ -69,7 +69,7 @@ impl JoinWord {
 const REFUSALS: Duration = Duration::from_secs(2);
 
 fn wrong(text: &str) -> Failure {
-    let what = text.chars().take(20).collect::<String>();
+    let what = berth_spec::truncate(text, 20);
     Failure::new(
         Exit::InvalidSpec,
         None,

@@ -20,6 +20,7 @@ mod output;
 
 mod span;
 mod table;
+mod live_display;
 mod terminal;
 mod units;
 mod words;

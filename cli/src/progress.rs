@@ -2,15 +2,15 @@
 //! elsewhere.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_client::api::{RunState, RunView, StepView, TaskUsage};
 use berth_client::{Client, RunRef};
 use futures_util::{Stream, StreamExt};
 
 use crate::failure::Failure;
+use crate::live_display::{self, Panel};
 use crate::output::say;
 use crate::view::progress::{Milestones, SAID_MAX};
 use crate::view::{progress as bars, run as view};
@@ -20,8 +20,6 @@ use crate::{units, words};
 const TERMINAL_REFRESH: Duration = Duration::from_millis(250);
 /// How often counts are updated elsewhere.
 const LINES_REFRESH: Duration = Duration::from_secs(1);
-/// The shortest time between two drawings.
-const REDRAW_MIN: Duration = Duration::from_millis(100);
 /// How often the shown times are updated.
 const TICK: Duration = Duration::from_millis(250);
 /// A shorter wait is not shown, in milliseconds, because every task waits a moment for its node.
@@ -104,11 +102,7 @@ struct Painter {
 #[derive(Debug)]
 enum Paper {
     Quiet,
-    /// `drawn` is the number of lines on the screen that the next drawing replaces.
-    Terminal {
-        drawn: usize,
-        at: Option<Instant>,
-    },
+    Terminal(Panel),
     Lines(Teller),
 }
 
@@ -116,8 +110,8 @@ impl Painter {
     fn new(quiet: bool) -> Painter {
         let paper = if quiet {
             Paper::Quiet
-        } else if io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb") {
-            Paper::Terminal { drawn: 0, at: None }
+        } else if let Some(panel) = Panel::new() {
+            Paper::Terminal(panel)
         } else {
             Paper::Lines(Teller::default())
         };
@@ -126,7 +120,7 @@ impl Painter {
 
     fn refresh(&self) -> Duration {
         match self.paper {
-            Paper::Terminal { .. } => TERMINAL_REFRESH,
+            Paper::Terminal(_) => TERMINAL_REFRESH,
             Paper::Quiet | Paper::Lines(_) => LINES_REFRESH,
         }
     }
@@ -136,12 +130,15 @@ impl Painter {
         self.said.retain(runs);
         match &mut self.paper {
             Paper::Quiet => {}
-            // Many tasks may change within a moment, and nobody reads so fast.
-            Paper::Terminal { at: Some(at), .. }
-                if at.elapsed() < REDRAW_MIN && run.state() != RunState::Ended => {}
-            Paper::Terminal { drawn, at } => {
-                draw(drawn, run, &self.said, now_ms);
-                *at = Some(Instant::now());
+            Paper::Terminal(panel) => {
+                let (width, height) = live_display::size();
+                let lines = screen(run, &self.said, now_ms, width, height);
+                if run.state() == RunState::Ended {
+                    panel.finish(&lines);
+                    self.paper = Paper::Quiet;
+                } else {
+                    panel.draw(&lines);
+                }
             }
             Paper::Lines(teller) => {
                 let lines = teller.lines(run, now_ms);
@@ -149,16 +146,6 @@ impl Painter {
             }
         }
     }
-}
-
-/// Replaces the last drawing. Ignores errors, because without a terminal there is nothing to show.
-fn draw(drawn: &mut usize, run: &RunView, said: &[TaskUsage], now_ms: u64) {
-    let (width, height) = terminal_size::terminal_size_of(io::stderr())
-        .map_or((80, 24), |(width, height)| (usize::from(width.0), usize::from(height.0)));
-    let lines = screen(run, said, now_ms, width, height);
-    let up = if *drawn > 0 { format!("\x1b[{drawn}A\r") } else { String::new() };
-    let _ = writeln!(io::stderr().lock(), "{up}\x1b[J{}", lines.join("\n"));
-    *drawn = lines.len();
 }
 
 /// The lines for a terminal of this size.
@@ -176,7 +163,7 @@ fn screen(run: &RunView, said: &[TaskUsage], now_ms: u64, width: usize, height: 
         lines.push(format!("{} of {} steps", shown.len(), run.steps.len()));
     }
     lines.extend(said);
-    lines.iter().map(|line| line.chars().take(width.saturating_sub(1)).collect()).collect()
+    lines.iter().map(|line| berth_spec::truncate(line, width.saturating_sub(1)).to_owned()).collect()
 }
 
 /// The first step to show. If not all steps fit, this is the one before the first unfinished step.
@@ -290,5 +277,13 @@ mod tests {
         assert_eq!(lines.len(), 9);
         assert!(lines.iter().any(|line| line.contains("step-20")), "{lines:?}");
         assert!(lines.iter().all(|line| line.chars().count() < 40), "{lines:?}");
+    }
+
+    #[test]
+    fn wide_characters_do_not_wrap_on_a_terminal() {
+        let progress = berth_client::api::Progress { note: "日".repeat(40), ..Default::default() };
+        let task = TaskUsage { task: "step-0".into(), progress: Some(progress), ..TaskUsage::default() };
+        let lines = screen(&run(&[StepState::Open]), &[task], 0, 20, 10);
+        assert_eq!(lines.last().unwrap(), "step-0  日日日日日");
     }
 }

@@ -1,8 +1,14 @@
-//! Aligned columns.
+//! Borderless tables. `comfy-table` aligns the columns by display width.
 
-use berth_spec::escape;
+use berth_spec::{escape, truncate};
+use comfy_table::{CellAlignment, ContentLineStyle, TableStyle};
 
 use crate::output::stdout_has_colors;
+
+/// Separates the cells of a line from `comfy-table`. An escaped cell cannot contain it.
+const SEPARATOR: char = '\t';
+/// `comfy-table` would wrap a wider cell.
+const CELL_COLUMNS_MAX: usize = u16::MAX as usize;
 
 /// Gives the escape sequence for the colour of a word; an empty text for none.
 type Color = fn(&str) -> &'static str;
@@ -25,6 +31,10 @@ impl Table {
         }
     }
 
+    pub(crate) fn without_header() -> Table {
+        Table { rows: Vec::new(), right: Vec::new(), painted: None }
+    }
+
     /// Aligns these columns, counted from 0, to the right.
     #[must_use]
     pub(crate) fn right(mut self, columns: impl IntoIterator<Item = usize>) -> Table {
@@ -40,42 +50,50 @@ impl Table {
     }
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().map(|cell| escape(&cell)).collect());
+        self.rows.push(
+            cells.into_iter().map(|cell| truncate(&escape(&cell), CELL_COLUMNS_MAX).to_owned()).collect(),
+        );
     }
 
+    /// One line per row, without trailing spaces. Lines are never wrapped.
     pub(crate) fn render(&self) -> String {
-        let columns = self.rows[0].len();
-        let width = |cell: &String| cell.chars().count();
-        let widths: Vec<usize> = (0..columns)
-            .map(|column| self.rows.iter().map(|row| width(&row[column])).max().unwrap_or(0))
+        let mut table = comfy_table::Table::new();
+        table.load_style(TableStyle::new().content_lines(ContentLineStyle::none().junction(SEPARATOR)));
+        table.add_rows(&self.rows);
+        for (index, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, 0));
+            if self.right.contains(&index) {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        // `comfy-table` gives even an empty column a width of one.
+        let is_empty: Vec<bool> = (0..table.column_count())
+            .map(|index| self.rows.iter().all(|row| row[index].is_empty()))
             .collect();
         let mut text = String::new();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (column, cell) in row.iter().enumerate() {
-                let space = " ".repeat(widths[column] - width(cell));
-                let (before, after) =
-                    if self.right.contains(&column) { (&*space, "") } else { ("", &*space) };
-                line.push_str(if column == 0 { "" } else { "  " });
-                let color = match self.painted {
-                    Some((painted, color)) if painted == column => color(cell),
-                    _ => "",
-                };
-                line.push_str(before);
-                line.push_str(color);
-                line.push_str(cell);
-                line.push_str(if color.is_empty() { "" } else { "\x1b[0m" });
-                line.push_str(after);
-            }
-            text.push_str(line.trim_end());
+        for line in table.lines() {
+            let cells = line.split(SEPARATOR).enumerate();
+            let cells: Vec<_> = cells
+                .map(|(index, cell)| if is_empty[index] { String::new() } else { self.paint(index, cell) })
+                .collect();
+            text.push_str(cells.join("  ").trim_end());
             text.push('\n');
         }
         text
     }
+
+    /// Adds the column's color to a padded cell.
+    fn paint(&self, column: usize, cell: &str) -> String {
+        let word = cell.trim();
+        match self.painted.filter(|(painted, _)| *painted == column).map_or("", |(_, color)| color(word)) {
+            "" => cell.to_owned(),
+            color => cell.replacen(word, &format!("{color}{word}\x1b[0m"), 1),
+        }
+    }
 }
 
-/// Names and values in two columns without a header. Leaves out empty values.
-pub(crate) fn facts<const N: usize>(facts: [(&str, String); N]) -> String {
+/// Names and values in two columns without a header. Leaves out empty values. The names are ASCII.
+pub(crate) fn facts<const N: usize>(facts: [(&'static str, String); N]) -> String {
     let width =
         facts.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.len()).max().unwrap_or(0);
     facts
@@ -99,5 +117,37 @@ mod tests {
         ä          7  x\x1b[2Jy
         longer  1234
         ");
+    }
+
+    #[test]
+    fn wide_and_combining_characters_are_aligned_by_display_width() {
+        let mut table = Table::new(["NAME", "RIGHT", "END"]).right([1]);
+        for text in ["日本語", "🚀", "e\u{301}", "👍🏽"] {
+            table.row([text.into(), text.into(), "|".into()]);
+        }
+        let expected = [
+            "NAME     RIGHT  END",
+            "日本語  日本語  |",
+            "🚀          🚀  |",
+            "e\u{301}            e\u{301}  |",
+            "👍🏽          👍🏽  |",
+        ];
+        assert_eq!(table.render().lines().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn colors_and_empty_columns_take_no_width() {
+        let mut table = Table::new(["", "STATE", "N"]);
+        table.painted = Some((1, |word| if word == "ok" { "\x1b[32m" } else { "" }));
+        table.row([String::new(), "ok".into(), "1".into()]);
+        assert_eq!(table.render(), "  STATE  N\n  \x1b[32mok\x1b[0m     1\n");
+    }
+
+    #[test]
+    fn long_cells_are_not_wrapped() {
+        let mut table = Table::without_header();
+        assert_eq!(table.render(), "");
+        table.row(["a".into(), "word ".repeat(20_000), "z".into()]);
+        assert_eq!(table.render().lines().count(), 1);
     }
 }

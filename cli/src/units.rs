@@ -2,20 +2,20 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use berth_spec::truncate;
 use jiff::tz::TimeZone;
 
 const MEMORY: &str = "memory";
 const CPU: &str = "cpu";
-/// The longest text in a cell of a list, in characters.
+/// The longest text in a cell of a list, in terminal columns.
 const CELL_MAX: usize = 60;
 
 /// The beginning of a text that is too long for a list. Other commands show all of it.
 pub(crate) fn brief(text: String) -> String {
-    if text.chars().count() <= CELL_MAX {
+    if truncate(&text, CELL_MAX).len() == text.len() {
         return text;
     }
-    let kept: String = text.chars().take(CELL_MAX - 3).collect();
-    format!("{}...", kept.trim_end())
+    format!("{}...", truncate(&text, CELL_MAX - 3).trim_end())
 }
 
 /// The present time, in milliseconds since the Unix epoch.
@@ -179,5 +179,12 @@ mod tests {
         }
         assert_eq!(amount("cpu", 500), "0.5");
         assert_eq!(bytes(100), "100B");
+    }
+
+    #[test]
+    fn a_brief_text_is_measured_in_columns() {
+        assert_eq!(brief("x".repeat(61)), format!("{}...", "x".repeat(57)));
+        assert_eq!(brief("日".repeat(31)), format!("{}...", "日".repeat(28)));
+        assert_eq!(brief("e\u{301}".repeat(60)), "e\u{301}".repeat(60));
     }
 }

@@ -1,6 +1,5 @@
 //! `berth cp`: copies without a server, by the program that also copies on nodes.
 
-use std::io::{self, IsTerminal, Write};
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -13,11 +12,12 @@ use clap::Args;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::copier;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::live_display::Bar;
 use crate::session::Session;
 use crate::verb::operator::memory;
-use crate::{copier, view};
 
 /// How often the bar is drawn.
 const DRAW_EVERY: Duration = Duration::from_millis(200);
@@ -120,7 +120,7 @@ impl Cp {
         socket.set_read_timeout(Some(DRAW_EVERY))?;
         let mut copying = with_order(&dir)?.env("BERTH_SOCK", &address).spawn()?;
         let (mut tracker, mut buffer) = (Tracker::default(), [0; MESSAGE_MAX]);
-        let shown = io::stderr().is_terminal() && !session.output.is_json();
+        let bar = if session.output.is_json() { None } else { Bar::new() };
         let ended = loop {
             if let Some(ended) = copying.try_wait()? {
                 break ended;
@@ -128,8 +128,8 @@ impl Cp {
             let Ok(length) = socket.recv(&mut buffer) else { continue };
             let said = std::str::from_utf8(&buffer[..length]).ok().and_then(|text| Said::parse(text).ok());
             said.into_iter().flatten().for_each(|said| tracker.take(said));
-            if shown {
-                draw(&tracker);
+            if let Some(bar) = &bar {
+                bar.draw(&progress(&tracker));
             }
         };
         said(ended)
@@ -181,20 +181,16 @@ pub(crate) fn list(place: &str) -> Result<Vec<Value>, Failure> {
         .map_err(|error| Failure::other(format!("berth-transfer gives a list that is none: {error}")))
 }
 
-/// Draws the bar in the last line, where the next line of the program replaces it.
-fn draw(tracker: &Tracker) {
+fn progress(tracker: &Tracker) -> api::Progress {
     let now = tracker.now();
-    let said = api::Progress {
+    api::Progress {
         done: now.done,
         total: now.total,
         unit: now.unit.clone(),
         note: now.note.clone(),
         per_1000_s: now.per_1000_s,
         ..api::Progress::default()
-    };
-    let width = usize::from(crate::terminal::size().1).saturating_sub(1);
-    let line: String = view::progress::line(&said).chars().take(width).collect();
-    let _ = write!(io::stderr().lock(), "{line}\x1b[K\r");
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `berth event emit | list`
 
 use berth_client::api::ListEventsReply;
-use berth_spec::escape;
+use berth_spec::{escape, truncate};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -64,7 +64,7 @@ fn list(reply: &ListEventsReply, now_ms: u64) -> String {
             if event.name.is_empty() { "(file)".to_owned() } else { event.name.clone() },
             event.id.clone(),
             if event.run.is_empty() { "waits" } else { words::short(&event.run) }.to_owned(),
-            event.data.chars().take(100).collect(),
+            truncate(&event.data, 100).to_owned(),
         ]);
     }
     match reply.waiting {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use berth_client::api::{Progress, TaskUsage};
-use berth_spec::escape;
 
+use crate::table::Table;
 use crate::{units, words};
 
 /// The most tasks whose progress is drawn.
 pub(crate) const SAID_MAX: usize = 8;
-/// The places of a bar.
-const BAR: u64 = 20;
+/// The width of a bar, without its brackets.
+pub(crate) const BAR_COLUMNS: usize = 20;
 /// Sizes are counted in this unit.
 const BYTES: &str = "bytes";
 
@@ -19,26 +19,42 @@ pub(crate) fn lines(tasks: &[TaskUsage], rows: usize) -> Vec<String> {
     let said = tasks
         .iter()
         .filter_map(|task| Some((words::task(&task.task, task.index, task.array), task.progress.as_ref()?)));
-    let said: Vec<(String, &Progress)> = said.take(rows).collect();
-    let width = said.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    said.iter().map(|(name, said)| escape(&format!("{name:width$}  {}", line(said)))).collect()
+    let mut table = Table::without_header();
+    said.take(rows).for_each(|(name, said)| table.row([name, line(said)]));
+    table.render().lines().map(str::to_owned).collect()
 }
 
-/// How far a task is, in one line.
+/// A task's progress in one line, for output that is not redrawn.
 pub(crate) fn line(said: &Progress) -> String {
+    match total(said) {
+        Some(total) => {
+            let filled = "#".repeat(scale(said.done, total, BAR_COLUMNS));
+            format!("[{filled:-<BAR_COLUMNS$}] {}", details(said))
+        }
+        None => details(said),
+    }
+}
+
+/// The total, if it is known and not zero.
+pub(crate) fn total(progress: &Progress) -> Option<u64> {
+    progress.total.filter(|total| *total > 0)
+}
+
+/// `done / total` on a scale from 0 to `max`, rounded down.
+fn scale(done: u64, total: u64, max: usize) -> usize {
+    usize::try_from(u128::from(done.min(total)) * max as u128 / u128::from(total)).unwrap_or(max)
+}
+
+/// The text after a bar: percentage, amounts, rate, remaining time, metrics and note.
+pub(crate) fn details(said: &Progress) -> String {
     let amount = |n: u64| if said.unit == BYTES { units::bytes(n) } else { n.to_string() };
     let unit =
         if said.unit.is_empty() || said.unit == BYTES { String::new() } else { format!(" {}", said.unit) };
     let mut text = String::new();
     let mut facts = Vec::new();
-    match said.total.filter(|total| *total > 0) {
+    match total(said) {
         Some(total) => {
-            let done = said.done.min(total);
-            let part =
-                |of: u64| u64::try_from(u128::from(done) * u128::from(of) / u128::from(total)).unwrap_or(of);
-            let full = usize::try_from(part(BAR)).unwrap_or(0);
-            let (full, empty) = ("#".repeat(full), "-".repeat(usize::try_from(BAR).unwrap_or(0) - full));
-            text = format!("[{full}{empty}] {}%  ", part(100));
+            text = format!("{}%  ", scale(said.done, total, 100));
             facts.push(format!("{} of {}{unit}", amount(said.done), amount(total)));
         }
         None if said.done > 0 => facts.push(format!("{}{unit}", amount(said.done))),

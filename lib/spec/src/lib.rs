@@ -16,6 +16,7 @@
 
 pub mod limits;
 mod syntax;
+mod width;
 mod diagnostic;
 
 mod reader;
@@ -40,6 +41,7 @@ pub use crate::shape::secret::looks_like_secret;
 pub use crate::shape::standalone::{NotTyped, parse_amount, parse_span};
 pub use crate::syntax::source::{Source, Span};
 pub use crate::tenants::parse_tenants;
+pub use crate::width::truncate;
 pub use crate::write::diff::{Change, changes};
 pub use crate::write::{bytes, milli, schedule_fields, to_yaml};
 pub use berth_types::code::{self, Code, NoSuchCode, Severity, catalogue};

@@ -2,15 +2,21 @@
 
 use std::fmt::Write;
 
+use unicode_segmentation::UnicodeSegmentation;
+use unicode_width::UnicodeWidthStr;
+
 use crate::code::Severity;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{escape, push_escaped};
 use crate::syntax::source::{Source, Span};
+use crate::width::{cluster_columns, truncate};
 
 /// The widest excerpt of a line, in columns of the terminal.
 const EXCERPT_MAX: usize = 110;
-/// How much of a long line is shown before the place of the mistake.
+/// How much of a long line is shown before the place of the mistake, in columns.
 const EXCERPT_BEFORE: usize = 40;
+/// How many characters are examined on each side of the marked place. A line can have megabytes, and many diagnostics.
+const EXCERPT_CHARACTERS_MAX: usize = 10 * EXCERPT_MAX;
 
 const RED: &str = "\x1b[1;31m";
 const YELLOW: &str = "\x1b[1;33m";
@@ -93,27 +99,51 @@ impl Diagnostic {
         let line = source.line(span.line).unwrap_or("");
         let start = usize::try_from(span.column.saturating_sub(1)).unwrap_or(0);
         let length = usize::try_from(span.length.max(1)).unwrap_or(1);
-        let first = if line.chars().count() > EXCERPT_MAX { start.saturating_sub(EXCERPT_BEFORE) } else { 0 };
+        // Spans count characters. The excerpt consists of whole grapheme clusters, each with its range of characters.
+        let skipped = start.saturating_sub(EXCERPT_CHARACTERS_MAX);
+        let rest = skip_characters(line, skipped);
+        let window = &rest[..rest.len() - skip_characters(rest, 2 * EXCERPT_CHARACTERS_MAX).len()];
+        let mut next = skipped;
+        let clusters: Vec<_> = window
+            .graphemes(true)
+            .map(|cluster| {
+                let from = next;
+                next += cluster.chars().count();
+                (from..next, cluster)
+            })
+            .collect();
+        let mut first = 0;
+        if truncate(window, EXCERPT_MAX).len() < line.len() {
+            let mut context = 0;
+            let before = &clusters[..clusters.partition_point(|(characters, _)| characters.end <= start)];
+            let too_far = before.iter().rposition(|(_, cluster)| {
+                context += cluster_columns(cluster);
+                context > EXCERPT_BEFORE
+            });
+            first = too_far.map_or(0, |at| at + 1);
+        }
         let mut excerpt = Excerpt { text: String::new(), before: 0, length: 0 };
         let mut columns = 0;
-        if first > 0 {
+        if skipped + first > 0 {
             excerpt.text.push('…');
             columns = 1;
         }
-        for (at, c) in line.chars().enumerate().skip(first) {
-            if columns >= EXCERPT_MAX {
+        for (characters, cluster) in &clusters[first..] {
+            if characters.contains(&start) {
+                excerpt.before = columns;
+            }
+            if columns >= EXCERPT_MAX || cluster_columns(cluster) > EXCERPT_MAX {
                 excerpt.text.push('…');
                 break;
             }
-            if at == start {
-                excerpt.before = columns;
-            }
-            let is_hidden = self.hidden.iter().any(|hidden| is_in(*hidden, span.line, at));
             let length_before = excerpt.text.len();
-            push_escaped(&mut excerpt.text, if is_hidden { '*' } else { c });
-            let added = excerpt.text[length_before..].chars().map(columns_of).sum::<usize>();
+            for (at, c) in characters.clone().zip(cluster.chars()) {
+                let is_hidden = self.hidden.iter().any(|hidden| is_in(*hidden, span.line, at));
+                push_escaped(&mut excerpt.text, if is_hidden { '*' } else { c });
+            }
+            let added = excerpt.text[length_before..].width();
             columns += added;
-            if (start..start + length).contains(&at) {
+            if characters.start < start + length && start < characters.end {
                 excerpt.length += added;
             }
         }
@@ -139,14 +169,58 @@ fn is_in(hidden: Span, line: u32, at: usize) -> bool {
     line == hidden.line && (start..start.saturating_add(length)).contains(&at)
 }
 
-/// How many columns a terminal gives to a character: two for East Asian scripts and for emoji.
-fn columns_of(c: char) -> usize {
-    let wide = matches!(u32::from(c),
-        0x1100..=0x115f | 0x2e80..=0xa4cf | 0xac00..=0xd7a3 | 0xf900..=0xfaff | 0xfe30..=0xfe6f
-        | 0xff00..=0xff60 | 0xffe0..=0xffe6 | 0x1f300..=0x1faff | 0x20000..=0x3fffd);
-    if wide { 2 } else { 1 }
+fn skip_characters(text: &str, count: usize) -> &str {
+    let mut characters = text.chars();
+    if let Some(last) = count.checked_sub(1) {
+        characters.nth(last);
+    }
+    characters.as_str()
 }
 
 fn push_line(text: &mut String, line: &str) {
     let _ = writeln!(text, "{}", line.trim_end());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Code;
+
+    /// The excerpt of a line, and the columns of padding and of carets that mark `part` in it.
+    fn marked(line: &str, part: &str) -> (String, usize, usize) {
+        let source = Source::new("job.yaml", line);
+        let characters = |text: &str| u32::try_from(text.chars().count()).unwrap();
+        let span = Span { length: characters(part), ..source.span_at(line.find(part).unwrap()) };
+        let text = Diagnostic::new(Code::Invalid, span, "wrong").render(&source, false);
+        let mut rows = text.lines().filter_map(|row| Some(row.split_once(" | ")?.1));
+        let (excerpt, carets) = (rows.next().unwrap(), rows.next().unwrap());
+        (excerpt.to_owned(), carets.find('^').unwrap(), carets.matches('^').count())
+    }
+
+    #[test]
+    fn carets_align_with_wide_and_combining_characters() {
+        for (text, columns) in [
+            ("ab", 2),
+            ("日本", 4),
+            ("e\u{301}", 1),
+            ("\u{2705}", 2),
+            ("\u{2764}\u{fe0f}", 2),
+            ("👍🏽", 2),
+            ("น้ำ", 2),
+        ] {
+            let line = format!("{text}: X");
+            assert_eq!(marked(&line, "X"), (line.clone(), columns + 2, 1));
+            assert_eq!(marked(&line, text), (line.clone(), 0, columns));
+        }
+    }
+
+    #[test]
+    fn a_long_line_is_cut_by_columns_and_keeps_the_marked_part() {
+        for count in [100, 10_000] {
+            let wide = format!("{}X", "日".repeat(count));
+            assert_eq!(marked(&wide, "X"), (format!("…{}X", "日".repeat(20)), 41, 1));
+        }
+        let accented = format!("{}X", "e\u{301}".repeat(100));
+        assert_eq!(marked(&accented, "X"), (accented.clone(), 100, 1));
+    }
 }

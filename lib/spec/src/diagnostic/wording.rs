@@ -4,12 +4,14 @@ use std::fmt::Write;
 
 use strsim::osa_distance;
 
-/// The longest piece of a user's text that a message repeats, in characters.
+use crate::width::truncate;
+
+/// The longest piece of a user's text that a message repeats, in terminal columns.
 const QUOTED_MAX: usize = 60;
 
 /// Puts a text in backticks, and cuts it if it is long.
 pub(crate) fn quote(text: &str) -> String {
-    let mut shown: String = text.chars().take(QUOTED_MAX).collect();
+    let mut shown = truncate(text, QUOTED_MAX).to_owned();
     if shown.len() < text.len() {
         shown.push('…');
     }
@@ -122,6 +124,7 @@ mod tests {
     fn control_characters_never_reach_the_reader() {
         assert_eq!(escape("a\u{1b}[31m\tb\u{202e}c"), "a\\x1b[31m\\tb\\u{202e}c");
         assert_eq!(quote(&"x".repeat(100)).chars().count(), 63);
+        assert_eq!(quote(&"日".repeat(100)), format!("`{}…`", "日".repeat(30)));
         assert_eq!(grouped(536_870_912), "536,870,912");
     }
 

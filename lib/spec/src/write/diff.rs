@@ -3,12 +3,14 @@
 use berth_types::job_spec::{JobKind, JobSpec, Notify, Param, Schedule, TaskSpec, Upon};
 use berth_types::time::Millis;
 use serde_json::{Value, json};
+use unicode_segmentation::UnicodeSegmentation;
 
+use crate::width::{cluster_columns, truncate};
 use crate::write::{data_fields, schedule_fields, task_fields};
 
-/// The most characters of a value in a line.
+/// The most terminal columns of a value in a line.
 const SHOWN: usize = 60;
-/// So many characters stay before the first difference of two long values.
+/// The columns of context before the first difference of two long values.
 const KEPT: usize = 15;
 
 /// A difference between two specs of a job.
@@ -54,7 +56,11 @@ impl Change {
         };
         let values = match (&self.before, &self.after) {
             (Some(before), Some(after)) => {
-                let same = before.chars().zip(after.chars()).take_while(|(old, new)| old == new).count();
+                let same = before
+                    .graphemes(true)
+                    .zip(after.graphemes(true))
+                    .take_while(|(old, new)| old == new)
+                    .count();
                 format!(": {} -> {}", excerpt(before, same), excerpt(after, same))
             }
             (Some(only), None) | (None, Some(only)) => format!(": {}", excerpt(only, 0)),
@@ -74,16 +80,23 @@ impl Change {
     }
 }
 
-/// The part of a long value around its first difference, before which there are `same` characters.
+/// The part of a long value around its first difference, before which there are `same` grapheme clusters.
 fn excerpt(value: &str, same: usize) -> String {
     let value = value.trim();
-    let length = value.chars().count();
-    if length <= SHOWN {
-        return value.to_owned();
-    }
-    let from = same.saturating_sub(KEPT).min(length - SHOWN);
-    let shown: String = value.chars().skip(from).take(SHOWN).collect();
-    let (before, after) = (if from > 0 { "..." } else { "" }, if from + SHOWN < length { "..." } else { "" });
+    // The start of the longest suffix within `columns`, for a prefix of the value.
+    let rewind = |end: usize, columns: usize| {
+        let mut used = 0;
+        let fitting = value[..end].grapheme_indices(true).rev().take_while(|(_, cluster)| {
+            used += cluster_columns(cluster);
+            used <= columns
+        });
+        fitting.last().map_or(end, |(start, _)| start)
+    };
+    let difference = value.grapheme_indices(true).nth(same).map_or(value.len(), |(start, _)| start);
+    let from = rewind(difference, KEPT).min(rewind(value.len(), SHOWN));
+    let shown = truncate(&value[from..], SHOWN);
+    let before = if from > 0 { "..." } else { "" };
+    let after = if from + shown.len() < value.len() { "..." } else { "" };
     format!("{before}{shown}{after}")
 }
 
@@ -324,5 +337,11 @@ tasks:
         let lines = "\n      \"HOST\": \"db: 1\"\n      \"PORT\": \"2\"";
         assert_eq!(settings(lines).unwrap(), [("HOST", "\"db: 1\""), ("PORT", "\"2\"")]);
         assert_eq!(settings("[1, 2]"), None);
+    fn excerpts_are_measured_in_columns() {
+        let (wide, accented) = ("日", "e\u{301}");
+        let value = format!("{}本{}", wide.repeat(50), wide.repeat(50));
+        assert_eq!(excerpt(&value, 50), format!("...{}本{}...", wide.repeat(7), wide.repeat(22)));
+        assert_eq!(excerpt(&accented.repeat(60), 59), accented.repeat(60));
+        assert_eq!(excerpt(&accented.repeat(61), 0), format!("{}...", accented.repeat(60)));
     }
 }
