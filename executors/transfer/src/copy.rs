@@ -12,27 +12,28 @@ use std::iter::Peekable;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
-use crate::fault::{Fault, Kind};
-use crate::options::{Options, Verify};
-use crate::order::Order;
-use crate::place::{self, Ends};
-use crate::progress::Counts;
-use crate::select::Select;
-use crate::stop;
+use crate::error::{Error, Kind};
+use crate::spec::TransferSpec;
+use crate::spec::filter::Filter;
+use crate::spec::location::{self, Ends};
+use crate::spec::options::{Options, Verify};
 use crate::store::{Entries, Entry, in_order};
-pub(crate) use pace::Pace;
+use crate::task::progress::Counts;
+use crate::task::shutdown;
 pub use plan::Plan;
-pub use proof::Proof;
 use queue::{Job, WorkQueue};
-use share::Others;
+pub(crate) use rate_limit::RateLimiter;
+use shard::Others;
+pub use verify::Proof;
 
-mod large;
-mod pace;
+mod multipart;
+mod rate_limit;
 mod plan;
-mod proof;
+mod verify;
 mod queue;
-mod share;
+mod shard;
 mod worker;
+pub(crate) mod digest;
 #[cfg(test)]
 mod tests;
 
@@ -62,8 +63,8 @@ pub struct Summary {
 }
 
 /// Copies the files of an order.
-pub(crate) fn files(order: &Order, counts: &Counts) -> Result<Summary, Fault> {
-    Transfer::new(&place::open(order)?, &order.options, counts)?.run()
+pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
+    Transfer::new(&location::open(spec)?, &spec.options, counts)?.run()
 }
 
 /// Takes a file that is missing, and what is there in its place. False if it wants no more.
@@ -73,10 +74,10 @@ type Give<'g> = &'g mut dyn FnMut(Entry, Option<Entry>) -> bool;
 pub struct Transfer<'a> {
     ends: &'a Ends,
     options: &'a Options,
-    select: Select,
+    select: Filter,
     counts: &'a Counts,
     part: u64,
-    pace: Pace,
+    pace: RateLimiter,
     others: Others,
 }
 
@@ -96,13 +97,13 @@ struct Look {
 impl<'a> Transfer<'a> {
     /// # Errors
     /// The patterns make no sense.
-    pub fn new(ends: &'a Ends, options: &'a Options, counts: &'a Counts) -> Result<Transfer<'a>, Fault> {
-        let (pace, others) = (Pace::new(options.own_rate()), Others::default());
-        Ok(Transfer { ends, options, select: Select::new(options)?, counts, part: PART, pace, others })
+    pub fn new(ends: &'a Ends, options: &'a Options, counts: &'a Counts) -> Result<Transfer<'a>, Error> {
+        let (pace, others) = (RateLimiter::new(options.own_rate()), Others::default());
+        Ok(Transfer { ends, options, select: Filter::new(options)?, counts, part: PART, pace, others })
     }
 
     /// Copies until nothing is left to do.
-    pub fn run(&self) -> Result<Summary, Fault> {
+    pub fn run(&self) -> Result<Summary, Error> {
         let mut summary = Summary::default();
         let (mut looks, mut is_first) = (0, true);
         while looks < LOOKS_MAX {
@@ -122,7 +123,7 @@ impl<'a> Transfer<'a> {
                 return Ok(summary);
             }
         }
-        Err(Fault::new(
+        Err(Error::new(
             Kind::Conflict,
             format!(
                 "after {LOOKS_MAX} looks the destination still differs: somebody writes to it, or to the source, all the time"
@@ -141,7 +142,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Compares both ends, and copies what is missing.
-    fn look(&self, is_first: bool) -> Result<Look, Fault> {
+    fn look(&self, is_first: bool) -> Result<Look, Error> {
         let work = WorkQueue { memory_max: self.memory_max(), ..WorkQueue::default() };
         let mut found = Look::default();
         thread::scope(|scope| {
@@ -170,20 +171,20 @@ impl<'a> Transfer<'a> {
                 "1" => named,
                 _ => format!("{count} files could not be copied, all others are:\n  {named}"),
             };
-            return Err(Fault::new(Kind::Refused, text));
+            return Err(Error::new(Kind::Refused, text));
         }
         (found.copied, found.changed, found.of_others) = (queue.copied, queue.changed, queue.of_others);
         Ok(found)
     }
 
     /// Goes through both lists, which are in the same order, and hands out what differs.
-    fn compare(&self, is_first: bool, found: &mut Look, give: Give<'_>) -> Result<(), Fault> {
+    fn compare(&self, is_first: bool, found: &mut Look, give: Give<'_>) -> Result<(), Error> {
         let Ends { source, sink, renamed } = self.ends;
         let mut there = in_order(sink.list(), "the destination").peekable();
         for entry in in_order(source.list(), "the source") {
             let mut entry = entry?;
-            if stop::is_asked() {
-                return Err(Fault::stopped());
+            if shutdown::is_asked() {
+                return Err(Error::stopped());
             }
             if !self.select.takes(&entry.path) {
                 continue;
@@ -228,7 +229,7 @@ impl<'a> Transfer<'a> {
         there: &mut Peekable<Entries<'_>>,
         path: &str,
         found: &mut Look,
-    ) -> Result<Option<Entry>, Fault> {
+    ) -> Result<Option<Entry>, Error> {
         while let Some(next) = there.next_if(|next| !next.as_ref().is_ok_and(|next| *next.path > *path)) {
             let next = next?;
             if next.path == path {
@@ -251,9 +252,9 @@ impl<'a> Transfer<'a> {
     }
 
     /// Deletes what the source does not have.
-    fn mirror(&self, found: &Look) -> Result<u64, Fault> {
+    fn mirror(&self, found: &Look) -> Result<u64, Error> {
         if let Some(why) = self.too_many(found) {
-            return Err(Fault::new(Kind::Conflict, format!("{why}: nothing was deleted")));
+            return Err(Error::new(Kind::Conflict, format!("{why}: nothing was deleted")));
         }
         found.surplus.iter().try_for_each(|entry| self.ends.sink.remove(entry))?;
         Ok(found.surplus.len() as u64)

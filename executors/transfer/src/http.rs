@@ -1,5 +1,7 @@
 //! Requests to stores over HTTP. What fails for a moment is tried again, as slowly as the service asks for.
 
+pub(crate) mod limiter;
+
 use std::io::{self, Read};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -9,9 +11,9 @@ use ureq::http::{HeaderMap, Method, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 use ureq::{Agent, Body};
 
-use crate::fault::{Fault, Kind};
-use crate::gate::Gate;
-use crate::options::Options;
+use crate::error::{Error, Kind};
+use crate::http::limiter::AdaptiveLimiter;
+use crate::spec::options::Options;
 
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 /// How long a service may say nothing.
@@ -25,7 +27,7 @@ const TEXT_MAX: u64 = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct Service {
     agent: Agent,
-    gate: Gate,
+    gate: AdaptiveLimiter,
     /// For messages.
     pub(crate) name: String,
 }
@@ -63,7 +65,11 @@ impl Service {
     /// A service that gets so many requests at a time, and may be away for so long, as these options say.
     pub(crate) fn new(name: &str, options: &Options) -> Service {
         let Options { at_once, patience, .. } = *options;
-        Service { agent: agent(at_once), gate: Gate::new(at_once, patience), name: name.to_owned() }
+        Service {
+            agent: agent(at_once),
+            gate: AdaptiveLimiter::new(at_once, patience),
+            name: name.to_owned(),
+        }
     }
 
     /// Asks until there is an answer that means something. `make` makes the request anew each time, because it may have the
@@ -71,12 +77,12 @@ impl Service {
     ///
     /// # Errors
     /// The service is away for too long, or the copy is to stop.
-    pub(crate) fn ask<'a>(&self, make: impl Fn() -> Call<'a>) -> Result<Answer, Fault> {
+    pub(crate) fn ask<'a>(&self, make: impl Fn() -> Call<'a>) -> Result<Answer, Error> {
         self.send(make, |_| None)
     }
 
     /// As [`Service::ask`], and reads the body of a good answer into `buffer`, which it fills.
-    pub(crate) fn read<'a>(&self, make: impl Fn() -> Call<'a>, buffer: &mut [u8]) -> Result<Answer, Fault> {
+    pub(crate) fn read<'a>(&self, make: impl Fn() -> Call<'a>, buffer: &mut [u8]) -> Result<Answer, Error> {
         self.send(make, |body| Some(body.as_reader().read_exact(buffer)))
     }
 
@@ -84,7 +90,7 @@ impl Service {
         &self,
         make: impl Fn() -> Call<'a>,
         mut take: impl FnMut(&mut Body) -> Option<io::Result<()>>,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<Answer, Error> {
         loop {
             let pass = self.gate.enter()?;
             let answer = self.try_once(make(), &mut take);
@@ -178,12 +184,12 @@ fn agent(at_once: usize) -> Agent {
 }
 
 /// What an answer that is no success means, if it is none of those that the caller knows.
-pub(crate) fn refusal(service: &str, what: &str, answer: &Answer, code: &str) -> Fault {
+pub(crate) fn refusal(service: &str, what: &str, answer: &Answer, code: &str) -> Error {
     let kind = match answer.status {
         401 | 403 => Kind::Access,
         404 => Kind::Absent,
         409 | 412 => Kind::Conflict,
-        _ => Kind::Order,
+        _ => Kind::Invalid,
     };
     let code = if code.is_empty() { String::new() } else { format!(" ({code})") };
     let help = match kind {
@@ -191,5 +197,5 @@ pub(crate) fn refusal(service: &str, what: &str, answer: &Answer, code: &str) ->
         Kind::Absent => "; is the name right?",
         _ => "",
     };
-    Fault::new(kind, format!("{service} does not let us {what}: it answers {}{code}{help}", answer.status))
+    Error::new(kind, format!("{service} does not let us {what}: it answers {}{code}{help}", answer.status))
 }

@@ -1,29 +1,20 @@
-//! Copies files between stores, so that a copy that was cut off goes on where it stopped, on any machine.
+//! Resumable transfers between stores: an interrupted transfer continues where it stopped, on any host.
 //!
-//! The program gets a directory with an [`order`](order) and runs as a task like any other, so a fault or a hostile file harms
-//! only that task. See [`copy`](copy) for how it works, and [`store`](store) for what a new store needs.
+//! ```text
+//!   spec ──> modes ──> copy (files) ──> store ──> http
+//!              └─────> table (rows) ──────┘
+//! ```
+//! The program reads a directory with a [`spec`] and runs as an ordinary [`task`], so a crash or a hostile file harms only that
+//! task. [`copy`] describes the algorithm, and [`store`] the interface of a store. The same program also waits for conditions
+//! ([`wait`]) and runs jobs in other systems ([`remote_job`]).
 
-pub mod archive;
 pub mod copy;
-mod compressed;
-mod sandbox;
-mod digest;
-pub mod fault;
-mod gate;
-mod generation;
+pub mod error;
 mod http;
-pub mod index;
-pub mod options;
-pub mod order;
-pub mod perform;
-mod pipe;
-pub mod place;
-pub mod progress;
-pub mod remote;
-pub mod select;
-mod shell;
-pub mod stop;
+pub mod modes;
+pub mod remote_job;
+pub mod spec;
 pub mod store;
 mod table;
-mod table_copy;
+pub mod task;
 pub mod wait;

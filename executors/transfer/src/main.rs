@@ -8,13 +8,13 @@ use std::thread;
 use std::time::Duration;
 
 use berth_transfer::copy::{Plan, Summary};
-use berth_transfer::fault::{Fault, Kind};
-use berth_transfer::order::Order;
-use berth_transfer::perform::{Outcome, perform};
-use berth_transfer::remote::{REMOTE, Remote};
+use berth_transfer::error::{Error, Kind};
+use berth_transfer::modes::{Outcome, run};
+use berth_transfer::remote_job::{REMOTE, RemoteJob};
+use berth_transfer::spec::TransferSpec;
 use berth_transfer::store::Entry;
+use berth_transfer::task::{progress, shutdown};
 use berth_transfer::wait::{WAIT, Wait};
-use berth_transfer::{progress, stop};
 use serde_json::json;
 
 /// Names the file in which a task leaves values for later tasks.
@@ -38,7 +38,7 @@ impl Drop for Own<'_> {
 }
 
 fn main() -> ExitCode {
-    stop::listen();
+    shutdown::listen();
     let Some(dir) = std::env::args_os().nth(1) else {
         say("usage: berth-transfer DIR, where DIR holds an order; `berth cp FROM TO` makes one");
         return ExitCode::from(64);
@@ -46,10 +46,10 @@ fn main() -> ExitCode {
     let dir = Path::new(&dir);
     // `berth cp` has made the directory for this process alone. Nothing is left if it is killed.
     let own = std::env::args_os().nth(2).filter(|flag| flag == TEMPORARY).map(|_| {
-        stop::end_with_parent();
+        shutdown::end_with_parent();
         let own = dir.to_owned();
         thread::spawn(move || {
-            while !stop::is_asked() {
+            while !shutdown::is_asked() {
                 thread::sleep(LOOK_EVERY);
             }
             // Nobody is there who would kill it if a service does not answer.
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
 }
 
 /// Waits for conditions. As for the others here, the answer is what a person wants to know of the end.
-fn wait(dir: &Path) -> Result<String, Fault> {
+fn wait(dir: &Path) -> Result<String, Error> {
     let hint = |missing: &str| own_loopback(dir, missing).unwrap_or_default();
     let mut wait = Wait::read(dir)?;
     let missing = wait.run(dir, |missing| progress::note(&format!("{missing}{}", hint(missing))))?;
@@ -101,8 +101,8 @@ fn wait(dir: &Path) -> Result<String, Fault> {
 }
 
 /// Looks after a job elsewhere.
-fn follow(dir: &Path) -> Result<String, Fault> {
-    let (id, state) = Remote::read(&dir.join(REMOTE))?.run()?;
+fn follow(dir: &Path) -> Result<String, Error> {
+    let (id, state) = RemoteJob::read(&dir.join(REMOTE))?.run()?;
     let ended = format!("the job {id} has ended: {state}");
     say(&ended);
     leave(&format!("id={id}\nstate={state}\n"));
@@ -131,8 +131,8 @@ fn unseen() -> Option<&'static str> {
 }
 
 /// Copies, and says what was copied.
-fn copy(dir: &Path) -> Result<String, Fault> {
-    let said = match perform(&Order::read(dir)?)? {
+fn copy(dir: &Path) -> Result<String, Error> {
+    let said = match run(&TransferSpec::read(dir)?)? {
         Outcome::Copied(summary) => {
             say(&complete(&summary));
             let Summary { files, bytes, copied, deleted, rows, bad, seal, .. } = &summary;
@@ -144,7 +144,7 @@ fn copy(dir: &Path) -> Result<String, Fault> {
         Outcome::Planned(plan) => planned(&plan)?,
         Outcome::PlannedRows(rows) => format!("{rows} rows would be read"),
         Outcome::Listed(files) => {
-            list(&files).map_err(|error| Fault::of_disk("write the list", &error))?;
+            list(&files).map_err(|error| Error::of_disk("write the list", &error))?;
             return Ok(counted(files.len() as u64));
         }
         Outcome::VerifiedRows(rows, true) => format!("verified: {rows} rows"),
@@ -161,13 +161,13 @@ fn copy(dir: &Path) -> Result<String, Fault> {
 }
 
 /// Names what would be copied and deleted.
-fn planned(plan: &Plan) -> Result<String, Fault> {
+fn planned(plan: &Plan) -> Result<String, Error> {
     let Plan { files, missing, bytes, surplus, refusal, named, rate } = plan;
     named.iter().for_each(|line| say(line));
     let copied = format!("of {files} files {missing} with {bytes} bytes would be copied");
     if let Some(why) = refusal {
         let why = format!("{copied}, and then the copy would fail: {why}, so nothing would be deleted");
-        return Err(Fault::new(Kind::Conflict, why));
+        return Err(Error::new(Kind::Conflict, why));
     }
     let said = format!("{copied}, and {surplus} deleted at the destination");
     Ok(match rate {

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use blake3::hazmat::ChainingValue;
 
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 use checksum::Checksum;
 
 pub(crate) mod aztable;
@@ -52,7 +52,7 @@ pub(crate) fn now_ns() -> u64 {
 }
 
 /// Entries by their paths, in the order of their bytes.
-pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Fault>> + Send + 'a>;
+pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Error>> + Send + 'a>;
 
 /// The same entries, as long as they are in order. Of two lists that are not, a comparison would take files for missing that are there.
 pub(crate) fn in_order<'a>(entries: Entries<'a>, whose: &'static str) -> Entries<'a> {
@@ -64,7 +64,7 @@ pub(crate) fn in_order<'a>(entries: Entries<'a>, whose: &'static str) -> Entries
                 "{whose} lists `{}` after `{last}`: its service does not sort its lists, and without that they cannot be compared",
                 entry.path
             );
-            return Err(Fault::order(why));
+            return Err(Error::invalid(why));
         }
         last = Some(entry.path.clone());
         Ok(entry)
@@ -74,7 +74,7 @@ pub(crate) fn in_order<'a>(entries: Entries<'a>, whose: &'static str) -> Entries
 /// The entries of a destination, which has none if it is not there yet.
 fn or_none(entries: Entries<'_>) -> Entries<'_> {
     let mut entries = entries.peekable();
-    entries.next_if(|first| matches!(first, Err(Fault { kind: Kind::Absent, .. })));
+    entries.next_if(|first| matches!(first, Err(Error { kind: Kind::Absent, .. })));
     Box::new(entries)
 }
 
@@ -82,10 +82,10 @@ pub trait Source: fmt::Debug + Send + Sync {
     fn list(&self) -> Entries<'_>;
 
     /// Fills the buffer with what is from `offset` on. `None` if the file is another one by now, or gone.
-    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault>;
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error>;
 
     /// The checksum of a large file whose parts [`Source::read`] cannot check one by one.
-    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Fault> {
+    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         Ok(None)
     }
 }
@@ -111,16 +111,16 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 
     /// Writes a file as a whole. `there` is what it replaces.
-    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Fault>;
+    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Error>;
 
     /// Begins to write a file in parts of this length, or goes on with one that was begun.
-    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault>;
+    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error>;
 
     /// Deletes what the source does not have.
-    fn remove(&self, there: &Entry) -> Result<(), Fault>;
+    fn remove(&self, there: &Entry) -> Result<(), Error>;
 
     /// Makes sure that what was written stays, also after a loss of power.
-    fn settle(&self) -> Result<(), Fault> {
+    fn settle(&self) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -130,7 +130,7 @@ pub trait Parts: fmt::Debug + Send + Sync {
     /// The parts that an earlier attempt has written, with their values for the digest.
     fn kept(&self) -> BTreeMap<u32, ChainingValue>;
 
-    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault>;
+    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error>;
 
     /// Fills the buffer with a part that was written. False if the store cannot do that.
     fn read(&self, _number: u32, _buffer: &mut [u8]) -> bool {
@@ -138,5 +138,5 @@ pub trait Parts: fmt::Debug + Send + Sync {
     }
 
     /// Makes one file of all parts.
-    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault>;
+    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Error>;
 }

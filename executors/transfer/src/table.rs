@@ -2,12 +2,12 @@
 
 use std::io::{Read, Write};
 
-use crate::fault::Fault;
-use crate::options::RowsMode;
-use bad::Bad;
+use crate::error::Error;
+use crate::spec::options::RowsMode;
 use column::Column;
+use rejected::Bad;
 
-pub(crate) mod bad;
+pub(crate) mod rejected;
 pub(crate) mod column;
 pub(crate) mod rows;
 
@@ -21,10 +21,10 @@ pub(crate) const ARRIVED: &str = "berth_arrived";
 /// A table of a database, over a connection of its own.
 pub(crate) trait Table: Send {
     /// Its columns in their order, without those that the database computes; `None` if there is no such table.
-    fn columns(&mut self) -> Result<Option<Vec<Column>>, Fault>;
+    fn columns(&mut self) -> Result<Option<Vec<Column>>, Error>;
 
     /// As [`Table::columns`], for one who only wants to write rows. A store that declares no columns would have to look at all rows.
-    fn taken(&mut self) -> Result<Option<Vec<Column>>, Fault> {
+    fn taken(&mut self) -> Result<Option<Vec<Column>>, Error> {
         self.columns()
     }
 
@@ -32,13 +32,13 @@ pub(crate) trait Table: Send {
     ///
     /// # Errors
     /// The database has no type that can hold all values of a column.
-    fn make(&mut self, columns: &[Column]) -> Result<(), Fault>;
+    fn make(&mut self, columns: &[Column]) -> Result<(), Error>;
 
     /// Writes all rows, in the form of [`rows`].
-    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Fault>;
+    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Error>;
 
     /// Takes rows in the form of [`rows`], all of them or none. Returns how many have come.
-    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault>;
+    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error>;
 
     /// Names the form in which the database keeps rows, if it gives and takes them so, too. That is faster than text.
     fn own_form(&self) -> Option<&'static str> {
@@ -46,14 +46,14 @@ pub(crate) trait Table: Send {
     }
 
     /// Makes sure that no other copy writes to the table until this one ends. False if one does now.
-    fn lock(&mut self) -> Result<bool, Fault> {
+    fn lock(&mut self) -> Result<bool, Error> {
         Ok(true)
     }
 
     /// The greatest value of a column.
-    fn greatest(&mut self, column: &str) -> Result<Option<String>, Fault>;
+    fn greatest(&mut self, column: &str) -> Result<Option<String>, Error>;
 
-    fn count(&mut self) -> Result<u64, Fault>;
+    fn count(&mut self) -> Result<u64, Error>;
 }
 
 /// Which rows are written, and how.

@@ -19,14 +19,15 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use self::listing::Listing;
-use crate::digest::Sum;
-use crate::fault::{Fault, Kind};
+use crate::copy::digest::Sum;
+use crate::error::{Error, Kind};
 use crate::http;
-use crate::options::Options;
-use crate::order::{Line, Order};
-use crate::select::Select;
+use crate::spec::filter::Filter;
+use crate::spec::location;
+use crate::spec::options::Options;
+use crate::spec::{Line, TransferSpec};
 use crate::store::{Entry, now_ns};
-use crate::{place, sandbox, shell, stop};
+use crate::task::{self, shell, shutdown};
 
 /// The name of the file that says what to wait for.
 pub const WAIT: &str = "wait";
@@ -86,12 +87,12 @@ impl Wait {
     ///
     /// # Errors
     /// It cannot be read, or names something that this release does not know.
-    pub fn read(dir: &Path) -> Result<Wait, Fault> {
+    pub fn read(dir: &Path) -> Result<Wait, Error> {
         let text = fs::read_to_string(dir.join(WAIT));
-        Wait::parse(&text.map_err(|error| Fault::of_disk("read what to wait for", &error))?)
+        Wait::parse(&text.map_err(|error| Error::of_disk("read what to wait for", &error))?)
     }
 
-    fn parse(text: &str) -> Result<Wait, Fault> {
+    fn parse(text: &str) -> Result<Wait, Error> {
         let mut wait = Wait { every: Duration::from_secs(30), ..Wait::default() };
         for line in Line::all(text) {
             let Line { name, value } = &line;
@@ -138,7 +139,7 @@ impl Wait {
     ///
     /// # Errors
     /// They did not hold in time, or can never be looked at.
-    pub fn run(&mut self, dir: &Path, mut tell: impl FnMut(&str)) -> Result<Option<String>, Fault> {
+    pub fn run(&mut self, dir: &Path, mut tell: impl FnMut(&str)) -> Result<Option<String>, Error> {
         let began = Instant::now();
         let longest =
             self.conditions.iter().filter_map(|condition| condition.stable_for).max().unwrap_or_default();
@@ -151,7 +152,7 @@ impl Wait {
             for look in looks.chain(self.listing.as_mut().map(|listing| listing.missing(dir))) {
                 missing = missing.or(match look {
                     // The next look may find it.
-                    Err(Fault { kind: Kind::Away | Kind::Disk, text }) => Some(text),
+                    Err(Error { kind: Kind::Away | Kind::Disk, text }) => Some(text),
                     found => found?,
                 });
             }
@@ -164,12 +165,12 @@ impl Wait {
                     return Ok(Some(missing));
                 }
                 let waited = if is_first { "" } else { "it has waited long enough: " };
-                return Err(Fault::new(Kind::TimedOut, format!("{waited}{missing}")));
+                return Err(Error::new(Kind::TimedOut, format!("{waited}{missing}")));
             }
             if began.elapsed() >= LOOK_FOR + longest {
-                return Err(Fault::new(Kind::Stopped, format!("it still waits, and looks on: {missing}")));
+                return Err(Error::new(Kind::Stopped, format!("it still waits, and looks on: {missing}")));
             }
-            stop::pause(left.map_or(self.every, |left| self.every.min(left)))?;
+            shutdown::pause(left.map_or(self.every, |left| self.every.min(left)))?;
             is_first = false;
         }
     }
@@ -182,7 +183,7 @@ impl Wait {
 
 impl Condition {
     /// Why it does not hold yet; `None` if it does. `seen` is what was seen last, and since when it is so.
-    fn missing(&self, dir: &Path, seen: &mut (Seen, Instant)) -> Result<Option<String>, Fault> {
+    fn missing(&self, dir: &Path, seen: &mut (Seen, Instant)) -> Result<Option<String>, Error> {
         match &self.kind {
             Subject::Http(url) => {
                 let shown = url.split('?').next().unwrap_or_default();
@@ -201,8 +202,8 @@ impl Condition {
                 Ok(reached.err().map(|error| format!("{address} does not accept connections: {error}")))
             }
             Subject::Command(command) => run(command, COMMAND_MAX),
-            Subject::Connection(name) => place::reach(dir, name).map(|()| None),
-            Subject::Absent(place) if matches!(sandbox::mount_of(place).as_deref(), Some("/" | "/tmp")) => {
+            Subject::Connection(name) => location::reach(dir, name).map(|()| None),
+            Subject::Absent(place) if matches!(task::mount_of(place).as_deref(), Some("/" | "/tmp")) => {
                 Ok(Some(format!(
                     "tasks do not see {place}: `host_paths` in the node's policy can name its folder"
                 )))
@@ -226,7 +227,7 @@ impl Condition {
         match now.count {
             0 => Some(format!("{place} is not there yet")),
             count if count < self.min_count => {
-                let what = if place::is_table(place) { "rows" } else { "files" };
+                let what = if location::is_table(place) { "rows" } else { "files" };
                 Some(format!("{place} has {count} of {} {what}", self.min_count))
             }
             _ if now.bytes < self.min_size => {
@@ -242,7 +243,7 @@ impl Condition {
 }
 
 /// Why a command has not ended with success within this time; `None` if it has.
-fn run(command: &str, most: Duration) -> Result<Option<String>, Fault> {
+fn run(command: &str, most: Duration) -> Result<Option<String>, Error> {
     let mut shell = shell::plain(command);
     shell.stdin(Stdio::null());
     Ok(match shell::wait(&mut shell::start(shell)?, command, most)? {
@@ -253,13 +254,13 @@ fn run(command: &str, most: Duration) -> Result<Option<String>, Fault> {
 }
 
 /// What is not there has no files or rows.
-fn look(dir: &Path, place: &str) -> Result<Seen, Fault> {
+fn look(dir: &Path, place: &str) -> Result<Seen, Error> {
     seen(dir, place)
         .or_else(|fault| if fault.kind == Kind::Absent { Ok(Seen::default()) } else { Err(fault) })
 }
 
-fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
-    if let Some(mut table) = place::table(dir, place, None)? {
+fn seen(dir: &Path, place: &str) -> Result<Seen, Error> {
+    if let Some(mut table) = location::table(dir, place, None)? {
         // Of a table, the rows count.
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
         return Ok(Seen { count, ..Seen::default() });
@@ -279,8 +280,8 @@ fn seen(dir: &Path, place: &str) -> Result<Seen, Fault> {
 fn each_file(
     dir: &Path,
     place: &str,
-    mut take: impl FnMut(&str, Entry) -> Result<(), Fault>,
-) -> Result<(), Fault> {
+    mut take: impl FnMut(&str, Entry) -> Result<(), Error>,
+) -> Result<(), Error> {
     // The pattern begins at the last slash before the first star. Its own slash ties it to that folder.
     let star = place.find('*').filter(|_| !place.starts_with("http"));
     let (from, include) = match star.map(|star| place[..star].rfind('/')) {
@@ -289,9 +290,9 @@ fn each_file(
         None => (place, Vec::new()),
     };
     let options = Options { at_once: 1, patience: PATIENCE, include, ..Options::default() };
-    let order = Order { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
-    let source = place::source(&order)?;
-    Select::new(&order.options)?.of(&*source).try_for_each(|entry| take(from, entry?))
+    let spec = TransferSpec { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
+    let source = location::source(&spec)?;
+    Filter::new(&spec.options)?.of(&*source).try_for_each(|entry| take(from, entry?))
 }
 
 #[cfg(test)]
@@ -301,7 +302,7 @@ mod tests {
 
     use super::*;
 
-    fn waiting(text: &str, dir: &Path) -> (Result<Option<String>, Fault>, Vec<String>) {
+    fn waiting(text: &str, dir: &Path) -> (Result<Option<String>, Error>, Vec<String>) {
         let mut told = Vec::new();
         let mut wait = Wait::parse(text).unwrap();
         let result = wait.run(dir, |missing| told.push(missing.to_owned()));
@@ -365,7 +366,7 @@ mod tests {
     fn a_missing_program_ends_the_wait_and_a_pipe_succeeds_as_its_last_part() {
         let home = tempfile::tempdir().unwrap();
         let fault = waiting("every 10\ncommand no-such-program --x\n", home.path()).0.unwrap_err();
-        assert!(fault.kind == Kind::Order && fault.text.contains("does not have this program"), "{fault}");
+        assert!(fault.kind == Kind::Invalid && fault.text.contains("does not have this program"), "{fault}");
         waiting("every 10\nuntil 1\ncommand yes | head -n 1\n", home.path()).0.unwrap();
     }
 

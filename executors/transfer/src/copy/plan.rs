@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Look, Transfer};
-use crate::fault::Fault;
+use crate::error::Error;
 use crate::store::Entry;
 
 /// The most files that a plan names, to be copied and to be deleted.
@@ -37,7 +37,7 @@ pub struct Plan {
 
 impl Transfer<'_> {
     /// Compares both ends, and says what a copy would do.
-    pub fn plan(&self) -> Result<Plan, Fault> {
+    pub fn plan(&self) -> Result<Plan, Error> {
         let (mut found, mut missing, mut bytes) = (Look::default(), 0, 0);
         let (mut named, mut given) = (Vec::new(), 0);
         let mut largest: Vec<Entry> = Vec::new();
@@ -71,9 +71,9 @@ impl Transfer<'_> {
     }
 
     /// Reads some files for a moment, as a copy would. Returns how many bytes came in a second.
-    fn try_reading(&self, files: &[Entry]) -> Result<Option<u64>, Fault> {
+    fn try_reading(&self, files: &[Entry]) -> Result<Option<u64>, Error> {
         let (next, bytes, began) = (AtomicUsize::new(0), AtomicU64::new(0), Instant::now());
-        let work = || -> Result<(), Fault> {
+        let work = || -> Result<(), Error> {
             let mut buffer = Vec::new();
             while let Some(file) = files.get(next.fetch_add(1, Relaxed)) {
                 let mut at = 0;

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::PART;
-use super::large::Large;
-use crate::fault::{Fault, Kind, Refusals};
-use crate::stop;
+use super::multipart::Large;
+use crate::error::{Error, Kind, Refusals};
 use crate::store::Entry;
+use crate::task::shutdown;
 
 /// The most files that wait for a worker.
 const JOBS_MAX: usize = 50_000;
@@ -57,7 +57,7 @@ pub(super) struct Queue<'a> {
     /// Parts that other tasks have to copy.
     pub(super) of_others: u64,
     /// Why everybody stops.
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<Error>,
     /// Files that cannot be copied, while all others can.
     pub(super) refused: Refusals,
 }
@@ -101,8 +101,8 @@ impl<'a> WorkQueue<'a> {
     pub(super) fn next(&self) -> Option<Job<'a>> {
         let mut queue = self.queue();
         loop {
-            if stop::is_asked() {
-                queue.fault.get_or_insert_with(Fault::stopped);
+            if shutdown::is_asked() {
+                queue.fault.get_or_insert_with(Error::stopped);
                 self.changed.notify_all();
             }
             if queue.fault.is_some() {
@@ -122,7 +122,7 @@ impl<'a> WorkQueue<'a> {
         }
     }
 
-    pub(super) fn done(&self, done: Result<Done, Fault>, size: u64) {
+    pub(super) fn done(&self, done: Result<Done, Error>, size: u64) {
         let mut queue = self.queue();
         queue.busy -= 1;
         queue.held -= size;

@@ -8,8 +8,8 @@ use blake3::hazmat::ChainingValue;
 use proptest::prelude::*;
 
 use super::*;
-use crate::digest;
-use crate::options::Share;
+use crate::copy::digest;
+use crate::spec::options::Share;
 use crate::store::{Parts, Sink, Source, Written};
 
 const SMALL_PART: u64 = 1024;
@@ -46,8 +46,8 @@ impl Store {
         self.shelf.lock().unwrap()
     }
 
-    fn step(&self) -> Result<(), Fault> {
-        if self.luck.fetch_sub(1, Relaxed) <= 0 { Err(Fault::stopped()) } else { Ok(()) }
+    fn step(&self) -> Result<(), Error> {
+        if self.luck.fetch_sub(1, Relaxed) <= 0 { Err(Error::stopped()) } else { Ok(()) }
     }
 
     fn add(&self, path: &str, bytes: Vec<u8>) {
@@ -79,7 +79,7 @@ impl Store {
         }))
     }
 
-    fn write(&self, source: &Entry, bytes: Vec<u8>, there: Option<&Entry>) -> Result<Written, Fault> {
+    fn write(&self, source: &Entry, bytes: Vec<u8>, there: Option<&Entry>) -> Result<Written, Error> {
         let mut shelf = self.shelf();
         let now = shelf.objects.get(&source.path).map(|object| object.version.to_string());
         if now != there.map(|there| there.version.clone()) {
@@ -100,7 +100,7 @@ impl Source for Store {
         self.entries()
     }
 
-    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         self.step()?;
         let shelf = self.shelf();
         let object =
@@ -121,13 +121,13 @@ impl Sink for Store {
         there.copied_from == source.origin() && there.size == source.size
     }
 
-    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Fault> {
+    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Error> {
         self.step()?;
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         self.write(source, bytes.to_vec(), there)
     }
 
-    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
+    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         self.step()?;
         Ok(Box::new(Begun { store: self, source: source.clone(), there: there.cloned() }))
     }
@@ -136,7 +136,7 @@ impl Sink for Store {
         true
     }
 
-    fn remove(&self, there: &Entry) -> Result<(), Fault> {
+    fn remove(&self, there: &Entry) -> Result<(), Error> {
         self.shelf().objects.remove(&there.path);
         Ok(())
     }
@@ -163,14 +163,14 @@ impl Parts for Begun<'_> {
         own.map(|((_, _, number), (_, value))| (*number, *value)).collect()
     }
 
-    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault> {
+    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
         self.store.step()?;
         self.store.sent.fetch_add(bytes.len() as u64, Relaxed);
         self.store.shelf().parts.insert(self.key(number), (bytes.to_vec(), value));
         self.store.step()
     }
 
-    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault> {
+    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Error> {
         self.store.step()?;
         let parts: Vec<Vec<u8>> = (0..u32::try_from(values.len()).unwrap())
             .map(|number| self.store.shelf().parts[&self.key(number)].0.clone())
@@ -182,7 +182,7 @@ impl Parts for Begun<'_> {
     }
 }
 
-fn copy(source: &Store, sink: &Store, luck: i64, options: &Options) -> (Result<Summary, Fault>, Counts) {
+fn copy(source: &Store, sink: &Store, luck: i64, options: &Options) -> (Result<Summary, Error>, Counts) {
     source.luck.store(luck, Relaxed);
     sink.luck.store(luck, Relaxed);
     let ends = Ends { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
@@ -319,7 +319,7 @@ fn lists_without_an_order_end_a_copy_before_anything_is_deleted() {
     for (source, sink, whose) in [(&sorted, &unsorted, "the destination"), (&unsorted, &sorted, "the source")]
     {
         let fault = copy(source, sink, i64::MAX, &options).0.unwrap_err();
-        assert!(fault.kind == Kind::Order && fault.text.contains(whose), "{fault}");
+        assert!(fault.kind == Kind::Invalid && fault.text.contains(whose), "{fault}");
         assert_eq!(sink.contents().len(), 9);
     }
 }
@@ -408,8 +408,8 @@ fn a_proof_ends_when_no_file_can_be_read() {
             Box::new((100..999).map(|name| Ok(Entry { path: name.to_string(), size: 1, ..Entry::default() })))
         }
 
-        fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Fault> {
-            Err(Fault::new(Kind::Access, "no"))
+        fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Error> {
+            Err(Error::new(Kind::Access, "no"))
         }
     }
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Transfer;
-use super::large::Large;
+use super::multipart::Large;
 use super::queue::{Done, Job, WorkQueue};
-use crate::fault::Fault;
+use crate::error::Error;
 use crate::store::{Entry, Written};
 
 impl<'a> Transfer<'a> {
@@ -21,7 +21,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn perform(&self, job: Job<'a>, buffer: &mut Vec<u8>, work: &WorkQueue<'a>) -> Result<Done, Fault> {
+    fn perform(&self, job: Job<'a>, buffer: &mut Vec<u8>, work: &WorkQueue<'a>) -> Result<Done, Error> {
         match job {
             Job::Whole { source, there } if source.size > self.part => {
                 let large = self.begin(source, there)?;
@@ -62,13 +62,13 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn begin(&self, source: Entry, there: Option<Entry>) -> Result<Large<'a>, Fault> {
+    fn begin(&self, source: Entry, there: Option<Entry>) -> Result<Large<'a>, Error> {
         let (name, share) = (self.name_there(&source), self.share_of(&source).1);
         let checksum = self.ends.source.checksum(&source)?;
         Large::begin(&*self.ends.sink, (source, checksum), &name, there, (self.part, share))
     }
 
-    fn finish(&self, large: &Large<'_>, buffer: &mut Vec<u8>) -> Result<Done, Fault> {
+    fn finish(&self, large: &Large<'_>, buffer: &mut Vec<u8>) -> Result<Done, Error> {
         let from = &*self.ends.source;
         if large.has_changed() {
             return Ok(Done::Changed);

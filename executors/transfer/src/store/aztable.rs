@@ -12,10 +12,10 @@ use jiff::Timestamp;
 use serde_json::value::RawValue;
 use ureq::http::Method;
 
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 use crate::http::{Answer, Headers, refusal};
-use crate::options::Options;
-use crate::order::Connection;
+use crate::spec::Connection;
+use crate::spec::options::Options;
 use crate::store::azure::sign::{self, Account};
 use crate::store::objects::Objects;
 use crate::table::column::{self, Column};
@@ -42,12 +42,12 @@ impl AzTable {
         (name, connection): (&str, &Connection),
         table: &str,
         query: Option<&str>,
-    ) -> Result<AzTable, Fault> {
+    ) -> Result<AzTable, Error> {
         let shown = format!("aztable://{name}/{table}");
         if table.is_empty() || !table.chars().all(|letter| letter.is_ascii_alphanumeric()) {
             let why =
                 format!("{shown} names no table: write aztable://{name}/TABLE, with letters and digits");
-            return Err(Fault::order(why));
+            return Err(Error::invalid(why));
         }
         let account = Account::new(connection, sign::Service::Tables)?;
         let api = Objects::new(&shown, account, &Options::default());
@@ -56,7 +56,7 @@ impl AzTable {
     }
 
     /// Asks whether the account lets us in.
-    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
+    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Error> {
         let shown = format!("aztable://{name}");
         let api = Objects::new(&shown, Account::new(connection, sign::Service::Tables)?, options);
         let answer = api.ask(&Method::GET, "Tables", &[("$top", "1")], &headers(None), &[])?;
@@ -73,7 +73,7 @@ impl AzTable {
         filter: Option<&str>,
         select: &str,
         after: &[(String, String)],
-    ) -> Result<Option<Answer>, Fault> {
+    ) -> Result<Option<Answer>, Error> {
         let path = format!("{}()", self.table);
         let mut query: Vec<(&str, &str)> =
             after.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -92,8 +92,8 @@ impl AzTable {
         &self,
         filter: Option<&str>,
         select: &str,
-        mut take: impl FnMut(&[Entity<'_>]) -> Result<(), Fault>,
-    ) -> Result<bool, Fault> {
+        mut take: impl FnMut(&[Entity<'_>]) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
         let mut after = Vec::new();
         loop {
             let Some(page) = self.page(filter, select, &after)? else { return Ok(false) };
@@ -110,19 +110,19 @@ impl AzTable {
         }
     }
 
-    fn entities<'a>(&self, page: &'a Answer) -> Result<Vec<Entity<'a>>, Fault> {
+    fn entities<'a>(&self, page: &'a Answer) -> Result<Vec<Entity<'a>>, Error> {
         let parsed = serde_json::from_slice::<BTreeMap<String, &RawValue>>(&page.text);
         let entities = parsed
             .and_then(|page| page.get("value").map_or(Ok(Vec::new()), |all| serde_json::from_str(all.get())));
         entities.map_err(|error| {
-            Fault::new(Kind::Away, format!("{} gives entities that make no sense: {error}", self.shown))
+            Error::new(Kind::Away, format!("{} gives entities that make no sense: {error}", self.shown))
         })
     }
 }
 
 impl Table for AzTable {
     /// Looks through all entities, because each can have a property that no other has.
-    fn columns(&mut self) -> Result<Option<Vec<Column>>, Fault> {
+    fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         if self.columns.is_none() {
             let mut found = BTreeMap::new();
             let exists = self.each(self.filter.as_deref(), "", |entities| {
@@ -135,7 +135,7 @@ impl Table for AzTable {
     }
 
     /// The first page is enough: what it does not tell comes with the rows, or becomes text. A table without columns can be made here.
-    fn taken(&mut self) -> Result<Option<Vec<Column>>, Fault> {
+    fn taken(&mut self) -> Result<Option<Vec<Column>>, Error> {
         let mut found = BTreeMap::new();
         match self.page(None, "", &[])? {
             Some(page) => self.entities(&page)?.iter().for_each(|entity| note_columns(entity, &mut found)),
@@ -144,7 +144,7 @@ impl Table for AzTable {
         Ok(Some(columns_of(found)))
     }
 
-    fn make(&mut self, _: &[Column]) -> Result<(), Fault> {
+    fn make(&mut self, _: &[Column]) -> Result<(), Error> {
         let body = format!("{{\"TableName\":\"{}\"}}", self.table);
         let headers = headers(Some("application/json"));
         let answer = self.api.ask(&Method::POST, "Tables", &[], &headers, body.as_bytes())?;
@@ -155,23 +155,23 @@ impl Table for AzTable {
         }
     }
 
-    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Fault> {
+    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
         let mut filter = self.filter.clone();
         if let Some((name, value)) = what.since {
             let column = columns.iter().find(|column| column.name == name);
             let column =
-                column.ok_or_else(|| Fault::order(format!("{} has no column `{name}`", self.shown)))?;
+                column.ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.shown)))?;
             let mut least = value.to_owned();
             if column.kind == column::Kind::Instant {
-                let time: Timestamp = value.parse().map_err(Fault::order)?;
+                let time: Timestamp = value.parse().map_err(Error::invalid)?;
                 let late = Duration::from_secs(60 * u64::from(LATE_MAX_MINUTES));
-                least = (time.checked_sub(late)).map_err(Fault::order)?.to_string();
+                least = (time.checked_sub(late)).map_err(Error::invalid)?.to_string();
             }
             let newer = format!("{name} ge {}", entity::literal(column.kind, &least));
             filter = Some(filter.map_or(newer.clone(), |filter| format!("({filter}) and {newer}")));
         }
-        let failed = |error| Fault::of_disk("write the rows", &error);
+        let failed = |error| Error::of_disk("write the rows", &error);
         let mut text = Vec::with_capacity(PIECE);
         rows::write(&mut text, columns.iter().map(|column| Some(column.name.as_str())));
         self.each(filter.as_deref(), "", |entities| {
@@ -180,7 +180,7 @@ impl Table for AzTable {
                 if let Some((name, _)) = entity::properties(entity).find(|(name, _)| is_new(name)) {
                     let why =
                         format!("{} has got the property `{name}` meanwhile: copy it again", self.shown);
-                    return Err(Fault::new(Kind::Away, why));
+                    return Err(Error::new(Kind::Away, why));
                 }
                 let value = |column: &Column| entity::read(column.kind, entity.get(&column.name)?);
                 let row: rows::Row = columns.iter().map(value).collect();
@@ -193,17 +193,17 @@ impl Table for AzTable {
         to.write_all(&text).map_err(failed)
     }
 
-    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
+    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
     }
 
-    fn greatest(&mut self, _: &str) -> Result<Option<String>, Fault> {
+    fn greatest(&mut self, _: &str) -> Result<Option<String>, Error> {
         let why =
             format!("`newer_by` cannot be used with {}, which does not tell its newest row", self.shown);
-        Err(Fault::order(why))
+        Err(Error::invalid(why))
     }
 
-    fn count(&mut self) -> Result<u64, Fault> {
+    fn count(&mut self) -> Result<u64, Error> {
         let mut count = 0;
         let exists = self.each(self.filter.as_deref(), PARTITION, |entities| {
             count += entities.len() as u64;
@@ -211,7 +211,7 @@ impl Table for AzTable {
         })?;
         match exists {
             true => Ok(count),
-            false => Err(Fault::new(Kind::Absent, format!("{} does not exist", self.shown))),
+            false => Err(Error::new(Kind::Absent, format!("{} does not exist", self.shown))),
         }
     }
 }

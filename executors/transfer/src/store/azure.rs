@@ -14,11 +14,11 @@ use ureq::http::Method;
 use super::checksum::{self, Checksum};
 use super::objects::{Extent, Objects, Page, Query, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
-use crate::digest::VALUE;
-use crate::fault::{DAMAGED_MAX, Fault, Kind};
+use crate::copy::digest::VALUE;
+use crate::error::{DAMAGED_MAX, Error, Kind};
 use crate::http::{Answer, Headers};
-use crate::options::Options;
-use crate::order::Connection;
+use crate::spec::Connection;
+use crate::spec::options::Options;
 use sign::Account;
 
 mod list;
@@ -47,16 +47,16 @@ impl Azure {
         (name, connection): (&str, &Connection),
         path: &str,
         options: &Options,
-    ) -> Result<Azure, Fault> {
+    ) -> Result<Azure, Error> {
         let (container, path) = path.split_once('/').unwrap_or((path, ""));
         if container.is_empty() {
-            return Err(Fault::order(format!(
+            return Err(Error::invalid(format!(
                 "az://{name} names no container: write az://{name}/CONTAINER/PATH"
             )));
         }
         if !is_container(container) {
             let rule = "has 3 to 63 small letters, digits and dashes";
-            return Err(Fault::order(format!("`{container}` cannot be a container: its name {rule}")));
+            return Err(Error::invalid(format!("`{container}` cannot be a container: its name {rule}")));
         }
         let account = Account::new(connection, sign::Service::Blobs)?;
         let api = Objects::new(&format!("az://{name}/{container}"), account, options);
@@ -64,7 +64,7 @@ impl Azure {
     }
 
     /// Asks whether this key may do anything.
-    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
+    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Error> {
         let account = Account::new(connection, sign::Service::Blobs)?;
         let api = Objects::new(&format!("az://{name}"), account, options);
         api.get("list containers", "", &[("comp", "list"), ("maxresults", "1")]).map(drop)
@@ -74,7 +74,7 @@ impl Azure {
         format!("{}/{}{path}", self.container, self.extent.prefix)
     }
 
-    fn page(&self, marker: &str) -> Result<Page, Fault> {
+    fn page(&self, marker: &str) -> Result<Page, Error> {
         let prefix = self.extent.begin();
         let query = [
             ("restype", "container"),
@@ -85,7 +85,7 @@ impl Azure {
         ];
         let text = self.api.get("list what is there", &self.container, &query)?;
         list::page(&text, &self.extent.prefix).ok_or_else(|| {
-            Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
+            Error::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
         })
     }
 
@@ -93,7 +93,7 @@ impl Azure {
         self.extent.entries(|marker| self.page(marker))
     }
 
-    fn written(&self, answer: &Answer) -> Result<Written, Fault> {
+    fn written(&self, answer: &Answer) -> Result<Written, Error> {
         match answer.status {
             200..300 => Ok(Written::Done),
             409 | 412 if matches!(code(answer), "BlobAlreadyExists" | "ConditionNotMet" | "") => {
@@ -104,7 +104,7 @@ impl Azure {
     }
 
     /// Sends a file or a part of one. Sends it again if it was damaged on its way, or if the container was not there.
-    fn send(&self, path: &str, query: Query<'_>, headers: &Headers, body: &[u8]) -> Result<Answer, Fault> {
+    fn send(&self, path: &str, query: Query<'_>, headers: &Headers, body: &[u8]) -> Result<Answer, Error> {
         for _ in 0..DAMAGED_MAX {
             let answer = self.api.ask(&Method::PUT, path, query, headers, body)?;
             match code(&answer) {
@@ -115,11 +115,11 @@ impl Azure {
                 _ => return Ok(answer),
             }
         }
-        Err(Fault::damaged(&self.api.service.name))
+        Err(Error::damaged(&self.api.service.name))
     }
 
     /// Makes the container if it is not there.
-    fn make_container(&self) -> Result<(), Fault> {
+    fn make_container(&self) -> Result<(), Error> {
         let answer =
             self.api.ask(&Method::PUT, &self.container, &[("restype", "container")], &Vec::new(), &[])?;
         match code(&answer) {
@@ -145,7 +145,7 @@ impl Source for Azure {
         self.extent.of_source(&self.api.service.name, self.entries())
     }
 
-    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let path = self.blob(&entry.path);
         for (offset, range) in (offset..).step_by(RANGE_MAX).zip(buffer.chunks_mut(RANGE_MAX)) {
             let get = |at, into: &mut [u8]| self.api.read(&path, entry, offset + at, into);
@@ -171,7 +171,7 @@ impl Sink for Azure {
         true
     }
 
-    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Fault> {
+    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Error> {
         let headers = vec![
             ("x-ms-blob-type", "BlockBlob".to_owned()),
             ("content-md5", md5(bytes)),
@@ -182,7 +182,7 @@ impl Sink for Azure {
         self.written(&self.send(&self.blob(&source.path), &[], &headers, bytes)?)
     }
 
-    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let path = self.blob(&source.path);
         let query = [("comp", "blocklist"), ("blocklisttype", "all")];
         let answer = self.api.ask(&Method::GET, &path, &query, &Vec::new(), &[])?;
@@ -200,7 +200,7 @@ impl Sink for Azure {
                 let why = format!(
                     "another program has begun to write {path}: when it has finished, or after a week, start this again"
                 );
-                return Err(Fault::new(Kind::Conflict, why));
+                return Err(Error::new(Kind::Conflict, why));
             };
             let wanted = part.min(source.size.saturating_sub(u64::from(number) * part));
             if of == origin && size == wanted {
@@ -211,7 +211,7 @@ impl Sink for Azure {
         Ok(Box::new(Blocks { store: self, path, origin, there, kept }))
     }
 
-    fn remove(&self, there: &Entry) -> Result<(), Fault> {
+    fn remove(&self, there: &Entry) -> Result<(), Error> {
         let headers = vec![condition(Some(there))];
         let answer = self.api.ask(&Method::DELETE, &self.blob(&there.path), &[], &headers, &[])?;
         match answer.status {
@@ -250,7 +250,7 @@ impl Parts for Blocks<'_> {
         self.kept.clone()
     }
 
-    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Fault> {
+    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
         let name = block_name(&self.origin, number, &value);
         let query = [("comp", "block"), ("blockid", name.as_str())];
         let headers = vec![("content-md5", md5(bytes))];
@@ -258,7 +258,7 @@ impl Parts for Blocks<'_> {
         if answer.is_good() { Ok(()) } else { Err(self.store.api.refusal("write a block", &answer)) }
     }
 
-    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Fault> {
+    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<Written, Error> {
         let mut list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>".to_owned();
         for (number, value) in (0..).zip(values) {
             let _ = write!(list, "<Latest>{}</Latest>", block_name(&self.origin, number, value));

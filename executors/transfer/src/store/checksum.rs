@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use md5::{Digest, Md5};
 
-use crate::fault::{DAMAGED_MAX, Fault};
+use crate::error::{DAMAGED_MAX, Error};
 use crate::http::Answer;
 
 /// The MD5 sum of a content.
@@ -34,8 +34,8 @@ impl Checksum {
         self,
         reading: u32,
         buffer: &mut [u8],
-        read: impl Fn(u64, &mut [u8]) -> Result<Option<T>, Fault>,
-    ) -> Result<Option<()>, Fault> {
+        read: impl Fn(u64, &mut [u8]) -> Result<Option<T>, Error>,
+    ) -> Result<Option<()>, Error> {
         let length = buffer.len().div_ceil(if self.is_tag { reading as usize } else { 1 });
         for (at, piece) in (0..).step_by(length).zip(buffer.chunks_mut(length)) {
             let Some(_) = read(at, piece)? else { return Ok(None) };
@@ -86,9 +86,9 @@ pub(crate) fn md5_of(bytes: &[u8]) -> [u8; 16] {
 pub(super) fn read(
     name: &str,
     buffer: &mut [u8],
-    get: impl Fn(u64, &mut [u8]) -> Result<Option<Answer>, Fault>,
-    told: impl FnOnce(&Answer) -> Result<Option<Checksum>, Fault>,
-) -> Result<Option<()>, Fault> {
+    get: impl Fn(u64, &mut [u8]) -> Result<Option<Answer>, Error>,
+    told: impl FnOnce(&Answer) -> Result<Option<Checksum>, Error>,
+) -> Result<Option<()>, Error> {
     if buffer.is_empty() {
         return Ok(Some(()));
     }
@@ -101,7 +101,7 @@ pub(super) fn read(
             return Ok(Some(()));
         }
     }
-    Err(Fault::misread(name))
+    Err(Error::misread(name))
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use nix::unistd::syncfs;
 
 use super::walk::{self, DRAFT, walk};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
-use crate::fault::{Fault, Kind};
-use draft::Draft;
+use crate::error::{Error, Kind};
+use partial::PartialFile;
 
-mod draft;
+mod partial;
 
 /// The steps in which file systems keep times: from a nanosecond to two seconds.
 const TIME_STEPS_NS: [u64; 6] = [1, 100, 1_000, 1_000_000, 1_000_000_000, 2_000_000_000];
@@ -36,19 +36,19 @@ impl Files {
     }
 
     /// One file, which may not be there yet.
-    pub fn single(path: &Path) -> Result<Files, Fault> {
+    pub fn single(path: &Path) -> Result<Files, Error> {
         let name = path.file_name().and_then(|name| name.to_str());
-        let name = name.ok_or_else(|| Fault::order(format!("{} names no file", path.display())))?;
+        let name = name.ok_or_else(|| Error::invalid(format!("{} names no file", path.display())))?;
         let folder = path.parent().unwrap_or(Path::new("")).to_owned();
         Ok(Files { folder, only: Some(name.to_owned()) })
     }
 
     /// Where a path of the source is. Paths of other stores may be anything.
-    fn place(&self, path: &str) -> Result<PathBuf, Fault> {
+    fn place(&self, path: &str) -> Result<PathBuf, Error> {
         let parts = Path::new(path).components();
         let is_plain = parts.clone().all(|part| matches!(part, Component::Normal(_)));
         if !is_plain || path.is_empty() || path.contains('\0') || path.ends_with('/') || path.contains("//") {
-            return Err(Fault::new(
+            return Err(Error::new(
                 Kind::Refused,
                 format!("`{}` is no name for a file", path.escape_debug()),
             ));
@@ -61,7 +61,7 @@ impl Files {
         });
         if is_link {
             let why = format!("{} is a link, and files are not written through links", above.display());
-            return Err(Fault::new(Kind::Refused, why));
+            return Err(Error::new(Kind::Refused, why));
         }
         Ok(self.folder.join(path))
     }
@@ -75,9 +75,9 @@ fn entry(path: String, found: &fs::Metadata) -> Entry {
 
 impl Files {
     /// What is in a folder below this one.
-    fn names(&self, path: &str) -> Result<Vec<(String, ())>, Fault> {
+    fn names(&self, path: &str) -> Result<Vec<(String, ())>, Error> {
         let dir = self.folder.join(path);
-        let failed = |error| Fault::of_disk(format!("read the folder {}", dir.display()), &error);
+        let failed = |error| Error::of_disk(format!("read the folder {}", dir.display()), &error);
         let mut names = Vec::new();
         for entry in fs::read_dir(&dir).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -94,18 +94,18 @@ impl Files {
         if let Some(name) = &self.only {
             let found = match fs::metadata(self.folder.join(name)) {
                 Ok(found) if found.is_dir() => {
-                    Err(Fault::order(format!("{name} is a folder: write `{name}/` to copy what is in it")))
+                    Err(Error::invalid(format!("{name} is a folder: write `{name}/` to copy what is in it")))
                 }
                 Ok(found) => Ok(entry(name.clone(), &found)),
                 Err(error) => {
-                    Err(Fault::of_disk(format!("read {}", self.folder.join(name).display()), &error))
+                    Err(Error::of_disk(format!("read {}", self.folder.join(name).display()), &error))
                 }
             };
             return Box::new(std::iter::once(found));
         }
         let see = |path: String, ()| match fs::symlink_metadata(self.folder.join(&path)) {
             Ok(found) => Ok(entry(path, &found)),
-            Err(error) => Err(Fault::of_disk(format!("read {path}"), &error)),
+            Err(error) => Err(Error::of_disk(format!("read {path}"), &error)),
         };
         walk(|path| self.names(path), see)
     }
@@ -116,9 +116,9 @@ impl Source for Files {
         self.entries()
     }
 
-    fn read(&self, wanted: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, wanted: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let path = self.folder.join(&wanted.path);
-        let failed = |error: &io::Error| Fault::of_disk(format!("read {}", path.display()), error);
+        let failed = |error: &io::Error| Error::of_disk(format!("read {}", path.display()), error);
         let file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file.map_err(|error| failed(&error))?,
@@ -145,7 +145,7 @@ impl Sink for Files {
         there.size == source.size && TIME_STEPS_NS.into_iter().any(is_kept)
     }
 
-    fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<Written, Fault> {
+    fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<Written, Error> {
         let path = self.place(&source.path)?;
         let draft = beside(&path, DRAFT);
         let create = || drafting(source).truncate(true).open(&draft);
@@ -164,33 +164,33 @@ impl Sink for Files {
         Ok(Written::Done)
     }
 
-    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let path = self.place(&source.path)?;
         let draft = beside(&path, DRAFT);
         let begin = || {
             fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-            Draft::open(&path, source, part)
+            PartialFile::open(&path, source, part)
         };
         match begin().map_err(|error| unwritten(&path, &draft, &error))? {
             Some(draft) => Ok(Box::new(draft)),
-            None => Err(Fault::new(Kind::Conflict, format!("another copy writes {} now", path.display()))),
+            None => Err(Error::new(Kind::Conflict, format!("another copy writes {} now", path.display()))),
         }
     }
 
-    fn remove(&self, there: &Entry) -> Result<(), Fault> {
+    fn remove(&self, there: &Entry) -> Result<(), Error> {
         let path = self.place(&there.path)?;
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Fault::of_disk(format!("delete {}", path.display()), &error))
+                Err(Error::of_disk(format!("delete {}", path.display()), &error))
             }
             _ => Ok(()),
         }
     }
 
-    fn settle(&self) -> Result<(), Fault> {
+    fn settle(&self) -> Result<(), Error> {
         match File::open(&self.folder) {
             Ok(folder) => {
-                syncfs(&folder).map_err(|error| Fault::of_disk("write everything to the disk", &error.into()))
+                syncfs(&folder).map_err(|error| Error::of_disk("write everything to the disk", &error.into()))
             }
             // Nothing was written.
             Err(_) => Ok(()),
@@ -222,7 +222,7 @@ fn become_whole(file: &File, draft: &Path, path: &Path, source: &Entry) -> io::R
     Ok(())
 }
 
-fn unwritten(path: &Path, draft: &Path, error: &io::Error) -> Fault {
+fn unwritten(path: &Path, draft: &Path, error: &io::Error) -> Error {
     let _ = fs::remove_file(draft);
     match error.kind() {
         io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory | io::ErrorKind::AlreadyExists => {
@@ -230,12 +230,12 @@ fn unwritten(path: &Path, draft: &Path, error: &io::Error) -> Fault {
                 "{} cannot be a file: the source has a file and a folder of one name",
                 path.display()
             );
-            Fault::new(Kind::Refused, why)
+            Error::new(Kind::Refused, why)
         }
         io::ErrorKind::InvalidFilename => {
-            Fault::new(Kind::Refused, format!("the name of {} is too long", path.display()))
+            Error::new(Kind::Refused, format!("the name of {} is too long", path.display()))
         }
-        _ => Fault::of_disk(format!("write {}", path.display()), error),
+        _ => Error::of_disk(format!("write {}", path.display()), error),
     }
 }
 
@@ -244,7 +244,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::digest::VALUE;
+    use crate::copy::digest::VALUE;
 
     #[test]
     fn a_folder_is_listed_in_the_order_of_whole_paths_without_links_and_drafts() {

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::os::fd::AsRawFd;
 
 use mysql::prelude::Queryable;
-use mysql::{Conn, Error, Row};
+use mysql::{Conn, Row};
 use nix::sys::socket::{Shutdown, shutdown};
 
-use crate::fault::{Fault, Kind};
-use crate::order::Connection;
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
 use crate::table::column::{self, Column};
 use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, PIECE, Table, rows};
 pub(crate) use connect::connect;
@@ -59,15 +59,15 @@ impl Mysql {
         (name, connection): (&str, &Connection),
         table: &str,
         query: Option<&str>,
-    ) -> Result<Mysql, Fault> {
+    ) -> Result<Mysql, Error> {
         let shown = format!("{WORD}://{name}/{table}");
         let (schema, table) =
             table.split_once('.').map_or((None, table), |(schema, table)| (Some(schema), table));
         if query.is_none() && (table.is_empty() || schema == Some("")) {
-            return Err(Fault::order(format!("{shown} names no table: write {WORD}://{name}/TABLE")));
+            return Err(Error::invalid(format!("{shown} names no table: write {WORD}://{name}/TABLE")));
         }
         let (mut conn, database) = connect(connection, &shown)?;
-        let failed = |error: Error| fault(&shown, &error);
+        let failed = |error: mysql::Error| fault(&shown, &error);
         conn.query_drop(SETTINGS).map_err(failed)?;
         let version: String = conn.query_first("SELECT version()").map_err(failed)?.unwrap_or_default();
         let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
@@ -99,12 +99,12 @@ impl Mysql {
         self.query.as_ref().map_or_else(|| self.name(), |query| format!("({query}) AS query"))
     }
 
-    fn failed(&self, error: &Error) -> Fault {
+    fn failed(&self, error: &mysql::Error) -> Error {
         fault(&self.shown, error)
     }
 
     /// The columns and the primary key, as they stand in the making of a table.
-    fn declared(&self, columns: &[Column]) -> Result<String, Fault> {
+    fn declared(&self, columns: &[Column]) -> Result<String, Error> {
         let typed = column::declared(&self.shown, columns, quoted, |column| {
             let of = types::write(column, self.has_uuid)?;
             let required = match (column.is_required, column.kind) {
@@ -121,15 +121,15 @@ impl Mysql {
         Ok(format!("({typed}) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = {order}"))
     }
 
-    fn column(&mut self, name: &str) -> Result<Column, Fault> {
+    fn column(&mut self, name: &str) -> Result<Column, Error> {
         let columns = self.columns()?.unwrap_or_default();
         let found = columns.into_iter().find(|column| column.name.eq_ignore_ascii_case(name));
-        found.ok_or_else(|| Fault::order(format!("{} has no column `{name}`", self.shown)))
+        found.ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.shown)))
     }
 }
 
 impl Table for Mysql {
-    fn columns(&mut self) -> Result<Option<Vec<Column>>, Fault> {
+    fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
             let prepared = self.conn.prep(query).map_err(|error| self.failed(&error))?;
@@ -144,7 +144,7 @@ impl Table for Mysql {
         );
         let (schema, table) = (&self.schema, &self.table);
         let place = (schema, table, schema, table, schema, table);
-        let found: Result<Vec<Told>, Error> = self.conn.exec(query, place);
+        let found: Result<Vec<Told>, mysql::Error> = self.conn.exec(query, place);
         let columns = found.map_err(|error| self.failed(&error))?.into_iter();
         let columns = columns.map(|(name, mut of, collation, is_required, in_key)| {
             if let Some(collation) = collation.filter(|_| of != "json") {
@@ -158,20 +158,20 @@ impl Table for Mysql {
         Ok((!columns.is_empty()).then_some(columns))
     }
 
-    fn make(&mut self, columns: &[Column]) -> Result<(), Fault> {
+    fn make(&mut self, columns: &[Column]) -> Result<(), Error> {
         let declared = self.declared(columns)?;
         let make = format!("CREATE TABLE {} {declared}", self.name());
         self.conn.query_drop(make).map_err(|error| self.failed(&error))
     }
 
-    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Fault> {
+    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
         let select = columns.iter().map(|column| values::selected(column, quoted(&column.name)));
         let mut query = format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.relation());
         if let Some((name, value)) = what.since {
             let column = self.column(name)?;
             let mut least = String::new();
-            values::write(&column, Some(value), &mut least).map_err(Fault::order)?;
+            values::write(&column, Some(value), &mut least).map_err(Error::invalid)?;
             if column.kind.is_time() {
                 least = format!("CAST({least} AS DATETIME(6)) - INTERVAL {LATE_MAX_MINUTES} MINUTE");
             } else if matches!(column.kind, column::Kind::Int(_)) {
@@ -188,14 +188,14 @@ impl Table for Mysql {
             for row in found.by_ref() {
                 let row = row.map_err(|error| fault(&self.shown, &error))?;
                 let row = of_row(&columns, row)
-                    .map_err(|why| Fault::new(Kind::Refused, format!("{}: {why}", self.shown)))?;
+                    .map_err(|why| Error::new(Kind::Refused, format!("{}: {why}", self.shown)))?;
                 rows::write(&mut text, row.iter().map(Option::as_deref));
                 if text.len() >= PIECE {
-                    to.write_all(&text).map_err(|error| Fault::of_disk("write the rows", &error))?;
+                    to.write_all(&text).map_err(|error| Error::of_disk("write the rows", &error))?;
                     text.clear();
                 }
             }
-            to.write_all(&text).map_err(|error| Fault::of_disk("write the rows", &error))
+            to.write_all(&text).map_err(|error| Error::of_disk("write the rows", &error))
         })();
         if written.is_err() {
             // Otherwise the library reads all rows that are left.
@@ -204,36 +204,36 @@ impl Table for Mysql {
         written
     }
 
-    fn import(&mut self, from: &mut dyn std::io::Read, how: &mut Import) -> Result<u64, Fault> {
+    fn import(&mut self, from: &mut dyn std::io::Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
     }
 
-    fn lock(&mut self) -> Result<bool, Fault> {
+    fn lock(&mut self) -> Result<bool, Error> {
         // It ends with the connection.
         let name = format!("berth {}", &blake3::hash(self.name().as_bytes()).to_hex()[..32]);
         let locked = self.conn.exec_first::<Option<u8>, _, _>("SELECT get_lock(?, 0)", (name,));
         locked.map(|locked| locked.flatten() == Some(1)).map_err(|error| self.failed(&error))
     }
 
-    fn greatest(&mut self, column: &str) -> Result<Option<String>, Fault> {
+    fn greatest(&mut self, column: &str) -> Result<Option<String>, Error> {
         let column = self.column(column)?;
         let greatest = values::selected(&column, format!("max({})", quoted(&column.name)));
         let found = self.conn.query_first(format!("SELECT {greatest} FROM {}", self.name()));
         let found: Option<Row> = found.map_err(|error| self.failed(&error))?;
-        let row = found.map(|row| of_row(&[column], row)).transpose().map_err(Fault::order)?;
+        let row = found.map(|row| of_row(&[column], row)).transpose().map_err(Error::invalid)?;
         Ok(row.and_then(|row| row.into_iter().next().flatten()))
     }
 
-    fn count(&mut self) -> Result<u64, Fault> {
+    fn count(&mut self) -> Result<u64, Error> {
         let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.relation()));
         found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
     }
 }
 
 /// What an error of the database means.
-fn fault(shown: &str, error: &Error) -> Fault {
-    let Error::MySqlError(told) = error else {
-        return Fault::new(Kind::Away, format!("{shown} cannot be reached: {error}"));
+fn fault(shown: &str, error: &mysql::Error) -> Error {
+    let mysql::Error::MySqlError(told) = error else {
+        return Error::new(Kind::Away, format!("{shown} cannot be reached: {error}"));
     };
     let kind = match (told.code, told.state.get(..2).unwrap_or_default()) {
         // Nobody has this name, password or right.
@@ -242,13 +242,13 @@ fn fault(shown: &str, error: &Error) -> Fault {
         (1049 | 1146, _) => Kind::Absent,
         // A new table would have too long a key or row.
         (1071 | 1118, _) => {
-            return Fault::new(Kind::Refused, format!("{shown}: make the table first: {}", told.message));
+            return Error::new(Kind::Refused, format!("{shown}: make the table first: {}", told.message));
         }
         // What the rows hold does not fit into the table.
         (1265 | 1364 | 1366 | 3819, _) | (_, "22" | "23") => Kind::Refused,
         // It is full of connections, another copy has the rows, or it ends.
         (1020 | 1040 | 1053 | 1203 | 1205 | 1213 | 1226 | 1317 | 1927, _) | (_, "08" | "40") => Kind::Away,
-        _ => Kind::Order,
+        _ => Kind::Invalid,
     };
-    Fault::new(kind, format!("{shown}: {}", told.message))
+    Error::new(kind, format!("{shown}: {}", told.message))
 }

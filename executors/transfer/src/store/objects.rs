@@ -7,9 +7,9 @@ use roxmltree::Node;
 use ureq::http::Method;
 
 use super::{Entries, Entry};
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 use crate::http::{Answer, Call, Headers, Service, refusal};
-use crate::options::Options;
+use crate::spec::options::Options;
 
 pub(super) type Query<'a> = &'a [(&'a str, &'a str)];
 
@@ -52,16 +52,16 @@ impl<A: Dialect> Objects<A> {
         query: Query<'_>,
         headers: &Headers,
         body: &[u8],
-    ) -> Result<Answer, Fault> {
+    ) -> Result<Answer, Error> {
         self.service.ask(|| self.account.call(method, path, query, headers.clone(), body))
     }
 
-    pub(super) fn refusal(&self, what: &str, answer: &Answer) -> Fault {
+    pub(super) fn refusal(&self, what: &str, answer: &Answer) -> Error {
         refusal(&self.service.name, what, answer, &A::code(answer))
     }
 
     /// Gets a text that must be there. Empty values of the query are left out.
-    pub(super) fn get(&self, what: &str, path: &str, query: Query<'_>) -> Result<Vec<u8>, Fault> {
+    pub(super) fn get(&self, what: &str, path: &str, query: Query<'_>) -> Result<Vec<u8>, Error> {
         let query: Vec<_> = query.iter().copied().filter(|(_, value)| !value.is_empty()).collect();
         let answer = self.ask(&Method::GET, path, &query, &Vec::new(), &[])?;
         if answer.is_good() { Ok(answer.text) } else { Err(self.refusal(what, &answer)) }
@@ -74,7 +74,7 @@ impl<A: Dialect> Objects<A> {
         of: &Entry,
         at: u64,
         into: &mut [u8],
-    ) -> Result<Option<Answer>, Fault> {
+    ) -> Result<Option<Answer>, Error> {
         let mut headers = A::range(format!("bytes={at}-{}", at + into.len() as u64 - 1));
         headers.push(condition(Some(of)));
         let make = || self.account.call(&Method::GET, path, &[], headers.clone(), &[]);
@@ -146,7 +146,7 @@ impl Extent {
     /// All entries. `page` gets the part of the list that begins at a marker, which is empty for the first one.
     pub(super) fn entries<'a>(
         &'a self,
-        page: impl Fn(&str) -> Result<Page, Fault> + Send + 'a,
+        page: impl Fn(&str) -> Result<Page, Error> + Send + 'a,
     ) -> Entries<'a> {
         let (mut entries, mut next) = (Vec::<Entry>::new().into_iter(), Some(String::new()));
         Box::new(std::iter::from_fn(move || {
@@ -174,7 +174,7 @@ impl Extent {
         let found = entries.next().unwrap_or_else(|| {
             let text =
                 format!("{store}/{} does not exist; if it is a folder, end it with a slash", self.begin());
-            Err(Fault::new(Kind::Absent, text))
+            Err(Error::new(Kind::Absent, text))
         });
         Box::new(std::iter::once(found))
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use postgres::config::SslMode;
-use postgres::{Client, Config, Error};
+use postgres::{Client, Config};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::fault::{Fault, Kind};
-use crate::order::Connection;
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
 use crate::table::column::{self, Column};
 use crate::table::{Export, Import, LATE_MAX_MINUTES, LATE_MAX_NUMBERS, PIECE, Table};
 
@@ -57,11 +57,11 @@ impl Postgres {
         (name, connection): (&str, &Connection),
         table: &str,
         query: Option<&str>,
-    ) -> Result<Postgres, Fault> {
+    ) -> Result<Postgres, Error> {
         let shown = format!("pg://{name}/{table}");
         let (schema, table) = table.split_once('.').unwrap_or(("public", table));
         if query.is_none() && (table.is_empty() || schema.is_empty()) {
-            return Err(Fault::order(format!("{shown} names no table: write pg://{name}/SCHEMA.TABLE")));
+            return Err(Error::invalid(format!("{shown} names no table: write pg://{name}/SCHEMA.TABLE")));
         }
         let mut client = connect(connection, &shown)?;
         client.batch_execute(SETTINGS).map_err(|error| fault(&shown, &error))?;
@@ -76,7 +76,7 @@ impl Postgres {
 }
 
 /// Opens a connection to the database that a connection's endpoint names.
-pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<Client, Fault> {
+pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<Client, Error> {
     let (host, port, database) = Connection::database(connection.need("endpoint")?, 5432)?;
     let mut config = Config::new();
     config.host(host).port(port).dbname(database).user(connection.need("account")?).password(&connection.key);
@@ -85,8 +85,8 @@ pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<Client, Fa
 }
 
 impl Table for Postgres {
-    fn columns(&mut self) -> Result<Option<Vec<Column>>, Fault> {
-        let failed = |error: Error| fault(&self.shown, &error);
+    fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
+        let failed = |error: postgres::Error| fault(&self.shown, &error);
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
             let prepared = self.client.prepare(&query).map_err(failed)?;
@@ -106,7 +106,7 @@ impl Table for Postgres {
         Ok(Some(rows.iter().map(column).collect()))
     }
 
-    fn make(&mut self, columns: &[Column]) -> Result<(), Fault> {
+    fn make(&mut self, columns: &[Column]) -> Result<(), Error> {
         let declared = column::declared(&self.shown, columns, quoted, |column| {
             Some(types::write(column)? + if column.is_required { " NOT NULL" } else { "" })
         })?;
@@ -114,7 +114,7 @@ impl Table for Postgres {
         self.client.batch_execute(&make).map_err(|error| fault(&self.shown, &error))
     }
 
-    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Fault> {
+    fn export(&mut self, what: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
         let select = columns.iter().map(|column| {
             let name = quoted(&column.name);
@@ -127,7 +127,7 @@ impl Table for Postgres {
         let mut since = String::new();
         if let Some((name, value)) = what.since {
             let column = columns.iter().find(|column| column.name == name).ok_or_else(|| {
-                Fault::order(format!(
+                Error::invalid(format!(
                     "{} has no column `{name}`, of which only newer rows are wanted",
                     self.shown
                 ))
@@ -151,11 +151,11 @@ impl Table for Postgres {
             if count == 0 {
                 return Ok(());
             }
-            to.write_all(&piece[..count]).map_err(|error| Fault::of_disk("write the rows", &error))?;
+            to.write_all(&piece[..count]).map_err(|error| Error::of_disk("write the rows", &error))?;
         }
     }
 
-    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
+    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
     }
 
@@ -164,39 +164,39 @@ impl Table for Postgres {
         self.query.is_none().then_some(WORD)
     }
 
-    fn lock(&mut self) -> Result<bool, Fault> {
+    fn lock(&mut self) -> Result<bool, Error> {
         // It ends with the connection.
         let query = "SELECT pg_try_advisory_lock(hashtextextended('berth ' || $1, 0))";
         let locked = self.client.query_one(query, &[&self.name]);
         locked.map(|row| row.get(0)).map_err(|error| fault(&self.shown, &error))
     }
 
-    fn greatest(&mut self, column: &str) -> Result<Option<String>, Fault> {
+    fn greatest(&mut self, column: &str) -> Result<Option<String>, Error> {
         let query = format!("SELECT max({})::text FROM {}", quoted(column), self.name);
         let found = self.client.query_one(&query, &[]);
         found.map(|row| row.get(0)).map_err(|error| fault(&self.shown, &error))
     }
 
-    fn count(&mut self) -> Result<u64, Fault> {
+    fn count(&mut self) -> Result<u64, Error> {
         let found = self.client.query_one(&format!("SELECT count(*) FROM {}", self.relation()), &[]);
         found.map(|row| row.get::<_, i64>(0).unsigned_abs()).map_err(|error| fault(&self.shown, &error))
     }
 }
 
-fn tls() -> Result<MakeRustlsConnect, Fault> {
+fn tls() -> Result<MakeRustlsConnect, Error> {
     let mut known = RootCertStore::empty();
     known.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     #[expect(deprecated, reason = "other providers have a newer key exchange and take minutes to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| Fault::order(format!("no encryption: {error}")))?;
+    let config = config.map_err(|error| Error::invalid(format!("no encryption: {error}")))?;
     Ok(MakeRustlsConnect::new(config.with_root_certificates(known).with_no_client_auth()))
 }
 
 /// What an error of the database means.
-fn fault(shown: &str, error: &Error) -> Fault {
+fn fault(shown: &str, error: &postgres::Error) -> Error {
     let Some(told) = error.as_db_error() else {
-        return Fault::new(Kind::Away, format!("{shown} cannot be reached: {}", causes(error)));
+        return Error::new(Kind::Away, format!("{shown} cannot be reached: {}", causes(error)));
     };
     let code = told.code().code();
     let kind = match code.get(..2).unwrap_or_default() {
@@ -207,16 +207,16 @@ fn fault(shown: &str, error: &Error) -> Fault {
         // What the rows hold does not fit into the table.
         "22" | "23" => Kind::Refused,
         "53" | "57" | "40" | "08" | "55" => Kind::Away,
-        _ => Kind::Order,
+        _ => Kind::Invalid,
     };
     let place = told.where_().map(|place| format!(" ({place})")).unwrap_or_default();
-    Fault::new(kind, format!("{shown}: {}{place}", told.message()))
+    Error::new(kind, format!("{shown}: {}{place}", told.message()))
 }
 
-fn of_stream(shown: &str, error: io::Error) -> Fault {
-    match error.get_ref().and_then(|error| error.downcast_ref::<Error>()) {
+fn of_stream(shown: &str, error: io::Error) -> Error {
+    match error.get_ref().and_then(|error| error.downcast_ref::<postgres::Error>()) {
         Some(error) => fault(shown, error),
-        None => Fault::new(Kind::Away, format!("{shown}: {error}")),
+        None => Error::new(Kind::Away, format!("{shown}: {error}")),
     }
 }
 

@@ -16,14 +16,14 @@ use ureq::http::Method;
 use super::checksum::{self, Checksum};
 use super::objects::{Extent, Objects, Page, condition, md5};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
-use crate::fault::{DAMAGED_MAX, Fault, Kind};
+use crate::error::{DAMAGED_MAX, Error, Kind};
 use crate::http::{Answer, Headers};
-use crate::options::Options;
-use crate::order::Connection;
-use sign::Account;
+use crate::spec::Connection;
+use crate::spec::options::Options;
+use sigv4::Account;
 
 mod list;
-mod sign;
+mod sigv4;
 
 const DIGEST: &str = "x-amz-meta-berth-blake3";
 
@@ -38,17 +38,19 @@ pub struct S3 {
 
 impl S3 {
     /// The path begins with a bucket.
-    pub fn new((name, connection): (&str, &Connection), path: &str, options: &Options) -> Result<S3, Fault> {
+    pub fn new((name, connection): (&str, &Connection), path: &str, options: &Options) -> Result<S3, Error> {
         let (bucket, path) = path.split_once('/').unwrap_or((path, ""));
         if bucket.is_empty() {
-            return Err(Fault::order(format!("s3://{name} names no bucket: write s3://{name}/BUCKET/PATH")));
+            return Err(Error::invalid(format!(
+                "s3://{name} names no bucket: write s3://{name}/BUCKET/PATH"
+            )));
         }
         let api = Objects::new(&format!("s3://{name}/{bucket}"), Account::new(connection, bucket)?, options);
         Ok(S3 { api, extent: Extent::of(path), written: Mutex::default() })
     }
 
     /// Asks whether this key may do anything.
-    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
+    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Error> {
         let api = Objects::new(&format!("s3://{name}"), Account::new(connection, "")?, options);
         api.get("list buckets", "", &[]).map(drop)
     }
@@ -57,12 +59,12 @@ impl S3 {
         format!("{}{path}", self.extent.prefix)
     }
 
-    fn page(&self, marker: &str) -> Result<Page, Fault> {
+    fn page(&self, marker: &str) -> Result<Page, Error> {
         let prefix = self.extent.begin();
         let query = [("list-type", "2"), ("prefix", prefix.as_str()), ("continuation-token", marker)];
         let text = self.api.get("list what is there", "", &query)?;
         list::page(&text, &self.extent.prefix).ok_or_else(|| {
-            Fault::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
+            Error::new(Kind::Away, format!("{} gives a list that makes no sense", self.api.service.name))
         })
     }
 
@@ -83,7 +85,7 @@ impl S3 {
         query: &[(&str, &str)],
         (mut headers, there): (Headers, Option<&Entry>),
         body: &[u8],
-    ) -> Result<Answer, Fault> {
+    ) -> Result<Answer, Error> {
         headers.push(condition(there));
         for _ in 0..DAMAGED_MAX {
             let answer = self.api.ask(method, key, query, &headers, body)?;
@@ -96,7 +98,7 @@ impl S3 {
                 _ => return Ok(answer),
             }
         }
-        Err(Fault::damaged(&self.api.service.name))
+        Err(Error::damaged(&self.api.service.name))
     }
 }
 
@@ -116,7 +118,7 @@ impl Source for S3 {
         self.extent.of_source(&self.api.service.name, self.entries())
     }
 
-    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let is_whole = buffer.len() as u64 == entry.size;
         let get = |at, into: &mut [u8]| self.api.read(&self.key(&entry.path), entry, offset + at, into);
         checksum::read(&entry.path, buffer, get, |answer| match is_whole {
@@ -126,7 +128,7 @@ impl Source for S3 {
         })
     }
 
-    fn checksum(&self, entry: &Entry) -> Result<Option<Checksum>, Fault> {
+    fn checksum(&self, entry: &Entry) -> Result<Option<Checksum>, Error> {
         let query: &[_] = if entry.version.contains('-') { &[("partNumber", "1")] } else { &[] };
         let answer = self.api.ask(&Method::HEAD, &self.key(&entry.path), query, &Vec::new(), &[])?;
         Ok(checksum_of(entry, &answer))
@@ -148,7 +150,7 @@ impl Sink for S3 {
         there.size == source.size && is_its_copy
     }
 
-    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Fault> {
+    fn put(&self, source: &Entry, bytes: &[u8], there: Option<&Entry>) -> Result<Written, Error> {
         let headers = vec![("content-md5", md5(bytes)), (DIGEST, blake3::hash(bytes).to_hex().to_string())];
         let answer = self.write((&Method::PUT, &self.key(&source.path)), &[], (headers, there), bytes)?;
         match answer.status {
@@ -158,7 +160,7 @@ impl Sink for S3 {
         }
     }
 
-    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
+    fn begin(&self, source: &Entry, _: u64, there: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let key = self.key(&source.path);
         let query = [("uploads", ""), ("prefix", key.as_str())];
         let answer = self.api.ask(&Method::GET, "", &query, &Vec::new(), &[])?;
@@ -178,7 +180,7 @@ impl Sink for S3 {
         Ok(Box::new(Upload { store: self, key, id, source, there, sums: Mutex::new(sums) }))
     }
 
-    fn remove(&self, there: &Entry) -> Result<(), Fault> {
+    fn remove(&self, there: &Entry) -> Result<(), Error> {
         let answer = self.api.ask(&Method::DELETE, &self.key(&there.path), &[], &Vec::new(), &[])?;
         match answer.status {
             200..300 | 404 => Ok(()),
@@ -189,7 +191,7 @@ impl Sink for S3 {
 
 impl S3 {
     /// The MD5 sums of the parts of an unfinished object, as entity tags.
-    fn sums(&self, key: &str, id: &str) -> Result<BTreeMap<u32, String>, Fault> {
+    fn sums(&self, key: &str, id: &str) -> Result<BTreeMap<u32, String>, Error> {
         let (mut sums, mut after) = (BTreeMap::new(), String::new());
         loop {
             let query = [("uploadId", id), ("part-number-marker", after.as_str())];
@@ -221,7 +223,7 @@ impl Parts for Upload<'_> {
         BTreeMap::new()
     }
 
-    fn put(&self, number: u32, bytes: &[u8], _: ChainingValue) -> Result<(), Fault> {
+    fn put(&self, number: u32, bytes: &[u8], _: ChainingValue) -> Result<(), Error> {
         let sum = Md5::digest(bytes);
         let tag = sum.iter().fold("\"".to_owned(), |tag, byte| format!("{tag}{byte:02x}")) + "\"";
         let sums = || self.sums.lock().unwrap_or_else(PoisonError::into_inner);
@@ -242,10 +244,10 @@ impl Parts for Upload<'_> {
                 _ => return Err(self.store.api.refusal("write a part", &answer)),
             }
         }
-        Err(Fault::damaged(&self.store.api.service.name))
+        Err(Error::damaged(&self.store.api.service.name))
     }
 
-    fn finish(&self, values: &[ChainingValue], _: &blake3::Hash) -> Result<Written, Fault> {
+    fn finish(&self, values: &[ChainingValue], _: &blake3::Hash) -> Result<Written, Error> {
         let sums = self.sums.lock().unwrap_or_else(PoisonError::into_inner);
         let mut body = "<CompleteMultipartUpload>".to_owned();
         for (number, tag) in sums.iter().take(values.len()) {

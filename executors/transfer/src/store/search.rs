@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ureq::http::Method;
 
-use crate::fault::Fault;
+use crate::error::Error;
 use crate::http::{Answer, Call, Headers, Service, refusal};
-use crate::options::Options;
-use crate::order::Connection;
+use crate::spec::Connection;
+use crate::spec::options::Options;
 
 /// What the addresses of indexes begin with.
 pub(crate) const WORD: &str = "es";
@@ -19,7 +19,7 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    pub(crate) fn new(shown: &str, connection: &Connection, options: &Options) -> Result<Search, Fault> {
+    pub(crate) fn new(shown: &str, connection: &Connection, options: &Options) -> Result<Search, Error> {
         let authorization = match (connection.get("account"), connection.key.as_str()) {
             (_, "") => None,
             (Some(user), password) => Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}")))),
@@ -30,12 +30,12 @@ impl Search {
         Ok(Search { service: Service::new(shown, options), endpoint, headers })
     }
 
-    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Fault> {
+    pub(crate) fn reach((name, connection): (&str, &Connection), options: &Options) -> Result<(), Error> {
         Search::new(&format!("es://{name}"), connection, options)?.ask("in", &Method::GET, "/", "").map(drop)
     }
 
     /// Sends lines of JSON. `what` says in a refusal what was tried.
-    pub(crate) fn ask(&self, what: &str, method: &Method, path: &str, lines: &str) -> Result<Answer, Fault> {
+    pub(crate) fn ask(&self, what: &str, method: &Method, path: &str, lines: &str) -> Result<Answer, Error> {
         let answer = self.service.ask(|| {
             let (url, mut headers) = (format!("{}{path}", self.endpoint), self.headers.clone());
             headers.extend((!lines.is_empty()).then(|| ("content-type", "application/x-ndjson".to_owned())));

@@ -9,16 +9,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::walk::{self, DRAFT, walk};
 use super::{Entries, Entry, Parts, Sink, Source, Written};
-use crate::fault::{Fault, Kind};
-use crate::options::Options;
-use crate::order::Connection;
-use draft::{Draft, beside};
-use error::{Error, No};
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
+use crate::spec::options::Options;
+use error::{No, SftpError};
 use opened::{How, Opened};
 use packet::Attributes;
+use partial::{PartialFile, beside};
 use server::Server;
 
-mod draft;
+mod partial;
 mod error;
 mod opened;
 mod packet;
@@ -66,7 +66,7 @@ fn above(path: &str) -> &str {
 
 impl Sftp {
     /// A path that ends with a slash is a folder.
-    pub fn new(connection: (&str, &Connection), path: &str, options: &Options) -> Result<Sftp, Fault> {
+    pub fn new(connection: (&str, &Connection), path: &str, options: &Options) -> Result<Sftp, Error> {
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         Ok(Sftp {
             server: Server::new(connection, options)?,
@@ -78,7 +78,7 @@ impl Sftp {
     }
 
     /// Asks whether the server lets us in.
-    pub(crate) fn reach(connection: (&str, &Connection), options: &Options) -> Result<(), Fault> {
+    pub(crate) fn reach(connection: (&str, &Connection), options: &Options) -> Result<(), Error> {
         // The home directory is there, or nobody is let in.
         Sftp::new(connection, "", options)?.entries().next().transpose().map(drop)
     }
@@ -90,7 +90,7 @@ impl Sftp {
         let path = format!("{}{name}", self.folder);
         let found = self.server.ask(|session| session.look(&path, true)).and_then(|found| match found {
             Ok(found) if found.is_folder() => {
-                Err(Fault::order(format!("{path} is a folder: write `{path}/` to copy what is in it")))
+                Err(Error::invalid(format!("{path} is a folder: write `{path}/` to copy what is in it")))
             }
             Ok(found) => Ok(entry(name.clone(), &found)),
             Err(no) => Err(self.server.fault("read", &path, &no)),
@@ -99,7 +99,7 @@ impl Sftp {
     }
 
     /// What is in a folder below this one.
-    fn names(&self, path: &str) -> Result<Vec<(String, Attributes)>, Fault> {
+    fn names(&self, path: &str) -> Result<Vec<(String, Attributes)>, Error> {
         let dir = match format!("{}{path}", self.folder) {
             home if home.is_empty() => ".".to_owned(),
             dir => dir,
@@ -116,10 +116,10 @@ impl Sftp {
     }
 
     /// Where a path of the source is. Paths of other stores may be anything.
-    fn place(&self, path: &str) -> Result<String, Fault> {
+    fn place(&self, path: &str) -> Result<String, Error> {
         if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
             let why = format!("`{}` is no name for a file", path.escape_debug());
-            return Err(Fault::new(Kind::Refused, why));
+            return Err(Error::new(Kind::Refused, why));
         }
         let path = format!("{}{path}", self.folder);
         self.make(above(&path))?;
@@ -131,7 +131,7 @@ impl Sftp {
     }
 
     /// Makes a folder if it is not there. Files are not written through links.
-    fn make(&self, folder: &str) -> Result<(), Fault> {
+    fn make(&self, folder: &str) -> Result<(), Error> {
         if folder.is_empty() || self.ready().contains(folder) {
             return Ok(());
         }
@@ -160,7 +160,7 @@ impl Sftp {
                 let why = format!(
                     "{folder} is no folder but a file or a link, and nothing can be written below it"
                 );
-                return Err(Fault::new(Kind::Refused, why));
+                return Err(Error::new(Kind::Refused, why));
             }
             Err(no) => return Err(self.server.fault("make the folder", folder, &no)),
         }
@@ -173,23 +173,23 @@ impl Sftp {
     }
 
     /// Gives a complete draft its time, and makes it stay.
-    fn complete(&self, draft: &Opened<'_>, source: &Entry) -> Result<(), Error> {
+    fn complete(&self, draft: &Opened<'_>, source: &Entry) -> Result<(), SftpError> {
         match draft.set_time(seconds(source)) {
-            Err(Error::No(_)) => self.keeps_times.store(false, Relaxed),
+            Err(SftpError::No(_)) => self.keeps_times.store(false, Relaxed),
             set => set?,
         }
         draft.settle()
     }
 
     /// Why a file could not be written.
-    fn unwritten(&self, path: &str, no: &No) -> Fault {
+    fn unwritten(&self, path: &str, no: &No) -> Error {
         let is_folder = self.server.ask(|session| session.look(path, false));
         match is_folder {
             Ok(Ok(found)) if found.is_folder() => {
                 let why = format!("{path} cannot be a file: the source has a file and a folder of one name");
-                Fault::new(Kind::Refused, why)
+                Error::new(Kind::Refused, why)
             }
-            _ if no.code == No::SENSELESS => Fault::new(
+            _ if no.code == No::SENSELESS => Error::new(
                 Kind::Refused,
                 format!("{} does not take the name {path}: {}", self.server.name, no.words),
             ),
@@ -203,7 +203,7 @@ impl Source for Sftp {
         self.entries()
     }
 
-    fn read(&self, wanted: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, wanted: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let path = format!("{}{}", self.folder, wanted.path);
         let read = self.server.ask(|session| {
             let file = session.file(&path, How::Read)?;
@@ -235,7 +235,7 @@ impl Sink for Sftp {
         there.size == source.size && is_its_copy
     }
 
-    fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<Written, Fault> {
+    fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<Written, Error> {
         let path = self.place(&source.path)?;
         let draft = beside(&path, &source.origin(), DRAFT);
         let written = self.server.ask(|session| {
@@ -254,12 +254,12 @@ impl Sink for Sftp {
         }
     }
 
-    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Fault> {
+    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let path = self.place(&source.path)?;
-        Ok(Box::new(Draft::begin(self, path, source, part)?))
+        Ok(Box::new(PartialFile::begin(self, path, source, part)?))
     }
 
-    fn remove(&self, there: &Entry) -> Result<(), Fault> {
+    fn remove(&self, there: &Entry) -> Result<(), Error> {
         let path = format!("{}{}", self.folder, there.path);
         match self.server.ask(|session| session.remove(&path))? {
             Err(no) if !no.is_absent() => Err(self.server.fault("delete", &path, &no)),

@@ -3,7 +3,7 @@
 use blake3::hazmat::ChainingValue;
 
 use super::{Entries, Entry};
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 
 /// Ends the name of a file that is not complete. Such files are no part of a folder.
 pub(super) const DRAFT: &str = ".berth-part";
@@ -13,8 +13,8 @@ pub(super) const LIST: &str = ".berth-parts";
 /// Goes through a folder. `read` gives the names in a folder below it, as [`name`] makes them, with what is known of each. `see`
 /// makes an entry of a file.
 pub(super) fn walk<'a, T: Send + 'a>(
-    read: impl Fn(&str) -> Result<Vec<(String, T)>, Fault> + Send + 'a,
-    see: impl Fn(String, T) -> Result<Entry, Fault> + Send + 'a,
+    read: impl Fn(&str) -> Result<Vec<(String, T)>, Error> + Send + 'a,
+    see: impl Fn(String, T) -> Result<Entry, Error> + Send + 'a,
 ) -> Entries<'a> {
     // Each folder on the way, with the names that are left, the next one last.
     let mut left: Vec<(String, Vec<(String, T)>)> = Vec::new();
@@ -50,16 +50,16 @@ pub(super) fn walk<'a, T: Send + 'a>(
 }
 
 /// Whether something was deleted since its folder was read.
-fn is_gone(fault: &Fault) -> bool {
+fn is_gone(fault: &Error) -> bool {
     fault.kind == Kind::Absent
 }
 
 /// The name of something in the folder `dir`. That of a folder has a slash at its end, where its files belong in the order of whole
 /// paths. `None` if it is no part of the folder.
-pub(super) fn name(dir: &str, name: Vec<u8>, is_folder: bool) -> Result<Option<String>, Fault> {
+pub(super) fn name(dir: &str, name: Vec<u8>, is_folder: bool) -> Result<Option<String>, Error> {
     let name = String::from_utf8(name).map_err(|error| {
         let name = String::from_utf8_lossy(error.as_bytes()).into_owned();
-        Fault::new(Kind::Refused, format!("{}/{name} has a name that is no text", dir.trim_end_matches('/')))
+        Error::new(Kind::Refused, format!("{}/{name} has a name that is no text", dir.trim_end_matches('/')))
     })?;
     // A server that sends such a name wants to lead us elsewhere.
     let is_hostile = name.is_empty() || name.contains(['/', '\0']);

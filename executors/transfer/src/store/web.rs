@@ -6,9 +6,9 @@ use ureq::http::Method;
 
 use super::checksum::{self, Checksum};
 use super::{Entries, Entry, Source};
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 use crate::http::{Answer, Call, Service, refusal};
-use crate::options::Options;
+use crate::spec::options::Options;
 
 #[derive(Debug)]
 pub struct Web {
@@ -28,10 +28,12 @@ const SECOND_NS: u64 = 1_000_000_000;
 impl Web {
     /// # Errors
     /// The address names no file.
-    pub fn new(url: &str, name: &str, options: &Options) -> Result<Web, Fault> {
+    pub fn new(url: &str, name: &str, options: &Options) -> Result<Web, Error> {
         let shown = url.split(['?', '#']).next().unwrap_or_default().to_owned();
         if name.is_empty() {
-            return Err(Fault::order(format!("{shown} names no file, and the web has no lists of folders")));
+            return Err(Error::invalid(format!(
+                "{shown} names no file, and the web has no lists of folders"
+            )));
         }
         Ok(Web {
             service: Service::new(&shown, options),
@@ -46,14 +48,14 @@ impl Web {
         Call { method, url: self.url.clone(), headers, body: &[] }
     }
 
-    fn look(&self) -> Result<Entry, Fault> {
+    fn look(&self) -> Result<Entry, Error> {
         let answer = self.service.ask(|| self.call(Method::HEAD, Vec::new()))?;
         if !answer.is_good() {
             return Err(refusal(&self.shown, "read", &answer, ""));
         }
         let size = answer.header("content-length").and_then(|size| size.parse().ok());
         let size = size.ok_or_else(|| {
-            Fault::new(
+            Error::new(
                 Kind::Refused,
                 format!(
                     "{} does not say how long it is, so nobody could tell a part from the whole",
@@ -82,20 +84,20 @@ impl Source for Web {
         Box::new(std::iter::once_with(|| self.look()))
     }
 
-    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Fault> {
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         // With a part, some servers send the sum of the part and others that of the file.
         let told = |answer: &Answer| Ok(Checksum::of_header(answer).filter(|_| answer.status == 200));
         checksum::read(&self.shown, buffer, |at, into| self.get(entry, offset + at, into), told)
     }
 
-    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Fault> {
+    fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         let answer = self.service.ask(|| self.call(Method::HEAD, Vec::new()))?;
         Ok(Checksum::of_header(&answer).filter(|_| answer.is_good()))
     }
 }
 
 impl Web {
-    fn get(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Answer>, Fault> {
+    fn get(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Answer>, Error> {
         let is_whole = buffer.len() as u64 == entry.size;
         let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
         let mut headers = vec![];
@@ -114,7 +116,7 @@ impl Web {
                 "{} does not say when its file changes, so parts of two versions could become one file",
                 self.shown
             );
-            return Err(Fault::new(Kind::Refused, why));
+            return Err(Error::new(Kind::Refused, why));
         }
         let answer = self.service.read(|| self.call(Method::GET, headers.clone()), buffer)?;
         match answer.status {
@@ -124,7 +126,7 @@ impl Web {
                 let length = answer.header("content-length").and_then(|length| length.parse().ok());
                 Ok(length.is_none_or(|length: u64| length == entry.size).then_some(answer))
             }
-            200 => Err(Fault::new(
+            200 => Err(Error::new(
                 Kind::Refused,
                 format!("{} gives no parts of files, which large ones need", self.shown),
             )),

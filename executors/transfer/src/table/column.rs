@@ -3,7 +3,7 @@
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::fault::{self, Fault};
+use crate::error::{self, Error};
 
 /// A column of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,13 +45,13 @@ pub(crate) fn declared(
     columns: &[Column],
     quoted: fn(&str) -> String,
     typed: impl Fn(&Column) -> Option<String>,
-) -> Result<String, Fault> {
+) -> Result<String, Error> {
     let mut parts = Vec::new();
     for column @ Column { name, in_key, .. } in columns {
         let Some(of) = typed(column) else {
             let place = if in_key.is_some() { " of a primary key" } else { "" };
             let why = format!("there is no equal type for the column `{name}`{place}: make the table first");
-            return Err(Fault::new(fault::Kind::Refused, format!("{shown}: {why}")));
+            return Err(Error::new(error::Kind::Refused, format!("{shown}: {why}")));
         };
         parts.push(format!("{} {of}", quoted(name)));
     }

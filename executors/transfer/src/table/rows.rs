@@ -9,7 +9,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use crate::fault::Fault;
+use crate::error::Error;
 
 /// The most rows and bytes that a database gets together.
 const BATCH: usize = 5_000;
@@ -72,10 +72,10 @@ impl<R: BufRead> Reader<R> {
     /// Gives `put` all rows, some at a time, with the sum of what it has returned so far. Returns that sum.
     pub(crate) fn in_batches(
         mut self,
-        mut put: impl FnMut(&[Row], u64) -> Result<u64, Fault>,
-    ) -> Result<u64, Fault> {
+        mut put: impl FnMut(&[Row], u64) -> Result<u64, Error>,
+    ) -> Result<u64, Error> {
         let mut count = 0;
-        while let rows @ [_, ..] = &self.some(BATCH, BATCH_BYTES).map_err(Fault::of_read)?[..] {
+        while let rows @ [_, ..] = &self.some(BATCH, BATCH_BYTES).map_err(Error::of_read)?[..] {
             count += put(rows, count)?;
         }
         Ok(count)

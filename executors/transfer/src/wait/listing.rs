@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::each_file;
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 
 /// The most files that a folder may have. Above this number of known files, those that are gone are reported.
 const FILES_MAX: usize = 10_000;
@@ -37,7 +37,7 @@ impl Listing {
     }
 
     /// Why there is nothing to report; `None` if there is. A file counts when two looks have seen it unchanged.
-    pub(super) fn missing(&mut self, dir: &Path) -> Result<Option<String>, Fault> {
+    pub(super) fn missing(&mut self, dir: &Path) -> Result<Option<String>, Error> {
         let (mut seen, mut report, place) = (BTreeSet::new(), String::new(), &self.place);
         let listed = each_file(dir, place, |folder, entry| {
             let uri = format!("{folder}{}", entry.path);
@@ -54,14 +54,14 @@ impl Listing {
             }
             seen.insert(hash);
             match seen.len() > FILES_MAX {
-                true => Err(Fault::order(format!(
+                true => Err(Error::invalid(format!(
                     "{place} has more than {FILES_MAX} files; move old ones away, or let the store send events"
                 ))),
                 false => Ok(()),
             }
         });
         match listed {
-            Err(Fault { kind: Kind::Absent, .. }) => {
+            Err(Error { kind: Kind::Absent, .. }) => {
                 return Ok(Some(format!("{place} is not there, or tasks do not see it")));
             }
             other => other?,

@@ -337,6 +337,9 @@ tasks:
         let lines = "\n      \"HOST\": \"db: 1\"\n      \"PORT\": \"2\"";
         assert_eq!(settings(lines).unwrap(), [("HOST", "\"db: 1\""), ("PORT", "\"2\"")]);
         assert_eq!(settings("[1, 2]"), None);
+    }
+
+    #[test]
     fn excerpts_are_measured_in_columns() {
         let (wide, accented) = ("日", "e\u{301}");
         let value = format!("{}本{}", wide.repeat(50), wide.repeat(50));

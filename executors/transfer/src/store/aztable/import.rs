@@ -13,12 +13,12 @@ use ureq::http::Method;
 
 use super::entity::{self, Entity, PARTITION, ROW};
 use super::{AzTable, PIECE, code};
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 use crate::http::{is_passing, refusal};
-use crate::options::RowsMode;
+use crate::spec::options::RowsMode;
 use crate::table::column::Column;
 use crate::table::rows::{Reader, Row};
-use crate::table::{Import, bad};
+use crate::table::{Import, rejected};
 
 /// The most entities and bytes of a request, with room for what stands around the values.
 const ENTITIES: usize = 100;
@@ -52,14 +52,14 @@ impl Key {
     }
 }
 
-pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
+pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
     let mut from = Reader::new(BufReader::with_capacity(PIECE, from));
-    let names = from.names().map_err(Fault::of_read)?;
+    let names = from.names().map_err(Error::of_read)?;
     let find = |name: &str| {
         let missing = || {
             let why =
                 format!("{} needs a column `{name}`: `rename` or `add` gives the rows one", table.shown);
-            Fault::order(why)
+            Error::invalid(why)
         };
         names.iter().position(|known| known == name).ok_or_else(missing)
     };
@@ -73,7 +73,7 @@ pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, how: &mut Import)
     let (hasher, mut come) = (RandomState::new(), HashSet::new());
     let mut count = 0;
     loop {
-        let rows = from.some(TOGETHER, TOGETHER_BYTES).map_err(Fault::of_read)?;
+        let rows = from.some(TOGETHER, TOGETHER_BYTES).map_err(Error::of_read)?;
         if rows.is_empty() {
             break;
         }
@@ -92,7 +92,7 @@ pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, how: &mut Import)
                 }
                 sent
             };
-            count += bad::put(batch, &mut how.bad, &mut put)?;
+            count += rejected::put(batch, &mut how.bad, &mut put)?;
         }
     }
     // Only now, so that readers always find the rows that stay.
@@ -146,7 +146,7 @@ impl AzTable {
         batches: &'a [Vec<Row>],
         key: Key,
         action: Action<'_>,
-    ) -> Result<Vec<&'a Vec<Row>>, Fault> {
+    ) -> Result<Vec<&'a Vec<Row>>, Error> {
         let next = AtomicUsize::new(0);
         let work = || {
             let mut refused = Vec::new();
@@ -165,15 +165,15 @@ impl AzTable {
         };
         thread::scope(|scope| {
             let workers: Vec<_> = (0..AT_ONCE.min(batches.len())).map(|_| scope.spawn(work)).collect();
-            let broken = |_| Err(Fault::new(Kind::Away, "a part of the copy broke off"));
+            let broken = |_| Err(Error::new(Kind::Away, "a part of the copy broke off"));
             let done = workers.into_iter().map(|worker| worker.join().unwrap_or_else(broken));
-            Ok(done.collect::<Result<Vec<_>, Fault>>()?.concat())
+            Ok(done.collect::<Result<Vec<_>, Error>>()?.concat())
         })
     }
 
     /// Sends entities of one partition, which come all or not at all.
-    fn send(&self, rows: &[Row], key: Key, action: Action<'_>) -> Result<u64, Fault> {
-        let refused = |why: &str| Fault::new(Kind::Refused, format!("{}: {why}", self.shown));
+    fn send(&self, rows: &[Row], key: Key, action: Action<'_>) -> Result<u64, Error> {
+        let refused = |why: &str| Error::new(Kind::Refused, format!("{}: {why}", self.shown));
         let mut body =
             String::from("--batch_berth\r\ncontent-type: multipart/mixed; boundary=changeset_berth\r\n\r\n");
         for row in rows {
@@ -233,7 +233,7 @@ impl AzTable {
                     thread::sleep(Duration::from_millis(250) * 2u32.pow(tries));
                 }
                 status if is_passing(status) => {
-                    return Err(Fault::new(Kind::Away, format!("{} answers {status}", self.shown)));
+                    return Err(Error::new(Kind::Away, format!("{} answers {status}", self.shown)));
                 }
                 400 | 413 => return Err(refused(&message(&answer.text))),
                 _ => return Err(refusal(&self.shown, "write entities", &answer, &code(&answer))),

@@ -8,9 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::hmac;
 use ureq::http::Method;
 
-use crate::fault::Fault;
+use crate::error::Error;
 use crate::http::{Answer, Call, Headers};
-use crate::order::Connection;
+use crate::spec::Connection;
 use crate::store::objects::Dialect;
 
 /// The version of the service's protocol.
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Account {
 }
 
 impl Account {
-    pub(in crate::store) fn new(connection: &Connection, service: Service) -> Result<Account, Fault> {
+    pub(in crate::store) fn new(connection: &Connection, service: Service) -> Result<Account, Error> {
         let name = connection.get("account").unwrap_or_default().to_owned();
         let endpoint = match connection.get("endpoint") {
             Some(endpoint) => endpoint.trim_end_matches('/').to_owned(),
@@ -61,8 +61,8 @@ impl Account {
             }
         };
         let after = endpoint.split_once("://").map(|(_, rest)| rest);
-        let after =
-            after.ok_or_else(|| Fault::order("the connection's endpoint begins with https:// or http://"))?;
+        let after = after
+            .ok_or_else(|| Error::invalid("the connection's endpoint begins with https:// or http://"))?;
         let path = after.find('/').map_or(String::new(), |at| after[at..].to_owned());
         let key = connection.key.as_str();
         let proof = if key.contains("sig=") {
@@ -71,7 +71,7 @@ impl Account {
             connection.need("account")?;
             let key = BASE64.decode(key).ok().filter(|key| !key.is_empty());
             let key = key.ok_or_else(|| {
-                Fault::order("the connection has no key of a storage account and no token with `sig=`: `berth connection set` changes it")
+                Error::invalid("the connection has no key of a storage account and no token with `sig=`: `berth connection set` changes it")
             })?;
             Proof::Key(hmac::Key::new(hmac::HMAC_SHA256, &key))
         };

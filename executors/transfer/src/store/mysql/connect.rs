@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use mysql::{Conn, DriverError, Error, OptsBuilder, SslOpts};
+use mysql::{Conn, DriverError, OptsBuilder, SslOpts};
 use rustls::RootCertStore;
 use tempfile::NamedTempFile;
 
 use super::fault;
-use crate::fault::{Fault, Kind};
-use crate::order::Connection;
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
 
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 /// After this a server that says nothing is asked whether it is still there.
@@ -30,7 +30,7 @@ struct Endpoint<'a> {
 }
 
 impl<'a> Endpoint<'a> {
-    fn parse(text: &'a str) -> Result<Endpoint<'a>, Fault> {
+    fn parse(text: &'a str) -> Result<Endpoint<'a>, Error> {
         let (text, is_verified) = text.strip_suffix(UNVERIFIED).map_or((text, true), |text| (text, false));
         let (host, port, database) = Connection::database(text, 3306)?;
         // Servers make a certificate of their own, which is good enough where nobody is in between.
@@ -40,7 +40,7 @@ impl<'a> Endpoint<'a> {
 }
 
 /// Opens a connection to the database that a connection's endpoint names. Returns the name of the database, too.
-pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<(Conn, String), Fault> {
+pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<(Conn, String), Error> {
     let endpoint = Endpoint::parse(connection.need("endpoint")?)?;
     let options = OptsBuilder::new()
         .ip_or_hostname(Some(endpoint.host))
@@ -51,12 +51,12 @@ pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<(Conn, Str
         .prefer_socket(false)
         .tcp_connect_timeout(Some(CONNECT_MAX))
         .tcp_keepalive_time_ms(Some(SILENCE_MS));
-    let known = known().map_err(|error| Fault::of_disk("keep the known certificates for now", &error))?;
+    let known = known().map_err(|error| Error::of_disk("keep the known certificates for now", &error))?;
     let tls = SslOpts::default()
         .with_root_cert_path(Some(known.path().to_owned()))
         .with_danger_accept_invalid_certs(!endpoint.is_verified);
     let conn = match Conn::new(options.clone().ssl_opts(tls)) {
-        Err(Error::DriverError(DriverError::TlsNotSupported)) => Conn::new(options),
+        Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) => Conn::new(options),
         conn => conn,
     };
     match conn {
@@ -65,7 +65,7 @@ pub(crate) fn connect(connection: &Connection, shown: &str) -> Result<(Conn, Str
             let why = format!(
                 "{shown} shows a certificate that this machine does not know: add its authority here, or write `{UNVERIFIED}` after the database in the endpoint ({error})"
             );
-            Err(Fault::new(Kind::Access, why))
+            Err(Error::new(Kind::Access, why))
         }
         Err(error) => Err(fault(shown, &error)),
     }

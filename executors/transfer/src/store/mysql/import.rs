@@ -3,14 +3,14 @@
 use std::io::{BufReader, Read};
 
 use mysql::prelude::Queryable;
-use mysql::{Conn, Error, IsolationLevel, Transaction, TxOpts};
+use mysql::{Conn, IsolationLevel, Transaction, TxOpts};
 
 use super::{Mysql, PIECE, fault, quoted, values};
-use crate::fault::{Fault, Kind};
-use crate::options::RowsMode;
+use crate::error::{Error, Kind};
+use crate::spec::options::RowsMode;
 use crate::table::column::{Column, key_of};
 use crate::table::rows::{Reader, Row};
-use crate::table::{ARRIVED, Import, RECEIPTS, Table, bad};
+use crate::table::{ARRIVED, Import, RECEIPTS, Table, rejected};
 
 /// Another table whose rows change when rows of this one are deleted. The database tells only of those that the account may read.
 const TIED: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS \
@@ -22,19 +22,19 @@ const UNSAFE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN info
 /// A statement is sent when it has this length.
 const STATEMENT: usize = 1 << 20;
 
-pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
+pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
     let known = table.columns()?.unwrap_or_default();
     let key: Vec<String> = key_of(&known).into_iter().map(quoted).collect();
     let mut from = Reader::new(BufReader::with_capacity(PIECE, from));
-    let names = from.names().map_err(Fault::of_read)?;
+    let names = from.names().map_err(Error::of_read)?;
     let find = |name: &String| {
-        let missing = || Fault::order(format!("{} has no column `{name}`", table.shown));
+        let missing = || Error::invalid(format!("{} has no column `{name}`", table.shown));
         known.iter().find(|column| column.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(missing)
     };
-    let columns = names.iter().map(find).collect::<Result<Vec<Column>, Fault>>()?;
+    let columns = names.iter().map(find).collect::<Result<Vec<Column>, Error>>()?;
     let list = columns.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ");
     let (name, shown) = (table.name(), table.shown.clone());
-    let refused = |why: String| Err(Fault::new(Kind::Refused, why));
+    let refused = |why: String| Err(Error::new(Kind::Refused, why));
     if how.rows == RowsMode::Merge && key.is_empty() {
         return refused(format!("{shown} has no primary key, by which rows could replace each other"));
     }
@@ -47,7 +47,7 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
         RowsMode::Replace | RowsMode::Append => None,
     };
     let place = (table.schema.clone(), table.table.clone());
-    let (conn, failed) = (&mut table.conn, |error: Error| fault(&shown, &error));
+    let (conn, failed) = (&mut table.conn, |error: mysql::Error| fault(&shown, &error));
     if let Some(engine) = conn.exec_first::<String, _, _>(UNSAFE, &place).map_err(failed)? {
         return refused(format!(
             "{shown} cannot take all rows or none, because its engine {engine} has no transactions: `ALTER TABLE {name} ENGINE = InnoDB` changes it"
@@ -93,7 +93,7 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
     let mut inserts = Inserts { conn: &mut all, columns: &columns, head, most, shown: &shown };
     let mut count = from.in_batches(|rows, before| match how.bad.most {
         0 => inserts.put(rows, Some(before)),
-        _ => bad::put(rows, &mut how.bad, &mut |rows| inserts.try_put(rows)),
+        _ => rejected::put(rows, &mut how.bad, &mut |rows| inserts.try_put(rows)),
     })?;
     if how.rows == RowsMode::Merge {
         count = merge(&mut all, &name, &key, &columns).map_err(failed)?;
@@ -103,7 +103,12 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, how: &mut Import) -
 }
 
 /// Brings the rows that have arrived into the table. A statement for both would take other unique columns for the key.
-fn merge(all: &mut Transaction<'_>, name: &str, key: &[String], columns: &[Column]) -> Result<u64, Error> {
+fn merge(
+    all: &mut Transaction<'_>,
+    name: &str,
+    key: &[String],
+    columns: &[Column],
+) -> Result<u64, mysql::Error> {
     let names: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
     let joined = |each: &dyn Fn(&String) -> String, names: &[&String]| {
         names.iter().map(|name| each(name)).collect::<Vec<_>>().join(", ")
@@ -123,7 +128,7 @@ fn merge(all: &mut Transaction<'_>, name: &str, key: &[String], columns: &[Colum
 }
 
 /// Makes the table of receipts. This ends a transaction.
-fn make_receipts(conn: &mut Conn) -> Result<(), Error> {
+fn make_receipts(conn: &mut Conn) -> Result<(), mysql::Error> {
     conn.query_drop(format!(
         "CREATE TABLE IF NOT EXISTS {RECEIPTS} (receipt varchar(500) PRIMARY KEY, at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP) \
          ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_bin"
@@ -131,7 +136,7 @@ fn make_receipts(conn: &mut Conn) -> Result<(), Error> {
 }
 
 /// Notes in the same transaction who has added rows. Returns false if it was noted before.
-fn note_receipt(all: &mut Transaction<'_>, receipt: &str) -> Result<bool, Error> {
+fn note_receipt(all: &mut Transaction<'_>, receipt: &str) -> Result<bool, mysql::Error> {
     all.exec_drop(format!("INSERT IGNORE INTO {RECEIPTS} (receipt) VALUES (?)"), (receipt,))?;
     Ok(all.affected_rows() == 1)
 }
@@ -149,7 +154,7 @@ struct Inserts<'a, 'b> {
 
 impl Inserts<'_, '_> {
     /// Puts all of these rows or none, and all else stays.
-    fn try_put(&mut self, rows: &[Row]) -> Result<u64, Fault> {
+    fn try_put(&mut self, rows: &[Row]) -> Result<u64, Error> {
         self.send("SAVEPOINT berth", None)?;
         let put = self.put(rows, None);
         if put.as_ref().is_err_and(|fault| fault.kind == Kind::Refused) {
@@ -159,11 +164,11 @@ impl Inserts<'_, '_> {
     }
 
     /// `before` says how many rows were put before these, so that a fault can name its row.
-    fn put(&mut self, rows: &[Row], before: Option<u64>) -> Result<u64, Fault> {
+    fn put(&mut self, rows: &[Row], before: Option<u64>) -> Result<u64, Error> {
         let shown = self.shown;
         let refused = |at: usize, why: &str| {
             let place = before.map(|before| format!(" (row {})", before + at as u64 + 1)).unwrap_or_default();
-            Fault::new(Kind::Refused, format!("{shown}: {why}{place}"))
+            Error::new(Kind::Refused, format!("{shown}: {why}{place}"))
         };
         let (mut text, mut first) = (self.head.clone(), 0);
         for (at, row) in rows.iter().enumerate() {
@@ -195,17 +200,17 @@ impl Inserts<'_, '_> {
     }
 
     /// Sends a statement. The database counts its rows from 1.
-    fn send(&mut self, text: &str, before: Option<u64>) -> Result<(), Fault> {
+    fn send(&mut self, text: &str, before: Option<u64>) -> Result<(), Error> {
         self.conn.query_drop(text).map_err(|error| {
-            let Fault { kind, text } = fault(self.shown, &error);
+            let Error { kind, text } = fault(self.shown, &error);
             let placed =
                 text.rsplit_once(" at row ").and_then(|(what, row)| Some((what, row.parse::<u64>().ok()?)));
             match (placed, before) {
                 (Some((what, row)), Some(before)) => {
-                    Fault::new(kind, format!("{what} (row {})", before + row))
+                    Error::new(kind, format!("{what} (row {})", before + row))
                 }
-                (Some((what, _)), None) => Fault::new(kind, what),
-                (None, _) => Fault::new(kind, text),
+                (Some((what, _)), None) => Error::new(kind, what),
+                (None, _) => Error::new(kind, text),
             }
         })
     }

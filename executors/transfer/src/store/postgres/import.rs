@@ -2,29 +2,29 @@
 
 use std::io::{self, BufReader, Read, Write};
 
-use postgres::{Client, Error, Transaction};
+use postgres::{Client, Transaction};
 
 use super::{PIECE, Postgres, fault, of_stream, quoted};
-use crate::fault::{Fault, Kind};
-use crate::options::RowsMode;
+use crate::error::{Error, Kind};
+use crate::spec::options::RowsMode;
 use crate::table::column::key_of;
 use crate::table::rows::{self, Reader, Row};
-use crate::table::{ARRIVED, Import, RECEIPTS, Table, bad};
+use crate::table::{ARRIVED, Import, RECEIPTS, Table, rejected};
 
 /// Another table whose rows change when rows of this one are deleted.
 const TIED: &str = "SELECT conrelid::regclass::text FROM pg_constraint WHERE confrelid = to_regclass($1) AND contype = 'f' \
                     AND confdeltype IN ('c', 'n', 'd') AND conrelid <> confrelid LIMIT 1";
 
-pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import) -> Result<u64, Fault> {
+pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
     let columns = table.columns()?.unwrap_or_default();
     let key: Vec<String> = key_of(&columns).into_iter().map(quoted).collect();
     let Postgres { client, name, shown, .. } = table;
     let (name, shown) = (name.as_str(), shown.as_str());
-    let failed = |error: Error| fault(shown, &error);
+    let failed = |error: postgres::Error| fault(shown, &error);
     let mut from = Reader::new(BufReader::with_capacity(PIECE, from));
     let names = match how.as_kept {
         true => how.columns.iter().map(|column| column.name.clone()).collect(),
-        false => from.names().map_err(Fault::of_read)?,
+        false => from.names().map_err(Error::of_read)?,
     };
     let list = names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
     let receipt = how.receipt.as_ref().filter(|_| how.rows == RowsMode::Append);
@@ -41,7 +41,7 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import
                 let why = format!(
                     "the rows of {shown} cannot be replaced: without them, rows of {other} would be deleted or changed, too"
                 );
-                return Err(Fault::new(Kind::Refused, why));
+                return Err(Error::new(Kind::Refused, why));
             }
             // Two copies at the same time would not see the rows of each other. Readers go on.
             all.batch_execute(&format!("LOCK TABLE {name} IN SHARE ROW EXCLUSIVE MODE; DELETE FROM {name}"))
@@ -58,7 +58,7 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import
         RowsMode::Merge => {
             if key.is_empty() {
                 let why = format!("{shown} has no primary key, by which rows could replace each other");
-                return Err(Fault::new(Kind::Refused, why));
+                return Err(Error::new(Kind::Refused, why));
             }
             let make = format!(
                 "CREATE TEMPORARY TABLE {ARRIVED} ON COMMIT DROP AS SELECT {list} FROM {name} WITH NO DATA"
@@ -77,7 +77,7 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import
     } else {
         how.bad.begin(&names);
         let mut put = |rows: &[Row]| try_put(&mut all, &query, rows, shown);
-        from.in_batches(|rows, _| bad::put(rows, &mut how.bad, &mut put))?
+        from.in_batches(|rows, _| rejected::put(rows, &mut how.bad, &mut put))?
     };
     if how.rows == RowsMode::Merge {
         let set = names.iter().map(|name| quoted(name)).filter(|name| !key.contains(name));
@@ -95,11 +95,11 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, how: &mut Import
 }
 
 /// Sends all rows at once.
-fn stream(all: &mut Transaction<'_>, query: &str, from: &mut dyn Read, shown: &str) -> Result<u64, Fault> {
+fn stream(all: &mut Transaction<'_>, query: &str, from: &mut dyn Read, shown: &str) -> Result<u64, Error> {
     let mut into = all.copy_in(query).map_err(|error| fault(shown, &error))?;
     let mut piece = vec![0; PIECE];
     loop {
-        let count = from.read(&mut piece).map_err(Fault::of_read)?;
+        let count = from.read(&mut piece).map_err(Error::of_read)?;
         if count == 0 {
             return into.finish().map_err(|error| fault(shown, &error));
         }
@@ -108,8 +108,8 @@ fn stream(all: &mut Transaction<'_>, query: &str, from: &mut dyn Read, shown: &s
 }
 
 /// Puts all of these rows or none, and all else stays.
-fn try_put(all: &mut Transaction<'_>, query: &str, rows: &[Row], shown: &str) -> Result<u64, Fault> {
-    let failed = |error: Error| fault(shown, &error);
+fn try_put(all: &mut Transaction<'_>, query: &str, rows: &[Row], shown: &str) -> Result<u64, Error> {
+    let failed = |error: postgres::Error| fault(shown, &error);
     let mut text = Vec::new();
     rows.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
     let mut some = all.transaction().map_err(failed)?;
@@ -119,7 +119,7 @@ fn try_put(all: &mut Transaction<'_>, query: &str, rows: &[Row], shown: &str) ->
 }
 
 /// Makes the table of receipts. Another copy may do so at the same time.
-fn make_receipts(client: &mut Client) -> Result<(), Error> {
+fn make_receipts(client: &mut Client) -> Result<(), postgres::Error> {
     let made = client.batch_execute(&format!(
         "CREATE TABLE IF NOT EXISTS {RECEIPTS} (receipt text PRIMARY KEY, at timestamptz NOT NULL DEFAULT now())"
     ));
@@ -130,7 +130,7 @@ fn make_receipts(client: &mut Client) -> Result<(), Error> {
 }
 
 /// Notes in the same transaction who has added rows. Returns false if it was noted before.
-fn note_receipt(all: &mut Transaction<'_>, receipt: &str) -> Result<bool, Error> {
+fn note_receipt(all: &mut Transaction<'_>, receipt: &str) -> Result<bool, postgres::Error> {
     let noted = format!("INSERT INTO {RECEIPTS} (receipt) VALUES ($1) ON CONFLICT DO NOTHING");
     Ok(all.execute(&noted, &[&receipt])? == 1)
 }

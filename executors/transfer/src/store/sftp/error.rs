@@ -1,16 +1,16 @@
 //! What can go wrong between this program and an SFTP server.
 
-use crate::fault::Fault;
+use crate::error::Error;
 
 /// Why there is no answer, or not the one that was hoped for.
 #[derive(Debug)]
-pub(super) enum Error {
+pub(super) enum SftpError {
     /// The connection is lost. Another one may do better.
     Lost(String),
     /// The server says no.
     No(No),
     /// No other try helps.
-    Fatal(Fault),
+    Fatal(Error),
 }
 
 /// How a server says no: a number, and a few words.
@@ -32,6 +32,6 @@ impl No {
     }
 }
 
-pub(super) fn senseless() -> Error {
-    Error::Lost("the server gives an answer that makes no sense".to_owned())
+pub(super) fn senseless() -> SftpError {
+    SftpError::Lost("the server gives an answer that makes no sense".to_owned())
 }

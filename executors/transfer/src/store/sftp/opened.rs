@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::error::{Error, No, senseless};
+use super::error::{No, SftpError, senseless};
 use super::packet::*;
 use super::session::{FSYNC, Questions, Session};
 
@@ -36,13 +36,13 @@ pub(super) struct Opened<'a> {
 
 impl Session {
     /// The names in a folder, in any order.
-    pub(super) fn folder(&self, path: &str) -> Result<Vec<(Vec<u8>, Attributes)>, Error> {
+    pub(super) fn folder(&self, path: &str) -> Result<Vec<(Vec<u8>, Attributes)>, SftpError> {
         let folder = Opened::of(self, Request::new(OPENDIR).bytes(path.as_bytes()))?;
         let mut found = Vec::new();
         loop {
             let answer = self.ask(Request::new(READDIR).bytes(&folder.handle))?;
             let mut fields = match answer.of(NAME) {
-                Err(Error::No(No { code: No::END, .. })) => return Ok(found),
+                Err(SftpError::No(No { code: No::END, .. })) => return Ok(found),
                 fields => fields?,
             };
             for _ in 0..fields.number().ok_or_else(senseless)? {
@@ -57,7 +57,7 @@ impl Session {
         }
     }
 
-    pub(super) fn file(&self, path: &str, how: How) -> Result<Opened<'_>, Error> {
+    pub(super) fn file(&self, path: &str, how: How) -> Result<Opened<'_>, SftpError> {
         let flags = match how {
             How::Read => TO_READ,
             How::Write => TO_WRITE,
@@ -70,7 +70,7 @@ impl Session {
 }
 
 impl<'a> Opened<'a> {
-    fn of(session: &'a Session, request: Request) -> Result<Opened<'a>, Error> {
+    fn of(session: &'a Session, request: Request) -> Result<Opened<'a>, SftpError> {
         let answer = session.ask(request)?;
         let handle = answer.of(HANDLE)?.bytes().ok_or_else(senseless)?.to_vec();
         Ok(Opened { session, handle })
@@ -81,7 +81,7 @@ impl<'a> Opened<'a> {
     }
 
     /// Fills the buffer. False if the file ends before.
-    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<bool, Error> {
+    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<bool, SftpError> {
         let most = UNDER_WAY / self.session.read_max;
         let questions = Questions::new(self.session, most);
         // Where answers belong: the first byte and the one after the last.
@@ -105,7 +105,7 @@ impl<'a> Opened<'a> {
             let answer = questions.answer()?;
             let (from, to) = under_way.remove(&answer.id).ok_or_else(senseless)?;
             let bytes = match answer.of(DATA) {
-                Err(Error::No(No { code: No::END, .. })) => return Ok(false),
+                Err(SftpError::No(No { code: No::END, .. })) => return Ok(false),
                 fields => fields?.bytes().filter(|bytes| !bytes.is_empty() && bytes.len() <= to - from),
             };
             let bytes = bytes.ok_or_else(senseless)?;
@@ -117,7 +117,7 @@ impl<'a> Opened<'a> {
         }
     }
 
-    pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
+    pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), SftpError> {
         let most = UNDER_WAY / self.session.write_max;
         let questions = Questions::new(self.session, most);
         let (mut under_way, mut at) = (0, offset);
@@ -132,16 +132,16 @@ impl<'a> Opened<'a> {
         (0..under_way).try_for_each(|_| questions.answer()?.done())
     }
 
-    pub(super) fn look(&self) -> Result<Attributes, Error> {
+    pub(super) fn look(&self) -> Result<Attributes, SftpError> {
         self.session.ask(self.request(FSTAT))?.of(ATTRIBUTES)?.attributes().ok_or_else(senseless)
     }
 
-    pub(super) fn set_time(&self, seconds: u32) -> Result<(), Error> {
+    pub(super) fn set_time(&self, seconds: u32) -> Result<(), SftpError> {
         self.session.ask(self.request(FSETSTAT).time(seconds))?.done()
     }
 
     /// Waits until what was written is on the disk, if the server knows how.
-    pub(super) fn settle(&self) -> Result<(), Error> {
+    pub(super) fn settle(&self) -> Result<(), SftpError> {
         match self.session.knows(FSYNC) {
             true => {
                 self.session.ask(Request::new(EXTENDED).bytes(FSYNC.as_bytes()).bytes(&self.handle))?.done()

@@ -1,6 +1,6 @@
 //! Packets of SFTP, version 3: draft-ietf-secsh-filexfer-02, which all servers speak.
 
-use super::error::{Error, No, senseless};
+use super::error::{No, SftpError, senseless};
 
 pub(super) const INIT: u8 = 1;
 pub(super) const OPEN: u8 = 3;
@@ -98,23 +98,23 @@ pub(super) struct Answer {
 
 impl Answer {
     /// What the answer has, if it is of this kind.
-    pub(super) fn of(&self, kind: u8) -> Result<Fields<'_>, Error> {
+    pub(super) fn of(&self, kind: u8) -> Result<Fields<'_>, SftpError> {
         if self.kind == kind { Ok(Fields(&self.body)) } else { Err(self.no()) }
     }
 
-    pub(super) fn done(&self) -> Result<(), Error> {
+    pub(super) fn done(&self) -> Result<(), SftpError> {
         match self.of(STATUS)?.number() {
             Some(0) => Ok(()),
             _ => Err(self.no()),
         }
     }
 
-    fn no(&self) -> Error {
+    fn no(&self) -> SftpError {
         let mut fields = Fields(&self.body);
         match (self.kind, fields.number()) {
             (STATUS, Some(code)) => {
                 let words = String::from_utf8_lossy(fields.bytes().unwrap_or_default()).into_owned();
-                Error::No(No { code, words })
+                SftpError::No(No { code, words })
             }
             _ => senseless(),
         }

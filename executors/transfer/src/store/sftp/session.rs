@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::error::{Error, senseless};
+use super::error::{SftpError, senseless};
 use super::packet::*;
 use super::ssh::Ssh;
-use crate::fault::{Fault, Kind};
+use crate::error::{Error, Kind};
 
 /// The version of the protocol. The first answer has it where all others have the number of their request.
 const PROTOCOL: u32 = 3;
@@ -108,7 +108,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn open(ssh: &Ssh) -> Result<Session, Error> {
+    pub(super) fn open(ssh: &Ssh) -> Result<Session, SftpError> {
         let waiting = Arc::new(Waiting::default());
         let mut reader = Reader { waiting: waiting.clone(), bytes: Vec::new() };
         let queue = ssh.open(move |bytes| reader.take(bytes))?;
@@ -121,7 +121,7 @@ impl Session {
             write_max: CHUNK,
         };
         let hello = session.ask(Request::new(INIT)).map_err(|error| match session.waiting.lost.get() {
-            Some(&NOISE) => Error::Fatal(Fault::new(Kind::Access, format!("{}: {NOISE}", ssh.address()))),
+            Some(&NOISE) => SftpError::Fatal(Error::new(Kind::Access, format!("{}: {NOISE}", ssh.address()))),
             _ => error,
         })?;
         let mut fields = hello.of(VERSION)?;
@@ -149,7 +149,7 @@ impl Session {
     }
 
     /// Asks, and waits for the answer.
-    pub(super) fn ask(&self, request: Request) -> Result<Answer, Error> {
+    pub(super) fn ask(&self, request: Request) -> Result<Answer, SftpError> {
         let questions = Questions::new(self, 1);
         questions.ask(request)?;
         questions.answer()
@@ -162,29 +162,29 @@ impl Session {
     }
 
     /// What is at a path. A link is one, and not what it leads to, unless it is followed.
-    pub(super) fn look(&self, path: &str, follow: bool) -> Result<Attributes, Error> {
+    pub(super) fn look(&self, path: &str, follow: bool) -> Result<Attributes, SftpError> {
         let kind = if follow { STAT } else { LSTAT };
         let answer = self.ask(Request::new(kind).bytes(path.as_bytes()))?;
         answer.of(ATTRIBUTES)?.attributes().ok_or_else(senseless)
     }
 
-    pub(super) fn make_folder(&self, path: &str) -> Result<(), Error> {
+    pub(super) fn make_folder(&self, path: &str) -> Result<(), SftpError> {
         self.ask(Request::new(MKDIR).bytes(path.as_bytes()).no_attributes())?.done()
     }
 
-    pub(super) fn remove(&self, path: &str) -> Result<(), Error> {
+    pub(super) fn remove(&self, path: &str) -> Result<(), SftpError> {
         self.ask(Request::new(REMOVE).bytes(path.as_bytes()))?.done()
     }
 
     /// Gives a file another name, also if there is a file of that name.
-    pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), Error> {
+    pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), SftpError> {
         if self.knows(RENAME_OVER) {
             let request = Request::new(EXTENDED).bytes(RENAME_OVER.as_bytes());
             return self.ask(request.bytes(from.as_bytes()).bytes(to.as_bytes()))?.done();
         }
         let rename = || self.ask(Request::new(RENAME).bytes(from.as_bytes()).bytes(to.as_bytes()))?.done();
         match rename() {
-            Err(Error::No(no)) if !no.is_absent() => {
+            Err(SftpError::No(no)) if !no.is_absent() => {
                 self.remove(to)?;
                 rename()
             }
@@ -209,7 +209,7 @@ impl<'a> Questions<'a> {
     }
 
     /// Sends a request, and returns its number.
-    pub(super) fn ask(&self, request: Request) -> Result<u32, Error> {
+    pub(super) fn ask(&self, request: Request) -> Result<u32, SftpError> {
         let id = self.session.next_id.fetch_add(1, Relaxed);
         {
             let mut by_id = self.session.waiting.by_id();
@@ -223,7 +223,7 @@ impl<'a> Questions<'a> {
     }
 
     /// The next answer to any of them.
-    pub(super) fn answer(&self) -> Result<Answer, Error> {
+    pub(super) fn answer(&self) -> Result<Answer, SftpError> {
         match self.answers.recv_timeout(ANSWER_MAX) {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => Err(self.lost()),
@@ -234,8 +234,8 @@ impl<'a> Questions<'a> {
         }
     }
 
-    fn lost(&self) -> Error {
+    fn lost(&self) -> SftpError {
         let why = self.session.waiting.lost.get().unwrap_or(&"the connection was lost");
-        Error::Lost((*why).to_owned())
+        SftpError::Lost((*why).to_owned())
     }
 }

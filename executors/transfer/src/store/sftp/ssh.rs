@@ -14,9 +14,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::error::Error;
-use crate::fault::{Fault, Kind};
-use crate::order::Connection;
+use super::error::SftpError;
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
 
 const PORT: u16 = 22;
 const CONNECT_MAX: Duration = Duration::from_secs(30);
@@ -87,15 +87,15 @@ impl client::Handler for Guard {
 }
 
 impl Ssh {
-    pub(super) fn new(name: &str, connection: &Connection) -> Result<Ssh, Fault> {
+    pub(super) fn new(name: &str, connection: &Connection) -> Result<Ssh, Error> {
         let secret = match connection.key.as_str() {
-            "" => return Err(Fault::order(format!("the connection `{name}` has no password and no key"))),
+            "" => return Err(Error::invalid(format!("the connection `{name}` has no password and no key"))),
             key if key.starts_with("-----BEGIN") => Secret::Key(Arc::new(private_key(name, key)?)),
             password => Secret::Password(password.to_owned()),
         };
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
         Ok(Ssh {
-            runtime: runtime.map_err(|error| Fault::of_disk("start threads for SSH", &error))?,
+            runtime: runtime.map_err(|error| Error::of_disk("start threads for SSH", &error))?,
             name: name.to_owned(),
             address: address(connection.need("endpoint")?),
             user: connection.need("account")?.to_owned(),
@@ -115,7 +115,7 @@ impl Ssh {
     pub(super) fn open(
         &self,
         take: impl FnMut(&[u8]) + Send + 'static,
-    ) -> Result<mpsc::Sender<Vec<u8>>, Error> {
+    ) -> Result<mpsc::Sender<Vec<u8>>, SftpError> {
         self.runtime.block_on(async {
             let opened = timeout(CONNECT_MAX, self.service(take)).await;
             opened.unwrap_or_else(|_| Err(self.lost("it does not answer")))
@@ -125,7 +125,7 @@ impl Ssh {
     async fn service(
         &self,
         mut take: impl FnMut(&[u8]) + Send + 'static,
-    ) -> Result<mpsc::Sender<Vec<u8>>, Error> {
+    ) -> Result<mpsc::Sender<Vec<u8>>, SftpError> {
         let handle = self.log_in().await?;
         let lost = |error: russh::Error| self.lost(error);
         let channel = handle.channel_open_session().await.map_err(lost)?;
@@ -136,7 +136,7 @@ impl Ssh {
                 Some(ChannelMsg::Success) => break,
                 Some(ChannelMsg::Failure) => {
                     let why = format!("the server of `{}` does not offer SFTP to {}", self.name, self.user);
-                    return Err(Error::Fatal(Fault::new(Kind::Access, why)));
+                    return Err(SftpError::Fatal(Error::new(Kind::Access, why)));
                 }
                 Some(_) => {}
                 None => return Err(self.lost("it hangs up")),
@@ -171,7 +171,7 @@ impl Ssh {
         Ok(sender)
     }
 
-    async fn log_in(&self) -> Result<Handle<Guard>, Error> {
+    async fn log_in(&self) -> Result<Handle<Guard>, SftpError> {
         let mut handle = match self.connect(Preferred::DEFAULT.key).await {
             // A server has several keys and shows that which is asked for first. The known one may be the other.
             Err(Refusal::HostKey(shown)) if self.host_keys.is_some() => {
@@ -197,7 +197,7 @@ impl Ssh {
                     "{} does not let {} in with this {what}{hint}; `berth connection set {}` changes it",
                     self.address, self.user, self.name
                 );
-                Err(Error::Fatal(Fault::new(Kind::Access, why)))
+                Err(SftpError::Fatal(Error::new(Kind::Access, why)))
             }
         }
     }
@@ -224,7 +224,7 @@ impl Ssh {
         client::connect(Arc::new(config), &self.address, Guard(self.host_keys.clone())).await
     }
 
-    fn refused(&self, refusal: Refusal) -> Error {
+    fn refused(&self, refusal: Refusal) -> SftpError {
         let name = &self.name;
         let why = match refusal {
             Refusal::HostKey(shown) => {
@@ -244,11 +244,11 @@ impl Ssh {
             }
             Refusal::Other(error) => return self.lost(error),
         };
-        Error::Fatal(Fault::new(Kind::Access, why))
+        SftpError::Fatal(Error::new(Kind::Access, why))
     }
 
-    fn lost(&self, why: impl std::fmt::Display) -> Error {
-        Error::Lost(format!("{} cannot be reached: {why}", self.address))
+    fn lost(&self, why: impl std::fmt::Display) -> SftpError {
+        SftpError::Lost(format!("{} cannot be reached: {why}", self.address))
     }
 
     async fn authenticate(&self, handle: &mut Handle<Guard>) -> Result<bool, russh::Error> {
@@ -284,7 +284,7 @@ impl Ssh {
     }
 }
 
-fn private_key(name: &str, text: &str) -> Result<PrivateKey, Fault> {
+fn private_key(name: &str, text: &str) -> Result<PrivateKey, Error> {
     let why = match decode_secret_key(text, None) {
         Ok(key) if matches!(key.algorithm(), Algorithm::Ed25519 | Algorithm::Rsa { .. }) => return Ok(key),
         Ok(key) => format!("it is of the type {}", key.algorithm()),
@@ -293,7 +293,7 @@ fn private_key(name: &str, text: &str) -> Result<PrivateKey, Fault> {
     let text = format!(
         "the private key of the connection `{name}` cannot be used ({why}): it must be of the type ed25519 or rsa, and have no passphrase"
     );
-    Err(Fault::new(Kind::Access, text))
+    Err(Error::new(Kind::Access, text))
 }
 
 /// Adds the port if there is none.

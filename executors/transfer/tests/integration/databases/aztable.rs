@@ -1,0 +1,77 @@
+//! Copies from and to Azure Table Storage.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+
+use super::servers::{Databases, Server, free_port, named};
+
+const ACCOUNT: &str = "devstoreaccount1";
+/// The key that all installations of the emulator have.
+const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+
+/// Adds the connection `lake`.
+fn start(databases: &Databases) -> Result<Option<Server>> {
+    let Some(blobs) = named("BERTH_TEST_AZURITE")? else { return Ok(None) };
+    let (port, home) = (free_port()?, databases.home.path());
+    let mut server = Command::new(blobs.with_file_name("azurite-table"));
+    server.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
+    server.args(["--tableHost", "127.0.0.1", "--tablePort", &port.to_string()]).current_dir(home);
+    let server = Server::start(&mut server, port, &home.join("tables.log"), Signal::SIGKILL)?;
+    fs::create_dir_all(home.join("order"))?;
+    let connection =
+        format!("kind=aztable\nendpoint=http://127.0.0.1:{port}/{ACCOUNT}\naccount={ACCOUNT}\n\n{KEY}\n");
+    fs::write(home.join("order/lake.connection"), connection)?;
+    Ok(Some(server))
+}
+
+#[test]
+fn entities_keep_their_types_and_a_replacement_leaves_no_others() -> Result<()> {
+    let Some(databases) = Databases::start()? else { return Ok(()) };
+    let Some(_tables) = start(&databases)? else { return Ok(()) };
+    databases.pg(r#"CREATE TABLE wide ("PartitionKey" varchar(1024), "RowKey" varchar(1024), big bigint, doc text, exact double precision,
+                        id int, ok boolean, raw bytea, ref uuid, seen timestamptz, PRIMARY KEY ("PartitionKey", "RowKey"));
+        INSERT INTO wide SELECT 'day ' || n % 7, n, n, 'it''s "é" 😀' || n, n / 7.0, n, n % 2 = 0, int4send(n), gen_random_uuid(), now()
+            FROM generate_series(1, 2500) n;
+        INSERT INTO wide VALUES ('it''s é', '', -9223372036854775808, '', -0.1, -5, false, '\x', gen_random_uuid(), '1970-01-01 02:00+02');
+        INSERT INTO wide VALUES ('', 'nothing')"#)?;
+    databases.copy("from aztable://lake/wide\nto pg://crm/back\n", 66, "does not exist")?;
+    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", 0, "complete: 2502 rows")?;
+    databases.copy(
+        "from aztable://lake/wide\nto pg://crm/back\ndrop Timestamp\n",
+        0,
+        "complete: 2502 rows",
+    )?;
+    let lost = databases.pg(
+        "SELECT coalesce(string_agg(x::text, E'\n'), '') FROM (TABLE wide EXCEPT TABLE back LIMIT 3) x",
+    )?;
+    ensure!(lost.is_empty(), "{lost}");
+    databases.copy("from aztable://lake/wide\nto mysql://shop/wide\n", 79, "make the table first: ")?;
+
+    // What does not come goes, or stays with another mode.
+    databases.pg("DELETE FROM wide WHERE id > 100")?;
+    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", 0, "complete: 102 rows")?;
+    databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", 0, "complete: 102 rows")?;
+    let file = databases.home.path().join("rows.csv");
+    fs::write(&file, "name,id\na,7\nb,x\n1/2,8\nc,9\n")?;
+    let load = format!(
+        "from {}\nto aztable://lake/again\nrows merge\nrename name=RowKey\nadd PartitionKey=p\n",
+        file.display()
+    );
+    databases.copy(&load, 79, "the key `p`, `1/2` has one of")?;
+    databases.copy(&format!("{load}bad_rows 2\n"), 0, "complete: ")?;
+    databases.copy(
+        &format!("from {}\nto aztable://lake/again\n", file.display()),
+        64,
+        "needs a column `PartitionKey`",
+    )?;
+    let some = "from aztable://lake/again\nto pg://crm/few\nquery PartitionKey eq 'p' and id gt 7\n";
+    databases.copy(some, 0, "complete: 1 rows")?;
+    let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\n";
+    databases.copy(newer, 0, "complete: 10")?;
+    databases.copy(newer, 0, "complete: 10")?;
+    ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");
+    Ok(())
+}
