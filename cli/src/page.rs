@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use berth_client::{Client, Config};
 use berth_daemon::tasks::Tasks;
-use berth_web::{CertificateFiles, Entrance, Listener};
+use berth_web::{CertificateFiles, Listener, LoginMethods};
 
 use crate::failure::Failure;
 use crate::{config, local};
@@ -68,7 +68,7 @@ impl ServerPage<'_> {
         }
         let client = Client::connect(Config::new([local::address(&socket)]))?;
         let listener = Listener::bind(self.page.clone()).await.map_err(|error| cannot(&error))?;
-        Ok(listener.serve(Entrance { by_link: None, by_token: Some(client) }, tasks).link(""))
+        Ok(listener.serve(LoginMethods { by_link: None, by_token: Some(client) }, tasks).link(""))
     }
 }
 

@@ -9,7 +9,7 @@ use berth_client::api::{NodeState, RunView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
-use berth_web::{Entrance, Listener};
+use berth_web::{Listener, LoginMethods};
 use clap::Args;
 
 use crate::daemons::{self, StartedAgent, StartedServer, TasksOfAgent};
@@ -130,7 +130,7 @@ impl Dev {
         match &self.run {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
-                let entrance = Entrance { by_link: Some(client.clone()), by_token: Some(client) };
+                let entrance = LoginMethods { by_link: Some(client.clone()), by_token: Some(client) };
                 let link = page.map(|page| page.serve(entrance, tasks).link("/")).unwrap_or_default();
                 let found =
                     session.config().is_ok_and(|found| found.endpoints == [local::address(&config.socket)]);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
-use berth_web::Entrance;
+use berth_web::LoginMethods;
 use clap::Args;
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -43,7 +43,7 @@ impl Ui {
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let listener = page::on_loopback(self.port.unwrap_or(0)).await?;
-        let mut page = listener.serve(Entrance { by_link: Some(client), by_token: None }, &tasks);
+        let mut page = listener.serve(LoginMethods { by_link: Some(client), by_token: None }, &tasks);
         let print = |link: &str| match session.output.is_json() {
             true => session.output.json_line(&json!({ "link": link, "subject": subject })),
             false => session.output.raw(format!("{link}\n").as_bytes()),

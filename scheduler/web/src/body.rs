@@ -8,7 +8,7 @@ use axum::http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::problem::Problem;
+use crate::error::ApiError;
 
 /// The size limit for authenticated callers.
 const DEFAULT_BYTES_MAX: usize = 2 << 20;
@@ -21,9 +21,9 @@ pub(crate) struct RawBody<const BYTES_MAX: usize>(pub(crate) Bytes);
 pub(crate) struct JsonBody<T, const BYTES_MAX: usize = DEFAULT_BYTES_MAX>(pub(crate) T);
 
 impl<S: Sync, const BYTES_MAX: usize> FromRequest<S> for RawBody<BYTES_MAX> {
-    type Rejection = Problem;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         // The token of a GET request is not verified in advance, so it may have no body.
         let bytes_max = if request.method() == Method::GET { 0 } else { BYTES_MAX };
         read(request.into_body(), bytes_max).await.map(RawBody)
@@ -31,20 +31,20 @@ impl<S: Sync, const BYTES_MAX: usize> FromRequest<S> for RawBody<BYTES_MAX> {
 }
 
 impl<S: Sync, T: DeserializeOwned, const BYTES_MAX: usize> FromRequest<S> for JsonBody<T, BYTES_MAX> {
-    type Rejection = Problem;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let RawBody(bytes) = RawBody::<BYTES_MAX>::from_request(request, state).await?;
         serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }).map(JsonBody).map_err(|error| {
-            Problem::invalid(format!("the body is not the JSON object that this path takes: {error}"))
+            ApiError::invalid(format!("the body is not the JSON object that this path takes: {error}"))
         })
     }
 }
 
-async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
+async fn read(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
     let too_large = format!("the body of this request may have at most {bytes_max} bytes");
     timeout(READ_TIMEOUT, to_bytes(body, bytes_max))
         .await
-        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
-        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))
+        .map_err(|_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?
+        .map_err(|_| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use berth_daemon::listen;
 use berth_tls::PublicCertificate;
 
-use crate::origins::Origin;
+use crate::auth::origins::Origin;
 
 #[derive(Debug, Clone)]
 pub struct Config {

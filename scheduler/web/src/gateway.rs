@@ -17,23 +17,25 @@ use axum::{Extension, Router};
 use berth_proto::v1::EmitSignedRequest;
 use serde_json::json;
 
+use crate::assets::{self, docs};
+use crate::auth::origins::Origins;
+use crate::auth::{self, Authenticator, Caller};
 use crate::body::RawBody;
-use crate::connections::Connection;
-use crate::entrance::{self, Caller, Callers};
-use crate::origins::Origins;
-use crate::problem::Problem;
-use crate::{docs, files, live, openapi, response, rest};
+use crate::error::ApiError;
+use crate::listener::connections::Connection;
+use crate::rest::{self, live};
+use crate::{openapi, response};
 
 const WEBHOOK_BYTES_MAX: usize = 4 << 10;
 const WEBHOOKS: &str = "/v1/hooks/";
 
 /// Builds the router. Each request must have its `Arc<Connection>` as an extension.
-pub(crate) fn router(origins: Origins, callers: Arc<Callers>) -> Router {
+pub(crate) fn router(origins: Origins, authenticator: Arc<Authenticator>) -> Router {
     let authenticated =
         rest::router().route("/v1/live", unrouted().post(live::follow)).route_layer(from_fn(keep_connection));
     // `get` also serves HEAD, which the API does not support.
     let api = || unrouted().head(not_found);
-    let session = api().get(entrance::describe).post(entrance::sign_in).delete(entrance::sign_out);
+    let session = api().get(auth::describe).post(auth::sign_in).delete(auth::sign_out);
     Router::new()
         .merge(authenticated)
         .route("/v1/session", session)
@@ -45,23 +47,26 @@ pub(crate) fn router(origins: Origins, callers: Arc<Callers>) -> Router {
         .route("/docs", unrouted().get(docs::redirect_to_index))
         .route("/docs/", unrouted().get(docs::get))
         .route("/docs/{*page}", unrouted().get(docs::get))
-        .fallback_service(unrouted().get(files::get).with_state(Arc::clone(&callers)))
+        .fallback_service(unrouted().get(assets::get).with_state(Arc::clone(&authenticator)))
         .layer(map_request_with_state(Arc::new(origins), check_origin))
-        .layer(map_response(files::add_security_headers))
-        .with_state(callers)
+        .layer(map_response(assets::add_security_headers))
+        .with_state(authenticator)
 }
 
 /// Responds with 404 to every method that is not added to it.
-fn unrouted() -> MethodRouter<Arc<Callers>> {
+fn unrouted() -> MethodRouter<Arc<Authenticator>> {
     any(not_found)
 }
 
-async fn not_found(_: Caller, uri: Uri) -> Problem {
+async fn not_found(_: Caller, uri: Uri) -> ApiError {
     rest::not_found(uri.path())
 }
 
 /// Rejects foreign hosts and origins, and adds the request's `Origin` as an extension.
-async fn check_origin(State(origins): State<Arc<Origins>>, mut request: Request) -> Result<Request, Problem> {
+async fn check_origin(
+    State(origins): State<Arc<Origins>>,
+    mut request: Request,
+) -> Result<Request, ApiError> {
     let origin = origins.check(request.headers())?.clone();
     request.extensions_mut().insert(origin);
     Ok(request)
@@ -82,14 +87,14 @@ async fn keep_connection(
 
 /// Forwards a webhook unchanged, because the server verifies the signature of its bytes.
 async fn webhook(
-    State(callers): State<Arc<Callers>>,
+    State(authenticator): State<Arc<Authenticator>>,
     uri: Uri,
     headers: HeaderMap,
     RawBody(body): RawBody<WEBHOOK_BYTES_MAX>,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let event = uri.path().strip_prefix(WEBHOOKS).and_then(|event| event.split_once('/'));
     let (tenant, name) =
-        event.ok_or_else(|| Problem::invalid(format!("a webhook goes to {WEBHOOKS}TENANT/NAME")))?;
+        event.ok_or_else(|| ApiError::invalid(format!("a webhook goes to {WEBHOOKS}TENANT/NAME")))?;
     let header =
         |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let request = EmitSignedRequest {
@@ -100,5 +105,5 @@ async fn webhook(
         signature: header("webhook-signature"),
         body,
     };
-    Ok(response::json(&json!(callers.emit_signed(request).await?)))
+    Ok(response::json(&json!(authenticator.emit_signed(request).await?)))
 }

@@ -1,34 +1,25 @@
-//! The page, and the API as REST with JSON.
+//! The web UI and the REST API.
 //!
 //! ```text
-//!   browser, curl ──> listener ──> gateway ──> origins, sessions: may it ask, and as whom?
-//!                                     ├──> files (page/), docs, openapi
-//!                                     └──> rest, logs, live ──> berth-client ── gRPC ──> the door of a server
+//!   browser, curl ──> listener ──> gateway (axum router) ──> auth: origin check, session or token
+//!                                     ├──> assets (page/, docs), openapi
+//!                                     └──> rest ──> berth-client ── gRPC ──> a server
 //! ```
-//! This crate is a client like any other. It never sees the state, and never decides what a role may do.
+//! This crate is an ordinary API client. It never reads the state and makes no authorization decisions.
 
 #![forbid(unsafe_code)]
 
+mod assets;
+mod auth;
 mod body;
-mod response;
-mod problem;
-
-mod rest;
-mod logs;
-mod live;
-mod openapi;
-mod files;
-mod docs;
-
-mod origins;
-mod sessions;
-mod entrance;
-mod connections;
-mod gateway;
-
 mod config;
+mod error;
+mod gateway;
 mod listener;
+mod openapi;
+mod response;
+mod rest;
 
+pub use auth::LoginMethods;
 pub use config::{CertificateFiles, Config, Error};
-pub use entrance::Entrance;
 pub use listener::{Listener, Page};

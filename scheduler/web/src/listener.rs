@@ -1,4 +1,6 @@
-//! Takes connections, and hands their requests to the gateway.
+//! Accepts TCP and TLS connections, and serves the router on them over HTTP/1.1.
+
+pub(crate) mod connections;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +20,11 @@ use tokio::time::{interval, sleep};
 use tokio_io_timeout::TimeoutStream;
 use tower_service::Service;
 
+use crate::auth::origins::Origins;
+use crate::auth::{Authenticator, LoginMethods};
 use crate::config::{Config, Error};
-use crate::connections::{Connection, Connections};
-use crate::entrance::{Callers, Entrance};
 use crate::gateway;
-use crate::origins::Origins;
+use crate::listener::connections::{Connection, Connections};
 
 /// A connection ends when its reader takes no byte of an answer for so long.
 const WRITE_WITHIN: Duration = Duration::from_secs(60);
@@ -58,13 +60,13 @@ impl Listener {
     }
 
     /// Serves until `tasks` is stopped.
-    pub fn serve(self, entrance: Entrance, tasks: &Tasks) -> Page {
+    pub fn serve(self, login_methods: LoginMethods, tasks: &Tasks) -> Page {
         let url = self.url();
-        let (callers, code) = Callers::new(entrance);
-        let callers = Arc::new(callers);
-        let router = gateway::router(self.origins, Arc::clone(&callers));
+        let (authenticator, code) = Authenticator::new(login_methods);
+        let authenticator = Arc::new(authenticator);
+        let router = gateway::router(self.origins, Arc::clone(&authenticator));
         tasks.spawn("page", OnFailure::StopProcess, self.port.run(router, tasks.clone()));
-        Page { url, code, callers }
+        Page { url, code, authenticator }
     }
 }
 
@@ -72,11 +74,11 @@ impl Listener {
 pub struct Page {
     url: String,
     code: Option<String>,
-    callers: Arc<Callers>,
+    authenticator: Arc<Authenticator>,
 }
 
 impl Page {
-    /// The address of a path. It signs in if the entrance has a link.
+    /// The address of a path. It includes the login code, if there is one.
     pub fn link(&self, path: &str) -> String {
         // Browsers do not send what follows the #, so the code is in no log, and a preview of the link does not use it up.
         let code = self.code.as_ref().map(|code| format!("#code={code}")).unwrap_or_default();
@@ -86,7 +88,7 @@ impl Page {
     /// Waits for the end of the link's session, and makes a new link. Returns false if nobody follows the link in time.
     pub async fn renew_link(&mut self) -> bool {
         if self.code.is_some() {
-            self.code = self.callers.next_code().await;
+            self.code = self.authenticator.next_code().await;
         }
         self.code.is_some()
     }
@@ -181,8 +183,8 @@ mod tests {
     #[tokio::test]
     async fn a_caller_that_reads_no_answer_loses_its_connection() {
         let address = "127.0.0.1:80".parse().unwrap();
-        let (callers, _) = Callers::new(Entrance { by_link: None, by_token: None });
-        let router = gateway::router(Origins::new(None, address, false), Arc::new(callers));
+        let (authenticator, _) = Authenticator::new(LoginMethods { by_link: None, by_token: None });
+        let router = gateway::router(Origins::new(None, address, false), Arc::new(authenticator));
         let connection = Connections::default().admit(address.ip(), CancellationToken::new()).unwrap();
         let (mut caller, stream) = duplex(64);
         caller.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();

@@ -1,6 +1,6 @@
 //! The OpenAPI document. It is made from the routes and the `.proto` files, so it says what is served.
 
-mod own;
+mod gateway_paths;
 mod reply;
 #[cfg(test)]
 mod golden;
@@ -23,7 +23,7 @@ pub(crate) async fn get() -> impl IntoResponse {
 }
 
 fn document() -> Value {
-    let mut paths = own::paths();
+    let mut paths = gateway_paths::paths();
     for route in ROUTES {
         paths[route.path][route.verb.as_str().to_lowercase()] = operation(route);
     }
@@ -38,7 +38,7 @@ fn document() -> Value {
         "security": [{ "token": [] }, { "session": [] }],
         "paths": paths,
         "components": {
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" }, "session": own::session_scheme() },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" }, "session": gateway_paths::session_scheme() },
             "responses": { "Error": {
                 "description": "`berth explain CODE` says more about an error.",
                 "content": { JSON: { "schema": { "type": "object", "properties": { "error": error } } } },

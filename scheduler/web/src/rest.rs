@@ -1,8 +1,10 @@
-//! Turns a request of HTTP into a call of gRPC, and its reply into JSON.
+//! The REST API: translates an HTTP request into a gRPC call, and its response into JSON.
 
 pub(crate) mod fields;
 mod replies;
 pub(crate) mod routes;
+pub(crate) mod live;
+pub(crate) mod logs;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -21,16 +23,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::routes::{Render, Reply, Route};
+use crate::auth::{Authenticator, Caller};
 use crate::body::JsonBody;
-use crate::entrance::{Caller, Callers};
-use crate::problem::Problem;
-use crate::{logs, response};
+use crate::error::ApiError;
+use crate::response;
 
 /// How long the HTTP status of a log response waits for the first line. A followed task may print nothing.
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A router with every entry of [`routes::ROUTES`].
-pub(crate) fn router() -> Router<Arc<Callers>> {
+pub(crate) fn router() -> Router<Arc<Authenticator>> {
     let mut router = Router::new();
     for (path, routes) in routes::by_path() {
         let reject = move |_: Caller, uri: Uri| async move { method_not_allowed(uri.path(), routes) };
@@ -52,27 +54,29 @@ async fn forward(
     uri: Uri,
     headers: HeaderMap,
     JsonBody(body): JsonBody<Map<String, Value>>,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     // Parsing a large spec is slow, and this runtime also carries the server's Raft messages.
     let call =
         spawn_blocking(move || Call::new(route, uri.path(), uri.query().unwrap_or_default(), body)).await;
-    let call = call.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
+    let call =
+        call.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
     let key =
         headers.get("idempotency-key").map(|text| key(text.to_str().unwrap_or_default())).transpose()?;
     match route.reply {
         Reply::One(render) => Ok(response::json(&call.send(&caller.client, render, key).await?)),
         // A token would outlive the session.
-        Reply::Token if caller.is_browser() => {
-            Err(Problem::new(StatusCode::FORBIDDEN, "a session cannot make tokens; use `berth token create`"))
-        }
-        Reply::Token if key.is_some() => Err(Problem::invalid(
+        Reply::Token if caller.is_browser() => Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "a session cannot make tokens; use `berth token create`",
+        )),
+        Reply::Token if key.is_some() => Err(ApiError::invalid(
             "a token is shown only once, so this path takes no Idempotency-Key; after a lost answer, revoke the token",
         )),
         Reply::Token => Ok(response::json(&call.create_token(&caller.client).await?)),
         Reply::Log => {
             let mut lines = logs::read(&caller.client, &call).fuse();
             let first = timeout(FIRST_LINE_TIMEOUT, lines.next()).await.ok().flatten().transpose()?;
-            let lines = stream::iter(first).chain(lines.map(|line| line.unwrap_or_else(Problem::into_json)));
+            let lines = stream::iter(first).chain(lines.map(|line| line.unwrap_or_else(ApiError::into_json)));
             Ok(response::lines(lines.take_until(caller.signed_out())))
         }
     }
@@ -92,7 +96,7 @@ impl Call {
         path: &str,
         query: &str,
         mut given: Map<String, Value>,
-    ) -> Result<Call, Problem> {
+    ) -> Result<Call, ApiError> {
         // The router matches an empty segment, which a server would take for an omitted field.
         if path.contains("//") {
             return Err(not_found(path));
@@ -101,14 +105,14 @@ impl Call {
             route.parameters(path).chain(form_urlencoded::parse(query.as_bytes()).into_owned())
         {
             if given.insert(name.clone(), value.into()).is_some() {
-                return Err(Problem::invalid(format!("`{name}` is given twice; write a list with commas")));
+                return Err(ApiError::invalid(format!("`{name}` is given twice; write a list with commas")));
             }
         }
         Ok(Call { route, request: fields::message(&route.descriptor().input(), given)? })
     }
 
     /// The GET request for the target of a live topic. Topics are not HTTP requests, so this uses axum's path matcher directly.
-    pub(crate) fn for_topic(target: &str) -> Result<Call, Problem> {
+    pub(crate) fn for_topic(target: &str) -> Result<Call, ApiError> {
         static MATCHER: LazyLock<matchit::Router<&[&Route]>> = LazyLock::new(|| {
             let mut matcher = matchit::Router::new();
             for (path, routes) in routes::by_path() {
@@ -130,7 +134,7 @@ impl Call {
         client: &Client,
         render: Render,
         key: Option<RequestKey>,
-    ) -> Result<Value, Problem> {
+    ) -> Result<Value, ApiError> {
         let mut request = self.request.clone();
         let repeat = match request.get_field_by_name_mut(fields::KEY) {
             Some(field) => {
@@ -147,7 +151,7 @@ impl Call {
     }
 
     /// Sends a request for a token. Its secret is drawn here, as the SDK does it: the log gets only the hash.
-    async fn create_token(mut self, client: &Client) -> Result<Value, Problem> {
+    async fn create_token(mut self, client: &Client) -> Result<Value, ApiError> {
         let (secret, hash) = berth_client::draw_token();
         self.request.set_field_by_name("hash", prost_reflect::Value::Bytes(hash.into()));
         let authority = self
@@ -158,20 +162,20 @@ impl Call {
 }
 
 /// Reads the header `Idempotency-Key`.
-fn key(text: &str) -> Result<RequestKey, Problem> {
+fn key(text: &str) -> Result<RequestKey, ApiError> {
     let digits = text.trim_matches('"').replace('-', "");
     let uuid = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let key = uuid.map(|uuid| RequestKey::new(uuid.to_be_bytes())).or_else(|| digits.parse().ok());
-    key.ok_or_else(|| Problem::invalid("Idempotency-Key takes a UUID, or the `key` of an earlier error"))
+    key.ok_or_else(|| ApiError::invalid("Idempotency-Key takes a UUID, or the `key` of an earlier error"))
 }
 
-pub(crate) fn not_found(path: &str) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, format!("there is no {path}; /v1/openapi.json lists all paths"))
+pub(crate) fn not_found(path: &str) -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, format!("there is no {path}; /v1/openapi.json lists all paths"))
 }
 
-fn method_not_allowed(path: &str, routes: &[&Route]) -> Problem {
+fn method_not_allowed(path: &str, routes: &[&Route]) -> ApiError {
     let methods: Vec<_> = routes.iter().map(|route| route.verb.as_str()).collect();
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("{path} takes {}", methods.join(" or ")))
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, format!("{path} takes {}", methods.join(" or ")))
 }
 
 #[cfg(test)]
@@ -179,7 +183,7 @@ mod tests {
     use super::*;
 
     /// Every POST request of these tests submits a job.
-    fn call(verb: &str, target: &str, body: &Value) -> Result<Call, Problem> {
+    fn call(verb: &str, target: &str, body: &Value) -> Result<Call, ApiError> {
         if verb == "GET" {
             return Call::for_topic(target);
         }

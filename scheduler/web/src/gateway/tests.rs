@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service;
 
 use super::*;
-use crate::connections::Connections;
-use crate::entrance::Entrance;
+use crate::auth::LoginMethods;
+use crate::listener::connections::Connections;
 use crate::rest::routes::ROUTES;
 
 const FORWARDED: u16 = 503;
@@ -31,10 +31,10 @@ impl Fixture {
         let address = "127.0.0.1:7080".parse().unwrap();
         let config = Config::new(["unix:/nonexistent/berth.sock"]).deadline(Duration::from_millis(1));
         let client = Client::connect(config).unwrap();
-        let (callers, code) =
-            Callers::new(Entrance { by_link: Some(client.clone()), by_token: Some(client) });
+        let (authenticator, code) =
+            Authenticator::new(LoginMethods { by_link: Some(client.clone()), by_token: Some(client) });
         let mut fixture = Fixture {
-            router: router(Origins::new(None, address, false), Arc::new(callers)),
+            router: router(Origins::new(None, address, false), Arc::new(authenticator)),
             connection: Connections::default().admit(address.ip(), CancellationToken::new()).unwrap(),
             cookie: String::new(),
             csrf_token: String::new(),

@@ -6,7 +6,7 @@ use prost_reflect::{
 };
 use serde_json::{Map, Value as Json};
 
-use crate::problem::Problem;
+use crate::error::ApiError;
 
 /// The field that makes a request safe to repeat. It comes from a header.
 pub(crate) const KEY: &str = "key";
@@ -31,25 +31,25 @@ pub(crate) fn words(choice: &EnumDescriptor) -> Vec<(String, i32)> {
 pub(super) fn message(
     descriptor: &MessageDescriptor,
     given: Map<String, Json>,
-) -> Result<DynamicMessage, Problem> {
+) -> Result<DynamicMessage, ApiError> {
     let mut message = DynamicMessage::new(descriptor.clone());
     for (name, json) in given {
         let Some(field) = of(descriptor).find(|field| field.name() == name) else {
             let known: Vec<_> = of(descriptor).map(|field| field.name().to_owned()).collect();
-            return Err(Problem::invalid(format!(
+            return Err(ApiError::invalid(format!(
                 "there is no field `{name}`; the fields are [{}]",
                 known.join(", ")
             )));
         };
         if !json.is_null() {
             let set = message.try_set_field(&field, value(&field, json)?);
-            set.map_err(|error| Problem::invalid(error.to_string()))?;
+            set.map_err(|error| ApiError::invalid(error.to_string()))?;
         }
     }
     Ok(message)
 }
 
-fn value(field: &FieldDescriptor, json: Json) -> Result<Value, Problem> {
+fn value(field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
     let (name, kind) = (field.name(), field.kind());
     let list =
         |items: Vec<Json>| items.into_iter().map(|item| single(name, &kind, item)).collect::<Result<_, _>>();
@@ -69,7 +69,7 @@ fn value(field: &FieldDescriptor, json: Json) -> Result<Value, Problem> {
     }
 }
 
-fn single(name: &str, kind: &Kind, json: Json) -> Result<Value, Problem> {
+fn single(name: &str, kind: &Kind, json: Json) -> Result<Value, ApiError> {
     let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
     let no_number = |max: u64| takes(name, &format!("a whole number from 0 to {max}"));
     match (kind, json) {
@@ -86,17 +86,17 @@ fn single(name: &str, kind: &Kind, json: Json) -> Result<Value, Problem> {
             let found = words.iter().position(|word| *word == text).map(|at| Value::EnumNumber(numbers[at]));
             found.ok_or_else(|| takes(name, &format!("one of {}", words.join(", "))))
         }
-        _ => Err(Problem::invalid(format!("`{name}` can be given only over gRPC"))),
+        _ => Err(ApiError::invalid(format!("`{name}` can be given only over gRPC"))),
     }
 }
 
-fn spec(descriptor: &MessageDescriptor, text: &str) -> Result<Value, Problem> {
+fn spec(descriptor: &MessageDescriptor, text: &str) -> Result<Value, ApiError> {
     let spec = job_spec::to_proto(&berth_client::parse_spec("spec", text)?);
     let mut message = DynamicMessage::new(descriptor.clone());
-    message.transcode_from(&spec).map_err(|error| Problem::invalid(error.to_string()))?;
+    message.transcode_from(&spec).map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(Value::Message(message))
 }
 
-fn takes(name: &str, what: &str) -> Problem {
-    Problem::invalid(format!("`{name}` takes {what}"))
+fn takes(name: &str, what: &str) -> ApiError {
+    ApiError::invalid(format!("`{name}` takes {what}"))
 }

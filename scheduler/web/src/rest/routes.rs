@@ -20,7 +20,7 @@ pub(crate) enum Reply {
     One(Render),
     /// A new token, with its secret.
     Token,
-    /// The lines of `crate::logs`.
+    /// The lines of `crate::rest::logs`.
     Log,
 }
 

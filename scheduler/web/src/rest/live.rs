@@ -1,5 +1,5 @@
-//! `POST /v1/live`: the answers to many reads on one connection, each again whenever it changes. Browsers open only six
-//! connections to a host, so all tabs share this one.
+//! `POST /v1/live`: polls many GET targets (topics) and streams each response whenever it changes. Browsers open only
+//! six connections per host, so all tabs share this one.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -17,12 +17,13 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::auth::Caller;
 use crate::body::JsonBody;
-use crate::entrance::Caller;
-use crate::problem::Problem;
+use crate::error::ApiError;
+use crate::response;
 use crate::rest::Call;
+use crate::rest::logs;
 use crate::rest::routes::{Render, Reply};
-use crate::{logs, response};
 
 pub(crate) const TOPICS_MAX: usize = 200;
 /// How many topics of a connection are read at the same time. The others wait, so only so many answers are in memory.
@@ -50,16 +51,16 @@ pub(crate) struct Subscription {
 pub(crate) async fn follow(
     caller: Caller,
     JsonBody(wanted): JsonBody<Subscription>,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     if wanted.topics.len() > TOPICS_MAX {
-        return Err(Problem::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "one connection follows at most {TOPICS_MAX} topics; close some tabs"
         )));
     }
     let turns = Arc::new(Semaphore::new(READS_AT_ONCE));
     let topics = wanted.topics.into_iter().map(|(name, target)| {
         answers(&caller.client, &target, &turns).map(move |answer| {
-            let mut line = answer.map_or_else(Problem::into_json, |data| Value::from_iter([("data", data)]));
+            let mut line = answer.map_or_else(ApiError::into_json, |data| Value::from_iter([("data", data)]));
             line["topic"] = name.as_str().into();
             line
         })
@@ -73,7 +74,7 @@ fn answers(
     client: &Client,
     target: &str,
     turns: &Arc<Semaphore>,
-) -> BoxStream<'static, Result<Value, Problem>> {
+) -> BoxStream<'static, Result<Value, ApiError>> {
     match Call::for_topic(target) {
         Err(problem) => stream::iter([Err(problem)]).boxed(),
         Ok(call) => match call.route.reply {
@@ -96,7 +97,7 @@ fn answers(
 }
 
 /// A read under way. It gives the answer, and how long it took.
-type Read = BoxFuture<'static, (Result<Value, Problem>, Duration)>;
+type Read = BoxFuture<'static, (Result<Value, ApiError>, Duration)>;
 
 /// A read that is repeated. Each passes the server's door, so a revoked token gets no further answer.
 struct Topic {
@@ -112,7 +113,7 @@ struct Topic {
 
 impl Topic {
     /// Reads until the answer differs from the one before.
-    async fn changed(&mut self) -> Result<Value, Problem> {
+    async fn changed(&mut self) -> Result<Value, ApiError> {
         loop {
             let answer = self.next().await;
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&answer);
@@ -122,7 +123,7 @@ impl Topic {
         }
     }
 
-    async fn next(&mut self) -> Result<Value, Problem> {
+    async fn next(&mut self) -> Result<Value, ApiError> {
         let mut read = match self.late.take() {
             Some(read) => read,
             None => self.begin().await,
@@ -130,7 +131,7 @@ impl Topic {
         let Ok((answer, took)) = timeout(LATE_AFTER, &mut read).await else {
             self.late = Some(read);
             let message = "the cluster does not answer in time; `berth operator doctor` says why";
-            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, message));
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         };
         self.pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         answer
@@ -147,7 +148,7 @@ impl Topic {
     }
 }
 
-async fn paced(line: Result<Value, Problem>) -> Result<Value, Problem> {
+async fn paced(line: Result<Value, ApiError>) -> Result<Value, ApiError> {
     let line = line?;
     let ms = line["text"].as_str().map_or(0, str::len) / LOG_BYTES_PER_MS;
     if ms > 0 {

@@ -1,4 +1,4 @@
-//! Why a request fails: a status of HTTP, and the error as `-o json` writes it.
+//! API errors: an HTTP status, and a JSON body in the format of `-o json`.
 
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use crate::response;
 
 #[derive(Debug, Clone, PartialEq, Hash)]
-pub(crate) struct Problem {
+pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     error: Value,
 }
 
-impl Problem {
-    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Problem {
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> ApiError {
         let code = match status {
             StatusCode::UNAUTHORIZED => Code::Token,
             StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Code::NotVisible,
@@ -24,11 +24,11 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE => Code::Unreachable,
             _ => Code::Invalid,
         };
-        Problem { status, error: json!({ "code": code.as_str(), "message": message.into() }) }
+        ApiError { status, error: json!({ "code": code.as_str(), "message": message.into() }) }
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, message)
+    pub(crate) fn invalid(message: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// The status is part of it, because a line of a stream has no other.
@@ -38,7 +38,7 @@ impl Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let status = self.status;
         let mut response = response::json(&self.into_json());
@@ -52,8 +52,8 @@ impl IntoResponse for Problem {
     }
 }
 
-impl From<Error> for Problem {
-    fn from(failed: Error) -> Problem {
+impl From<Error> for ApiError {
+    fn from(failed: Error) -> ApiError {
         let mut error = json!({ "code": failed.code(), "message": failed.to_string() });
         let status = match &failed {
             Error::Spec(report) => {
@@ -82,6 +82,6 @@ impl From<Error> for Problem {
             other if other.is_safe_to_repeat() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Problem { status, error }
+        ApiError { status, error }
     }
 }

@@ -1,4 +1,4 @@
-//! The browsers that have signed in, and the link that signs one in. The time is an argument.
+//! Browser sessions, and the one-time login link. The current time is a parameter.
 //!
 //! A session has two secrets, and every request shows both. Scripts cannot read the *cookie*, but browsers send it to all
 //! ports of the host, also to a listener of another user. The *CSRF token* is in a header that only the page's own origin knows.

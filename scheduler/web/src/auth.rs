@@ -1,4 +1,8 @@
-//! Signs browsers in and out, and finds the client with which a request is passed on.
+//! Authentication: logs browsers in and out, and selects the SDK client that forwards a request. [`origins`] rejects
+//! cross-origin requests, and [`sessions`] stores the browser sessions.
+
+pub(crate) mod origins;
+pub(crate) mod sessions;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,12 +20,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use crate::auth::origins::Origin;
+use crate::auth::sessions::{LIFETIME, LinkState, Rights, Secrets, Session, Sessions};
 use crate::body::JsonBody;
-use crate::connections::Connection;
-use crate::origins::Origin;
-use crate::problem::Problem;
+use crate::error::ApiError;
+use crate::listener::connections::Connection;
 use crate::response;
-use crate::sessions::{LIFETIME, LinkState, Rights, Secrets, Session, Sessions};
 
 /// The header with the second secret of a session.
 pub(crate) const CSRF_HEADER: &str = "berth-csrf";
@@ -29,9 +33,9 @@ pub(crate) const CSRF_HEADER: &str = "berth-csrf";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const SIGN_IN_BYTES_MAX: usize = 1 << 10;
 
-/// The ways in which callers come in.
+/// The accepted ways to authenticate.
 #[derive(Debug)]
-pub struct Entrance {
+pub struct LoginMethods {
     /// The one browser that follows the link gets all rights of this client.
     pub by_link: Option<Client>,
     /// Callers show tokens, and this client passes them on: see [`Client::relaying`].
@@ -54,13 +58,13 @@ pub(crate) struct Sender {
 }
 
 impl<S: Sync> FromRequestParts<S> for Sender {
-    type Rejection = Problem;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Sender, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Sender, ApiError> {
         let (Some(origin), Some(connection)) =
             (parts.extensions.get::<Origin>(), parts.extensions.get::<Arc<Connection>>())
         else {
-            return Err(Problem::new(
+            return Err(ApiError::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the request bypassed the origin check",
             ));
@@ -75,11 +79,14 @@ pub(crate) struct Caller {
     session: Option<Session>,
 }
 
-impl FromRequestParts<Arc<Callers>> for Caller {
-    type Rejection = Problem;
+impl FromRequestParts<Arc<Authenticator>> for Caller {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, callers: &Arc<Callers>) -> Result<Caller, Problem> {
-        let caller = callers.identify(&Sender::from_request_parts(parts, callers).await?)?;
+    async fn from_request_parts(
+        parts: &mut Parts,
+        authenticator: &Arc<Authenticator>,
+    ) -> Result<Caller, ApiError> {
+        let caller = authenticator.identify(&Sender::from_request_parts(parts, authenticator).await?)?;
         // An invalid token must not make this process parse specs or follow topics.
         if parts.method != Method::GET {
             caller.verify().await?;
@@ -94,7 +101,7 @@ impl Caller {
     }
 
     /// Makes sure that the caller is no stranger. Only a server knows whether a token is valid, so this makes a cheap read.
-    async fn verify(&self) -> Result<(), Problem> {
+    async fn verify(&self) -> Result<(), ApiError> {
         if self.session.is_none() {
             let read = ListTenantsRequest { page_size: 1, stale_ok: true, ..Default::default() };
             self.client
@@ -113,17 +120,17 @@ impl Caller {
 }
 
 /// Holds the clients. No other part of this crate gets one without a session or a token.
-pub(crate) struct Callers {
-    entrance: Entrance,
+pub(crate) struct Authenticator {
+    login_methods: LoginMethods,
     sessions: Mutex<Sessions>,
 }
 
-impl Callers {
+impl Authenticator {
     /// Also returns the code of the link, if there is one.
-    pub(crate) fn new(entrance: Entrance) -> (Callers, Option<String>) {
+    pub(crate) fn new(login_methods: LoginMethods) -> (Authenticator, Option<String>) {
         let mut sessions = Sessions::default();
-        let code = entrance.by_link.is_some().then(|| sessions.make_link(SystemTime::now()));
-        (Callers { entrance, sessions: Mutex::new(sessions) }, code)
+        let code = login_methods.by_link.is_some().then(|| sessions.make_link(SystemTime::now()));
+        (Authenticator { login_methods, sessions: Mutex::new(sessions) }, code)
     }
 
     /// The code of a new link, once the session of the last one is over; `None` if the last one expires unused.
@@ -140,10 +147,10 @@ impl Callers {
     }
 
     fn takes_tokens(&self) -> bool {
-        self.entrance.by_token.is_some()
+        self.login_methods.by_token.is_some()
     }
 
-    fn identify(&self, sender: &Sender) -> Result<Caller, Problem> {
+    fn identify(&self, sender: &Sender) -> Result<Caller, ApiError> {
         if let Some(token) = sender.token() {
             return Ok(Caller {
                 client: self.client(&Rights::Token(token.to_owned()), sender)?,
@@ -156,22 +163,22 @@ impl Callers {
     }
 
     /// The server gives this request none of the client's rights.
-    pub(crate) async fn emit_signed(&self, request: EmitSignedRequest) -> Result<EmitReply, Problem> {
-        let client = self.entrance.by_token.as_ref().or(self.entrance.by_link.as_ref());
+    pub(crate) async fn emit_signed(&self, request: EmitSignedRequest) -> Result<EmitReply, ApiError> {
+        let client = self.login_methods.by_token.as_ref().or(self.login_methods.by_link.as_ref());
         Ok(client.ok_or_else(|| self.stranger())?.emit_signed(request).await?)
     }
 
-    fn client(&self, rights: &Rights, sender: &Sender) -> Result<Client, Problem> {
-        match (rights, &self.entrance) {
-            (Rights::Own, Entrance { by_link: Some(client), .. }) => Ok(client.clone()),
-            (Rights::Token(token), Entrance { by_token: Some(client), .. }) => {
+    fn client(&self, rights: &Rights, sender: &Sender) -> Result<Client, ApiError> {
+        match (rights, &self.login_methods) {
+            (Rights::Own, LoginMethods { by_link: Some(client), .. }) => Ok(client.clone()),
+            (Rights::Token(token), LoginMethods { by_token: Some(client), .. }) => {
                 Ok(client.relaying(token, sender.address)?)
             }
             _ => Err(self.stranger()),
         }
     }
 
-    fn stranger(&self) -> Problem {
+    fn stranger(&self) -> ApiError {
         let message = match self.takes_tokens() {
             true => {
                 "sign in, or send the header `Authorization: Bearer TOKEN`; `berth token create` makes a token"
@@ -180,7 +187,7 @@ impl Callers {
                 "this listener answers only the browser that has followed its link; `berth ui` gives a new one"
             }
         };
-        Problem::new(StatusCode::UNAUTHORIZED, message)
+        ApiError::new(StatusCode::UNAUTHORIZED, message)
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
@@ -207,33 +214,35 @@ impl Sender {
 }
 
 /// `GET /v1/session`
-pub(crate) async fn describe(State(callers): State<Arc<Callers>>) -> Response {
-    response::json(&json!({ "takes_tokens": callers.takes_tokens() }))
+pub(crate) async fn describe(State(authenticator): State<Arc<Authenticator>>) -> Response {
+    response::json(&json!({ "takes_tokens": authenticator.takes_tokens() }))
 }
 
 /// `POST /v1/session`
 pub(crate) async fn sign_in(
-    State(callers): State<Arc<Callers>>,
+    State(authenticator): State<Arc<Authenticator>>,
     sender: Sender,
     JsonBody(credential): JsonBody<SignIn, SIGN_IN_BYTES_MAX>,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let Secrets { cookie, csrf_token } = match credential {
-        SignIn::Code(code) => callers.sessions().use_link(&code, SystemTime::now()).ok_or_else(|| {
-            let message = "this link was used before or is too old; `berth ui` gives a new one";
-            Problem::new(StatusCode::UNAUTHORIZED, message)
-        })?,
+        SignIn::Code(code) => {
+            authenticator.sessions().use_link(&code, SystemTime::now()).ok_or_else(|| {
+                let message = "this link was used before or is too old; `berth ui` gives a new one";
+                ApiError::new(StatusCode::UNAUTHORIZED, message)
+            })?
+        }
         SignIn::Token(token) => {
             let rights = Rights::Token(token.trim().to_owned());
-            let tenant = callers.client(&rights, &sender)?.who_am_i().await?.tenant;
-            callers.sessions().begin(rights, tenant, SystemTime::now())
+            let tenant = authenticator.client(&rights, &sender)?.who_am_i().await?.tenant;
+            authenticator.sessions().begin(rights, tenant, SystemTime::now())
         }
     };
     Ok(with_cookie(&json!({ "csrf_token": csrf_token }), &sender.origin, &cookie, LIFETIME))
 }
 
 /// `DELETE /v1/session`
-pub(crate) async fn sign_out(State(callers): State<Arc<Callers>>, sender: Sender) -> Response {
-    sender.secrets().for_each(|secrets| callers.sessions().end(&secrets));
+pub(crate) async fn sign_out(State(authenticator): State<Arc<Authenticator>>, sender: Sender) -> Response {
+    sender.secrets().for_each(|secrets| authenticator.sessions().end(&secrets));
     with_cookie(&json!({}), &sender.origin, "", Duration::ZERO)
 }
 

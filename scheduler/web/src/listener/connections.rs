@@ -1,8 +1,8 @@
-//! Decides which connections stay open.
+//! Connection limits and eviction.
 //!
-//! A connection belongs to a stranger until one of its requests has passed with a session or a token. When there is no room, a
-//! new connection closes the oldest stranger of the network that has the most strangers. So strangers cannot keep others out by
-//! holding connections, also where all come from the address of one proxy.
+//! A connection is unauthenticated (a "stranger") until one of its requests succeeds with a session or token. At the
+//! limit, a new connection evicts the oldest unauthenticated one of the network that has the most. So unauthenticated
+//! clients cannot lock others out by holding connections, even behind one proxy.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};

@@ -1,4 +1,6 @@
-//! The files of the page, and the headers that keep everything else out of it.
+//! Static files of the web UI, and the security headers of all responses.
+
+pub(crate) mod docs;
 
 use std::sync::LazyLock;
 
@@ -9,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 
-use crate::problem::Problem;
+use crate::error::ApiError;
 
 /// Paths and contents.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -39,12 +41,12 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 });
 
 /// A file below `/page/`. Every other path is a view, which `index.html` shows. No file has data of the cluster.
-pub(crate) async fn get(uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let path = uri.path();
     match FILES.iter().find(|(known, _)| *known == path) {
         Some((_, text)) => Ok(answer(path, text, &headers)),
         None if path.starts_with("/page/") => {
-            Err(Problem::new(StatusCode::NOT_FOUND, "there is no such file"))
+            Err(ApiError::new(StatusCode::NOT_FOUND, "there is no such file"))
         }
         None => Ok(answer("index.html", &INDEX, &headers)),
     }

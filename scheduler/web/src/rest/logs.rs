@@ -1,4 +1,4 @@
-//! The output of a task as lines of JSON. The client goes on at the next byte when a server fails.
+//! Task logs as newline-delimited JSON. When a server fails, the client resumes at the next byte.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use futures_util::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::problem::Problem;
+use crate::error::ApiError;
 use crate::rest::Call;
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-type Lines = BoxStream<'static, Result<Value, Problem>>;
+type Lines = BoxStream<'static, Result<Value, ApiError>>;
 
 /// The lines that a call of `Logs/Read` asks for. They end after the first problem.
 pub(crate) fn read(client: &Client, call: &Call) -> Lines {
@@ -129,7 +129,7 @@ mod tests {
                 LogFrom::Offset(7) => (9, StatusCode::NOT_FOUND),
                 _ => (7, StatusCode::SERVICE_UNAVAILABLE),
             };
-            stream::iter([Ok(json!({ "next_offset": next })), Err(Problem::new(status, ""))]).boxed()
+            stream::iter([Ok(json!({ "next_offset": next })), Err(ApiError::new(status, ""))]).boxed()
         });
         let offsets: Vec<_> = lines.take(5).map(|line| line.ok()?["next_offset"].as_u64()).collect().await;
         assert_eq!(offsets, [Some(7), None, Some(9), None]);

@@ -1,5 +1,5 @@
-//! The names under which a listener answers. Any web page can make a browser send requests to it, also under a name of that
-//! page's own which leads to this address.
+//! `Host` and `Origin` checks against cross-origin requests and DNS rebinding. Any website can make a browser send
+//! requests to this listener, also under the site's own host name.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::{HeaderMap, StatusCode, Uri};
 
-use crate::problem::Problem;
+use crate::error::ApiError;
 
 /// A scheme, a host and a port, as browsers write them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,15 +62,15 @@ impl Origins {
     }
 
     /// The origin to which a request was sent. Refuses other hosts, and requests that a page of another origin has made.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<&Origin, Problem> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<&Origin, ApiError> {
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let Some(origin) = self.0.iter().find(|own| **own == Origin::new(own.secure, host)) else {
             let message = "the page does not answer under this name and port; use the address that Berth has printed, or \
                            give this one to the server as --page-url";
-            return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, message));
+            return Err(ApiError::new(StatusCode::MISDIRECTED_REQUEST, message));
         };
         if headers.get(ORIGIN).is_some_and(|sender| *sender != origin.to_string().as_str()) {
-            return Err(Problem::new(StatusCode::FORBIDDEN, "pages of other origins may not ask here"));
+            return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins may not ask here"));
         }
         Ok(origin)
     }

@@ -1,10 +1,10 @@
-//! The paths that the gateway answers itself. No method of gRPC describes them.
+//! OpenAPI descriptions of the paths that the gateway serves itself, without a gRPC method.
 
 use serde_json::{Value, json};
 
-use crate::entrance::CSRF_HEADER;
-use crate::live::TOPICS_MAX;
+use crate::auth::CSRF_HEADER;
 use crate::response::{JSON, JSON_LINES};
+use crate::rest::live::TOPICS_MAX;
 
 pub(super) fn paths() -> Value {
     json!({
