@@ -1,4 +1,13 @@
-//! The client, and how it sends one request to a cluster with failed servers.
+//! The client, and the request path that all API methods share: endpoints, failover, idempotency keys and pagination.
+
+pub(crate) mod backoff;
+pub(crate) mod config;
+pub(crate) mod encoded;
+pub(crate) mod endpoint;
+pub(crate) mod endpoint_pool;
+pub(crate) mod pagination;
+pub(crate) mod request_key;
+pub(crate) mod status;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,13 +17,13 @@ use berth_proto::bearer::Bearer;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use crate::config::Config;
-use crate::endpoint::{Connection, Endpoint};
+use crate::client::config::Config;
+use crate::client::endpoint::{Connection, Endpoint};
+use crate::client::endpoint_pool::EndpointPool;
+use crate::client::request_key::RequestKey;
+use crate::client::status::{Elsewhere, Verdict, judge};
 use crate::error::{Error, Refusal, Tried};
-use crate::key::RequestKey;
-use crate::pool::Pool;
 use crate::round::{GivenUp, Options, Passed, Round};
-use crate::status::{Elsewhere, Verdict, judge};
 
 /// Makes the function that sends a copy of a request over a connection: `call!(JobsClient::stop, request)`.
 macro_rules! call {
@@ -45,7 +54,7 @@ pub(crate) use call;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    pool: Arc<Pool>,
+    pool: Arc<EndpointPool>,
     stale_ok: bool,
     /// The caller whose requests this client passes on.
     relayed: Option<Arc<Bearer>>,
@@ -58,7 +67,7 @@ impl Client {
     /// # Errors
     /// [`Error::Endpoint`] when an address is not valid, or when there is none.
     pub fn connect(config: Config) -> Result<Client, Error> {
-        Ok(Client { pool: Arc::new(Pool::new(config)?), stale_ok: false, relayed: None })
+        Ok(Client { pool: Arc::new(EndpointPool::new(config)?), stale_ok: false, relayed: None })
     }
 
     /// The same client, but every member answers its reads from its present state, even without a leader. The
@@ -106,7 +115,7 @@ impl Client {
         self.stale_ok
     }
 
-    pub(crate) fn endpoints(&self) -> &Pool {
+    pub(crate) fn endpoints(&self) -> &EndpointPool {
         &self.pool
     }
 
@@ -177,7 +186,7 @@ impl Client {
 
 /// A request with its start time, its answers so far, and the round that decides what to do next.
 struct Request<'a> {
-    pool: &'a Pool,
+    pool: &'a EndpointPool,
     key: Option<RequestKey>,
     /// It is not sent again if it may have arrived.
     once: bool,
@@ -190,7 +199,7 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn new(pool: &Pool, key: Option<RequestKey>) -> Request<'_> {
+    fn new(pool: &EndpointPool, key: Option<RequestKey>) -> Request<'_> {
         let round = Round::new(pool.preferred(), key.is_some());
         Request {
             pool,

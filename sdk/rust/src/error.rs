@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_types::code::Code;
 
-use crate::key::RequestKey;
+use crate::client::request_key::RequestKey;
 
 /// Why a request failed. [`Error::code`] returns the code in the catalogue of messages.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -37,78 +37,46 @@
 //! This crate makes no decisions for the servers, keeps no state on disk, and does not read the environment.
 //! It has nothing that only the command line needs.
 
-mod config;
-mod key;
-
+mod client;
 mod error;
-
-mod backoff;
-mod endpoint;
-mod pool;
 // Public only for the simulation, which sends its requests in the same way.
 #[doc(hidden)]
 pub mod round;
-mod status;
 
-mod client;
-
-mod pages;
-mod run_ref;
-
-mod backfill;
-mod encoded;
-mod entry;
-mod validation;
+mod access;
 mod jobs;
-mod events;
-mod lineage;
-mod nodes;
-mod node_pools;
-mod notices;
-mod operator;
-mod recovery;
-mod runs;
-mod audit;
-mod search;
-mod secrets;
-mod tenants;
-mod placement;
-mod tokens;
-mod upgrades;
-mod visits;
-mod volumes;
-mod folder;
-mod text;
-
-mod follow;
-mod log_text;
 mod logs;
-mod watch;
+mod nodes;
+mod notifications;
+mod operator;
+mod runs;
+mod tasks;
+mod tenants;
 
-pub use backfill::{Backfill, BackfillMode};
+pub use access::{Access, draw_token};
 pub use client::Client;
-pub use config::Config;
-pub use encoded::Repeat;
-pub use entry::JoinedServer;
+pub use client::config::Config;
+pub use client::encoded::Repeat;
+pub use client::pagination::Pages;
+pub use client::request_key::{NotAKey, RequestKey};
 pub use error::{Error, Missing, Refusal, Tried, Violation};
-pub use folder::Folder;
-pub use follow::{Followed, RunResult};
+pub use jobs::backfill::{Backfill, BackfillMode};
+pub use jobs::lineage::{Repair, Steer};
+pub use jobs::spec::{Validation, too_large};
+pub use jobs::spec::{parse_spec, with_spec_dir};
+pub use jobs::upload::Folder;
 pub use jobs::{Submit, Submitted};
-pub use key::{NotAKey, RequestKey};
-pub use lineage::{Repair, Steer};
-pub use log_text::{LogDecoder, LogText};
+pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogPiece, LogQuery, LogStream, Logs};
-pub use notices::NoticeFilter;
+pub use notifications::NoticeFilter;
+pub use operator::join::JoinedServer;
+pub use operator::recovery::Snapshot;
 pub use operator::{AddedMember, KeepChange};
-pub use pages::Pages;
-pub use recovery::Snapshot;
-pub use run_ref::RunRef;
+pub use runs::RunRef;
+pub use runs::follow::{Followed, RunResult};
+pub use runs::watch::{RunWatch, WatchFilter, Watched};
 pub use runs::{Retry, RunFilter, TaskFilter};
-pub use text::{parse_spec, with_spec_dir};
-pub use tokens::{Access, draw_token};
-pub use validation::{Validation, too_large};
-pub use visits::{Exec, FileDepth, FilePiece, Files, Program, ProgramInput, ProgramOutput, TaskAt};
-pub use watch::{RunWatch, WatchFilter, Watched};
+pub use tasks::{Exec, FileDepth, FilePiece, Files, Program, ProgramInput, ProgramOutput, TaskAt};
 
 /// For [`Config::epoch`].
 pub use berth_proto::bearer::KnownEpoch;

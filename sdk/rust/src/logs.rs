@@ -1,6 +1,7 @@
-//! Reads the output of tasks. Continues at another server if one fails.
+//! Reads and searches task logs. A read resumes on another server if one fails.
 
 mod query;
+pub(crate) mod decoder;
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,14 +12,15 @@ use std::time::Duration;
 use berth_proto::v1::log_chunk::Piece;
 use berth_proto::v1::logs_client::LogsClient;
 use berth_proto::v1::read_logs_request::From as WireFrom;
-use berth_proto::v1::{LogChunk, LogStream as WireStream, ReadLogsRequest};
+use berth_proto::v1::search_client::SearchClient;
+use berth_proto::v1::{FindReply, FindRequest, LogChunk, LogStream as WireStream, ReadLogsRequest};
 use futures_util::stream::{BoxStream, Stream, StreamExt, select};
 use tonic::Streaming;
 
+use crate::client::endpoint::Endpoint;
 use crate::client::{Client, call};
-use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::watch::Outage;
+use crate::runs::watch::Outage;
 
 pub use query::{LogFrom, LogPiece, LogQuery, LogStream};
 
@@ -54,6 +56,14 @@ impl Client {
             Some(stream) => read(stream),
             None => select(read(LogStream::Stdout), read(LogStream::Stderr)).boxed(),
         })
+    }
+
+    /// One page of the lines that match, the newest first, with a histogram and the groups of errors.
+    ///
+    /// # Errors
+    /// Those of every read; also [`Error::Invalid`] for a mistake in the query.
+    pub async fn search(&self, request: FindRequest) -> Result<FindReply, Error> {
+        self.read(call!(SearchClient::find, request)).await
     }
 }
 

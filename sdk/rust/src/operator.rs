@@ -1,18 +1,22 @@
-//! For operators: the members of the cluster and their health.
+//! Cluster administration: members, health, settings and upgrades.
+
+pub(crate) mod join;
+pub(crate) mod recovery;
 
 use std::time::Duration;
 
 use berth_proto::v1::operator_client::OperatorClient;
+use berth_proto::v1::upgrades_client::UpgradesClient;
 use berth_proto::v1::{
-    AddMemberRequest, CloseRequest, HoldRequest, MemberView, MembersRequest, MetricsRequest,
+    AddMemberRequest, CloseRequest, FinalizeRequest, HoldRequest, MemberView, MembersRequest, MetricsRequest,
     RemoveMemberRequest, SetKeepRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest,
-    UserIds,
+    UpgradeStatusReply, UpgradeStatusRequest, UserIds,
 };
 
+use crate::client::request_key::RequestKey;
+use crate::client::status::{Verdict, judge};
 use crate::client::{Client, call};
 use crate::error::{Error, Tried};
-use crate::key::RequestKey;
-use crate::status::{Verdict, judge};
 
 /// A member that was added but not yet started.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,5 +149,22 @@ impl Client {
             answers.push((endpoint.name().to_owned(), answer));
         }
         answers
+    }
+
+    /// The feature level of the cluster, and those that its servers and agents know.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatusReply, Error> {
+        let request = UpgradeStatusRequest {};
+        self.read(call!(UpgradesClient::status, request)).await
+    }
+
+    /// Raises the cluster's feature level to the one that all servers know, and returns it. Afterwards no server can go
+    /// back to a release that knows less.
+    ///
+    /// # Errors
+    /// Those of every write; also [`Error::Conflict`] while a server is silent, or older than another.
+    pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
+        // Safe to repeat without a key, because the level only rises.
+        let request = FinalizeRequest {};
+        Ok(self.write(RequestKey::random(), call!(UpgradesClient::finalize, request)).await?.feature_level)
     }
 }

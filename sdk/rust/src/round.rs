@@ -1,10 +1,9 @@
-//! The way of one request over the servers: which server to ask next, after what pause, and when to give up.
-//! The caller provides time, random numbers and connections, so the simulation uses the same code as
-//! programs.
+//! The retry state of one request: which server to try next, after what backoff, and when to give up. It reads no clock
+//! and does no I/O, so the simulation can drive it.
 
 use std::time::Duration;
 
-use crate::backoff::Backoff;
+use crate::client::backoff::Backoff;
 
 /// How often in a row the request goes to a named leader. After that the round over all servers continues.
 const HINTS_MAX: u32 = 2;

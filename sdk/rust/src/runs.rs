@@ -1,18 +1,21 @@
-//! Reads, cancels and retries runs, and reads their tasks.
+//! Runs and their tasks: read, cancel, retry, and explain placement. The submodules stream their changes.
+
+pub(crate) mod follow;
+pub(crate) mod watch;
 
 use berth_proto::convert::job_spec;
+use berth_proto::v1::placement_client::PlacementClient;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::{
-    CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest, RetryRunRequest,
-    RunStatus, RunView, TaskState, TaskView,
+    CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest, PlanReply,
+    PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView, WhyReply, WhyRequest,
 };
 use berth_types::job_spec::JobSpec;
 
+use crate::client::pagination::Pages;
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
-use crate::pages::Pages;
-use crate::run_ref::RunRef;
 
 /// Selects runs for a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -187,5 +190,68 @@ impl Client {
         let (task, note) = (task.to_owned(), note.to_owned());
         let request = MarkTaskRequest { run, tenant, key: key.wire(), task, succeeded, note };
         Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
+    }
+
+    /// Why one task of a run waits, or all of them, and what was preempted.
+    ///
+    /// # Errors
+    /// Those of [`Client::run`].
+    pub async fn why(&self, run: &str, task: Option<&str>) -> Result<WhyReply, Error> {
+        let task = task.unwrap_or_default().to_owned();
+        let request =
+            WhyRequest { run: run.to_owned(), tenant: String::new(), task, stale_ok: self.stale_ok() };
+        self.read(call!(PlacementClient::why, request)).await
+    }
+
+    /// What would happen if a job ran now. Nothing is changed.
+    ///
+    /// # Errors
+    /// Those of every read; also [`Error::Invalid`].
+    pub async fn plan(&self, spec: &JobSpec) -> Result<PlanReply, Error> {
+        let request = PlanRequest { spec: Some(job_spec::to_proto(spec)), stale_ok: self.stale_ok() };
+        self.read(call!(PlacementClient::plan, request)).await
+    }
+}
+
+/// A run, by its id or a prefix of its id. The prefix must be unique among the runs that the caller sees, or
+/// among those of one tenant.
+///
+/// ```
+/// use berth_client::RunRef;
+///
+/// let anywhere = RunRef::from("3kd9");
+/// let of_acme = RunRef::from("3kd9").of_tenant("acme");
+/// assert_ne!(anywhere, of_acme);
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct RunRef {
+    pub(crate) run: String,
+    pub(crate) tenant: String,
+}
+
+impl RunRef {
+    /// Looks only among the runs of this tenant.
+    #[must_use]
+    pub fn of_tenant(mut self, tenant: impl Into<String>) -> RunRef {
+        self.tenant = tenant.into();
+        self
+    }
+}
+
+impl From<&str> for RunRef {
+    fn from(run: &str) -> RunRef {
+        RunRef { run: run.to_owned(), tenant: String::new() }
+    }
+}
+
+impl From<String> for RunRef {
+    fn from(run: String) -> RunRef {
+        RunRef { run, tenant: String::new() }
+    }
+}
+
+impl From<&String> for RunRef {
+    fn from(run: &String) -> RunRef {
+        RunRef::from(run.as_str())
     }
 }

@@ -1,6 +1,6 @@
 //! Which output to read, and what comes back.
 
-use crate::run_ref::RunRef;
+use crate::runs::RunRef;
 
 /// The task whose output to read, and the part of the output.
 ///

@@ -41,7 +41,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
          }",
     ),
     (
-        "sdk/rust/src/upgrades.rs",
+        "sdk/rust/src/operator.rs",
         "impl Client {^",
         "pub async fn relax(&self) -> Result<(), Error> {
              let request = berth_proto::v1::Relaxed {};

@@ -1,4 +1,4 @@
-//! A server and the connection to it.
+//! One server and the gRPC channel to it.
 
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint as Address};
 use tonic_prost::ProstCodec;
 
-use crate::config::Config;
+use crate::client::config::Config;
 use crate::error::{Error, Refusal};
 
 /// A connection that shows the client's token with each request.

@@ -1,27 +1,24 @@
-//! Looks into a task at its node: what it uses, which files it has, and a program beside it.
-
-mod files;
+//! Inspects a task on its node: resource usage, files, and exec.
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
 use berth_proto::v1::exec_input::Message as Typed;
 use berth_proto::v1::exec_output::Message as Written;
+use berth_proto::v1::file_part::Part;
 use berth_proto::v1::visits_client::VisitsClient;
 use berth_proto::v1::{
-    EndOfInput, ExecInput, ExecOpen, ExecOutput, ReadFilesRequest, TaskRef, TerminalSize, UsageReply,
-    UsageRequest,
+    EndOfInput, ExecInput, ExecOpen, ExecOutput, FileEntry, FilePart, ReadFilesRequest, TaskRef,
+    TerminalSize, UsageReply, UsageRequest,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use crate::client::status::broken;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::run_ref::RunRef;
-use crate::status::broken;
-
-pub use files::{FileDepth, FilePiece, Files};
+use crate::runs::RunRef;
 
 /// The most messages that wait to be sent to a program.
 const TYPED_MAX: usize = 16;
@@ -214,5 +211,44 @@ fn size((rows, columns): (u16, u16)) -> TerminalSize {
 impl fmt::Debug for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Program")
+    }
+}
+
+/// What [`crate::Client::files`] returns, part by part.
+pub struct Files(pub(super) Streaming<FilePart>);
+
+/// An entry, or bytes of the file whose entry came last.
+#[derive(Debug, Clone, PartialEq)]
+pub enum FilePiece {
+    Entry(FileEntry),
+    Data(Vec<u8>),
+}
+
+/// How much [`crate::Client::files`] returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FileDepth {
+    /// Also what is below the directory.
+    pub recursive: bool,
+    /// Also what is in the files.
+    pub data: bool,
+}
+
+impl Files {
+    /// The next part; `None` at the end.
+    ///
+    /// # Errors
+    /// There is no such file, or the connection to its node broke.
+    pub async fn next(&mut self) -> Result<Option<FilePiece>, Error> {
+        let part = self.0.message().await.map_err(|status| broken(&status))?;
+        Ok(part.and_then(|part| part.part).map(|part| match part {
+            Part::Entry(entry) => FilePiece::Entry(entry),
+            Part::Data(bytes) => FilePiece::Data(bytes.to_vec()),
+        }))
+    }
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Files")
     }
 }

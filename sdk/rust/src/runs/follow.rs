@@ -1,4 +1,4 @@
-//! Follows one run to its end.
+//! Follows one run until it finishes.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,8 +14,8 @@ use futures_util::stream::{BoxStream, Stream, StreamExt};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::run_ref::RunRef;
-use crate::watch::{RunWatch, WatchFilter, Watched};
+use crate::runs::RunRef;
+use crate::runs::watch::{RunWatch, WatchFilter, Watched};
 
 /// How often [`Client::wait`] asks for the run. Between these requests, the watch reports changes.
 const WAIT_REFRESH: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The servers that a client knows, and the order in which it asks them.
+//! The servers that a client knows, and the order in which it tries them.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-use crate::config::Config;
-use crate::endpoint::Endpoint;
+use crate::client::config::Config;
+use crate::client::endpoint::Endpoint;
 use crate::error::Error;
 
 /// The most leader addresses that are kept beyond the configured ones.
@@ -21,7 +21,7 @@ const NEXT_AFTER: Duration = Duration::from_millis(300);
 
 /// The configured servers, and the leaders that they have named.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct EndpointPool {
     config: Config,
     configured: Vec<Arc<Endpoint>>,
     learned: RwLock<Vec<Arc<Endpoint>>>,
@@ -33,8 +33,8 @@ pub(crate) struct Pool {
     met: OnceCell<()>,
 }
 
-impl Pool {
-    pub(crate) fn new(config: Config) -> Result<Pool, Error> {
+impl EndpointPool {
+    pub(crate) fn new(config: Config) -> Result<EndpointPool, Error> {
         if config.endpoints.is_empty() {
             let reason = "no server was named".to_owned();
             return Err(Error::Endpoint { endpoint: String::new(), reason });
@@ -44,7 +44,7 @@ impl Pool {
             .iter()
             .map(|e| Endpoint::new(e, &config).map(Arc::new))
             .collect::<Result<_, _>>()?;
-        Ok(Pool {
+        Ok(EndpointPool {
             config,
             configured,
             learned: RwLock::default(),

@@ -1,4 +1,4 @@
-//! Watches runs. Continues at another server if one fails.
+//! Watches runs, and resumes on another server if one fails.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,13 +12,13 @@ use futures_util::stream::{BoxStream, Stream, StreamExt};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use crate::backoff::Backoff;
+use crate::client::backoff::Backoff;
+use crate::client::endpoint::Endpoint;
+use crate::client::request_key::RequestKey;
+use crate::client::status::{Verdict, judge};
 use crate::client::{Client, call};
-use crate::endpoint::Endpoint;
 use crate::error::{Error, Tried};
-use crate::key::RequestKey;
-use crate::run_ref::RunRef;
-use crate::status::{Verdict, judge};
+use crate::runs::RunRef;
 
 /// Selects the runs and changes to watch.
 #[derive(Debug, Clone, Default, PartialEq)]

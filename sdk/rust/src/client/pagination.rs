@@ -1,4 +1,4 @@
-//! Lists that are fetched in pages.
+//! Paginated lists.
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Turns pieces of logs into text. A character that is divided between two pieces stays whole.
+//! Decodes log chunks as UTF-8. A character that is split between two chunks stays whole.
 
 use crate::logs::{LogPiece, LogStream};
 

@@ -1,4 +1,4 @@
-//! Reads what people were told about jobs, sends it again, and tries channels.
+//! Lists and retries notifications, and tests channels.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use berth_proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::client::pagination::Pages;
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
-use crate::pages::Pages;
 
 /// The interval between two questions for the end of a test.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! The servers of a client, and its time limits.
+//! A client's endpoints, credentials and timeouts.
 
 use std::fmt;
 use std::sync::Arc;

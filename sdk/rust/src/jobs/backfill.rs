@@ -1,11 +1,11 @@
-//! Runs a job for instants that have passed.
+//! Backfills: runs a job for past scheduled times.
 
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{BackfillReply, BackfillRequest, CancelBackfillRequest};
 
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
 
 pub use berth_proto::v1::BackfillMode;
 

@@ -1,4 +1,4 @@
-//! Folders that come along with specs.
+//! Directories that are uploaded with a spec.
 
 use std::fs;
 use std::io;
@@ -11,9 +11,9 @@ use berth_types::job_spec::upload::{
     self, Bytes, PART_BYTES_MAX, UPLOAD_BYTES_MAX, UPLOAD_DIR, UploadedFile,
 };
 
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
 
 /// Directories that no task needs.
 const LEFT_OUT: [&str; 4] = [".git", ".venv", "__pycache__", "node_modules"];

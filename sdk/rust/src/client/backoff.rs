@@ -1,4 +1,4 @@
-//! Pauses between rounds over the servers.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
 

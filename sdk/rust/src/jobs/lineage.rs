@@ -1,11 +1,11 @@
-//! Reads what was made from what, and makes it again.
+//! Data lineage and repairs.
 
 use berth_proto::v1::lineage_client::LineageClient;
 use berth_proto::v1::{self, RepairReply, RepairView, StageView, TraceReply};
 
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
 
 pub use berth_types::command::Steer;
 

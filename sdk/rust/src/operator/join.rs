@@ -1,12 +1,12 @@
-//! How agents and servers come into the cluster.
+//! Joins agents and servers to a cluster.
 
 use berth_proto::v1::entry_client::EntryClient;
 use berth_proto::v1::{JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
 use berth_tls::{Letter, OwnKey, Statement};
 
+use crate::client::request_key::RequestKey;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
 
 /// A server that the cluster expects.
 #[derive(Debug, Clone, PartialEq, Eq)]

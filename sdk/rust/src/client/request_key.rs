@@ -1,4 +1,4 @@
-//! The key that makes a write safe to repeat.
+//! The idempotency key that makes a write safe to retry.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! For operators: backups, and the way back to work after a restore.
+//! Snapshots, and resuming a cluster after a restore.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use berth_proto::v1::{
 };
 use tonic::Streaming;
 
+use crate::client::request_key::RequestKey;
+use crate::client::status::broken;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::key::RequestKey;
-use crate::status::broken;
 
 /// The file of a backup, piece by piece.
 #[derive(Debug)]

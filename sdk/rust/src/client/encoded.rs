@@ -1,4 +1,4 @@
-//! Calls a method by its name, with messages that are already encoded. Gateways need this.
+//! Calls a gRPC method by name with an encoded message, for gateways.
 
 use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::client::Grpc;
@@ -7,8 +7,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 
 use crate::client::Client;
+use crate::client::request_key::RequestKey;
 use crate::error::Error;
-use crate::key::RequestKey;
 
 /// The largest reply. A full page of jobs with their runs is larger than gRPC's default.
 const REPLY_BYTES_MAX: usize = 32 << 20;
