@@ -1,15 +1,23 @@
-//! The command line: the options for every verb, and the verbs.
+//! The command line: subcommands, global options, value types, help and shell completion.
+
+pub(crate) mod completion;
+pub(crate) mod duration;
+pub(crate) mod global;
+pub(crate) mod help;
+pub(crate) mod timestamp;
+pub(crate) mod token_tenant;
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::global::Global;
-use crate::verb::{
-    agent, audit, config, connection, context, cp, dev, event, exec, explain, import, job, lineage, login,
-    logs, node, notify, operator, pool, progress, queue, repair, run, schedule, search, secret, server,
-    tenant, token, top, transfer, ui, volume, why,
-};
+use crate::args::global::Global;
+use crate::commands::access::{audit, context, login, secret, tenant, token};
+use crate::commands::cluster::{node, operator, pool, ui};
+use crate::commands::daemon::{agent, config, dev, server};
+use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
+use crate::commands::jobs::{event, explain, import, job, schedule};
+use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 
 /// Berth runs the jobs of many tenants on the machines of a cluster
 #[derive(Debug, Parser)]

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
 pub(crate) use self::server::{Server, members};
-use crate::contexts::SERVER_VARIABLE;
 use crate::failure::Failure;
+use crate::session::contexts::SERVER_VARIABLE;
 
 /// All settings of `berth server` and `berth agent`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

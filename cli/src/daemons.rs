@@ -3,6 +3,8 @@
 //! Both run as tasks of the given group, and end when the group's token is cancelled.
 
 mod executors;
+pub(crate) mod join;
+pub(crate) mod web_ui;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -34,11 +36,11 @@ use berth_types::id::ClusterId;
 use tokio_util::sync::CancellationToken;
 
 use self::executors::Maker;
+use crate::args::global::TOKEN_VARIABLE;
 use crate::config;
-use crate::exit::Exit;
+use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
-use crate::global::TOKEN_VARIABLE;
-use crate::joining::{self, JoinWord};
+use crate::failure::exit::Exit;
 
 /// How often an agent asks where the servers are, and looks whether its certificate is old.
 const LOOK_AT_KEYS_EVERY: Duration = Duration::from_secs(60);
@@ -97,7 +99,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let keys = config.data_dir.join(KEYS);
     let known = config.data_dir.join(FOUNDED).exists().then_some(config.id);
     let address = config.peer_listen.to_string();
-    let joined = joining::server(&keys, &address, known, config.join.as_deref()).await?;
+    let joined = join::server(&keys, &address, known, config.join.as_deref()).await?;
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),
         listen: config.listen,
@@ -142,7 +144,7 @@ fn birth(config: &config::Server, joined: Option<JoinedServer>) -> Result<Birth,
     }
     let members = config::members(config).map_err(|why| Failure::new(Exit::InvalidSpec, None, why))?;
     let (id, cluster) = (config.id, config.cluster.clone());
-    Ok(match config.join.as_ref().filter(|join| JoinWord::parse(join).is_none()) {
+    Ok(match config.join.as_ref().filter(|join| JoinToken::parse(join).is_none()) {
         Some(joined) => {
             let cluster: ClusterId = joined.parse().map_err(|error| {
                 Failure::new(
@@ -174,7 +176,7 @@ pub(crate) async fn start_agent(
         Some(name) => name.clone(),
         None => host_name()?,
     };
-    let keys = joining::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
+    let keys = join::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
     let (servers, dialer) = way(config, keys.as_ref())?;
     if let Some((keys, _)) = keys {
         tasks.spawn(
@@ -265,7 +267,7 @@ fn way(
 /// Renews the certificate of an agent before it ends.
 async fn renew_keys(keys: Arc<Keys>, dir: PathBuf, node: String, stop: CancellationToken) {
     loop {
-        if let Err(failure) = joining::renew(&keys, &dir, &node).await {
+        if let Err(failure) = join::renew(&keys, &dir, &node).await {
             tracing::warn!(reason = failure.in_short(), "the agent's certificate cannot be renewed now");
         }
         tokio::select! {

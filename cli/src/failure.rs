@@ -1,4 +1,4 @@
-//! Errors of commands, for people and programs.
+//! Errors of subcommands: their text, their JSON form and their exit codes.
 
 use std::fmt::Write;
 use std::io;
@@ -8,9 +8,11 @@ use berth_client::RequestKey;
 use berth_spec::{Code, Report, Severity, escape};
 use serde_json::{Value, json};
 
-use crate::exit::Exit;
+use crate::failure::exit::Exit;
 
 mod request;
+pub(crate) mod exit;
+pub(crate) mod largest_node;
 
 /// The error of a command: what failed, why, and what to do.
 #[derive(Debug)]

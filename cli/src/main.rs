@@ -1,8 +1,8 @@
-//! The `berth` binary: both daemons, `dev`, and the verbs of users and operators.
+//! The `berth` binary: both daemons, `dev`, and the subcommands of users and operators.
 //!
 //! ```text
 //!   main ─ shim? ──> berth_shim::main            before any thread or runtime exists
-//!     └─ args ──> verb::* ──> berth_client ──> servers
+//!     └─ args ──> commands ──> berth_client ──> servers
 //!                   │   └──> view (tables) or json ──> stdout
 //!                   └──────> daemons: server, agent, dev
 //! ```
@@ -13,44 +13,17 @@
 //!
 //! This program talks to servers only through the SDK, so other programs can do everything that it does.
 
-mod exit;
-mod failure;
-mod moment;
-mod output;
-
-mod span;
-mod table;
-mod live_display;
-mod terminal;
-mod units;
-mod words;
-
-mod view;
-
-mod answered;
-mod known_epoch;
-mod contexts;
-mod copier;
-mod global;
-mod config;
-mod joining;
-mod local;
-mod session;
-mod complete;
-
-mod daemons;
-mod page;
-mod progress;
-mod spec_file;
-mod largest_node;
-
-mod checkup;
-mod verb;
 mod args;
-mod examples;
-mod manual;
-mod perform;
-mod token_tenant;
+mod commands;
+mod config;
+mod daemons;
+mod doctor;
+mod failure;
+mod output;
+mod session;
+mod spec_file;
+mod transfer_program;
+mod view;
 
 #[cfg(test)]
 mod docs;
@@ -75,16 +48,16 @@ fn main() -> ExitCode {
     }
     // If a shell asks how a command could go on, this answers and ends.
     CompleteEnv::with_factory(Cli::command).complete();
-    if let Some(tenant) = token_tenant::ask(&args) {
-        contexts::TOKEN_TENANT.get_or_init(|| tenant);
+    if let Some(tenant) = args::token_tenant::ask(&args) {
+        session::contexts::TOKEN_TENANT.get_or_init(|| tenant);
     }
-    let mut command = examples::add(Cli::command());
+    let mut command = args::help::add_examples(Cli::command());
     let parsed = command.try_get_matches_from_mut(&args);
     let cli = match parsed
         .and_then(|found| Cli::from_arg_matches(&found).map_err(|error| error.format(&mut command)))
     {
         Ok(cli) => cli,
-        Err(error) if error.use_stderr() && perform::want_json(&args) => {
+        Err(error) if error.use_stderr() && commands::want_json(&args) => {
             let failure = failure::Failure::of_arguments(&error);
             output::Output { format: output::Format::Json }.fail(&failure);
             return failure.exit().into();
@@ -96,7 +69,7 @@ fn main() -> ExitCode {
         .enable_all()
         .build()
         .map_err(failure::Failure::from)
-        .and_then(|runtime| runtime.block_on(Box::pin(perform::run(cli))));
+        .and_then(|runtime| runtime.block_on(Box::pin(commands::run(cli))));
     match result {
         Ok(exit) => exit.into(),
         Err(failure) => {

@@ -1,11 +1,18 @@
-//! Prints the output: data to stdout, everything else to stderr.
+//! Terminal output: data goes to stdout, everything else to stderr. The submodules format tables, units and progress.
+
+pub(crate) mod live_display;
+pub(crate) mod run_progress;
+pub(crate) mod table;
+pub(crate) mod terminal;
+pub(crate) mod units;
+pub(crate) mod words;
 
 use std::io::{self, IsTerminal, Write};
 
 use serde_json::Value;
 
-use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::failure::exit::Exit;
 
 /// The form of what is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

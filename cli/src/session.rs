@@ -1,17 +1,19 @@
+//! The context of one invocation: its output format, and the client for the selected servers and credentials.
+
+pub(crate) mod cache;
+pub(crate) mod contexts;
+pub(crate) mod local_socket;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_client::{Client, Config};
 use tokio::time::sleep;
 
-use crate::answered;
-use crate::contexts::Contexts;
+use crate::args::duration::Span;
+use crate::args::global::{DEFAULT_SERVER, Global};
 use crate::failure::Failure;
-use crate::global::{DEFAULT_SERVER, Global};
-use crate::known_epoch;
-use crate::local;
 use crate::output::Output;
-use crate::span::Span;
+use crate::session::contexts::Contexts;
 
 /// How long a command waits before it says for what.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -63,17 +65,17 @@ impl Session {
                     let token = context.token.clone().filter(|_| own);
                     (servers.unwrap_or_else(|| context.servers.clone()), token)
                 }
-                None => match local::server() {
-                    Some(socket) => (vec![local::address(&socket)], None),
+                None => match local_socket::server() {
+                    Some(socket) => (vec![local_socket::address(&socket)], None),
                     None => (vec![DEFAULT_SERVER.to_owned()], None),
                 },
             },
         };
         let timeout = self.global.timeout.map(Span::get);
         let deadline = timeout.unwrap_or(DEADLINE);
-        let config = Config::new(answered::first(servers)).deadline(deadline);
+        let config = Config::new(cache::last_server_first(servers)).deadline(deadline);
         let token = self.global.token().or(token);
-        let epoch = known_epoch::load(token.as_deref());
+        let epoch = cache::load_epoch(token.as_deref());
         Ok(Config { token, epoch, refusals: timeout.unwrap_or(REFUSALS), ..config })
     }
 
@@ -88,9 +90,9 @@ impl Session {
     /// Keeps in mind which of several servers has answered, so that the next command asks it first, and its epoch.
     pub(crate) fn remember_who_answered(&self) {
         let Some(client) = self.client.get().filter(|client| client.has_answered()) else { return };
-        known_epoch::remember(client.config());
+        cache::remember_epoch(client.config());
         if client.config().endpoints.len() > 1 {
-            answered::remember(&client.preferred());
+            cache::remember_server(&client.preferred());
         }
     }
 

@@ -7,9 +7,9 @@ use berth_client::{Folder, Violation, too_large, with_spec_dir};
 use berth_spec::limits::TEXT_BYTES_MAX;
 use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
 
-use crate::contexts::usual_tenant;
-use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::session::contexts::usual_tenant;
 
 /// The file name that means standard input.
 pub(crate) const STDIN: &str = "-";

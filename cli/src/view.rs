@@ -3,7 +3,7 @@
 pub(crate) mod job;
 pub(crate) mod lineage;
 pub(crate) mod node;
-pub(crate) mod notice;
+pub(crate) mod notification;
 pub(crate) mod operator;
 pub(crate) mod pool;
 pub(crate) mod progress;

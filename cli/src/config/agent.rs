@@ -9,8 +9,8 @@ use berth_types::name::Named;
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 use serde::{Deserialize, Serialize};
 
-use crate::local;
-use crate::span::Span;
+use crate::args::duration::Span;
+use crate::session::local_socket;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -82,7 +82,7 @@ impl Default for Agent {
         Agent {
             name: None,
             pool: None,
-            servers: vec![local::address(&local::own_socket())],
+            servers: vec![local_socket::address(&local_socket::own_socket())],
             token_file: None,
             join: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),

@@ -11,10 +11,10 @@ use berth_scheduler::logs;
 use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
-use crate::joining::JoinWord;
-use crate::local;
-use crate::span::Span;
-use crate::units;
+use crate::args::duration::Span;
+use crate::daemons::join::JoinToken;
+use crate::output::units;
+use crate::session::local_socket;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -76,7 +76,7 @@ pub(crate) struct Server {
 impl Server {
     /// Whether the server has keys, or gets some at its start.
     pub(crate) fn encrypts(&self) -> bool {
-        let joins = self.join.as_deref().is_none_or(|join| JoinWord::parse(join).is_some());
+        let joins = self.join.as_deref().is_none_or(|join| JoinToken::parse(join).is_some());
         self.make_keys || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
     }
 
@@ -112,7 +112,7 @@ impl Default for Server {
         let logs = logs::Config::default();
         Server {
             listen: (Ipv4Addr::LOCALHOST, 7070).into(),
-            socket: local::own_socket(),
+            socket: local_socket::own_socket(),
             peer_listen: (Ipv4Addr::LOCALHOST, 7071).into(),
             metrics_listen: (Ipv4Addr::LOCALHOST, 7072).into(),
             metrics_public: false,

@@ -16,7 +16,8 @@ use berth_types::id::JournalId;
 use berth_types::job_spec::ExecutorKind;
 
 use crate::failure::Failure;
-use crate::{config, copier, local};
+use crate::session::local_socket;
+use crate::{config, transfer_program};
 
 /// Threads that start tasks, for each core.
 const LAUNCHERS_PER_CORE: usize = 2;
@@ -124,7 +125,7 @@ fn exec_config(
     let cores = thread::available_parallelism().map_or(1, usize::from);
     Ok(exec::Config {
         secrets,
-        transfer_program: copier::program(),
+        transfer_program: transfer_program::program(),
         shim_program: std::env::current_exe()?,
         cgroup_root: config.cgroup.clone().unwrap_or_else(|| format!("berth-{name}")),
         isolation: IsolationChoice::Best,
@@ -145,7 +146,7 @@ fn exec_config(
 
 /// The addresses that tasks do not reach. They do not see sockets in any case.
 fn guarded(config: &config::Agent) -> Vec<String> {
-    let servers = config.servers.iter().filter(|server| !server.starts_with(local::SCHEME)).cloned();
+    let servers = config.servers.iter().filter(|server| !server.starts_with(local_socket::SCHEME)).cloned();
     servers.chain([config.metrics_listen.to_string()]).collect()
 }
 

@@ -4,10 +4,10 @@ use clap::{Arg, Command, CommandFactory as _};
 
 use super::line;
 use crate::args::Cli;
-use crate::examples;
+use crate::args::help;
 
 pub(super) fn page() -> String {
-    let mut berth = examples::add(Cli::command()).disable_help_subcommand(true).disable_help_flag(true);
+    let mut berth = help::add_examples(Cli::command()).disable_help_subcommand(true).disable_help_flag(true);
     berth.build();
     format!(
         "# Command line\n\nAll commands, made from the texts of `--help`. Each of them takes these options:\n{}{}{}",

@@ -6,7 +6,7 @@ use berth_daemon::config;
 
 use super::line;
 use crate::config::Tree;
-use crate::local;
+use crate::session::local_socket;
 
 /// Each section, and the file with its struct.
 const SECTIONS: [(&str, &str); 4] = [
@@ -37,7 +37,7 @@ pub(super) fn page() -> String {
         }
     }
     assert_eq!(rows, defaults.settings().count(), "SECTIONS lacks a section");
-    text.replace(local::own_socket().to_str().unwrap(), "/run/berth/server.sock")
+    text.replace(local_socket::own_socket().to_str().unwrap(), "/run/berth/server.sock")
 }
 
 fn comment(source: &str, field: &str) -> String {

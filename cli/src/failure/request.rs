@@ -3,7 +3,7 @@
 use berth_client::{Error, Missing, Tried, Violation};
 
 use super::Failure;
-use crate::exit::Exit;
+use crate::failure::exit::Exit;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

@@ -2,9 +2,9 @@ use berth_client::api::{BackfillView, JobView, RunView};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use jiff::tz::TimeZone;
 
-use crate::table::{Table, facts};
+use crate::output::table::{Table, facts};
+use crate::output::{units, words};
 use crate::view::run;
-use crate::{units, words};
 
 pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
     let mut table =

@@ -4,8 +4,8 @@ use berth_client::api::{StageView, TraceReply, WindowSpan, WindowView};
 use berth_spec::escape;
 use berth_types::name::counted;
 
-use crate::table::Table;
-use crate::{units, words};
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 /// So many spans of windows are named in one cell.
 const SPANS_SHOWN: usize = 3;

@@ -1,8 +1,8 @@
 use berth_client::api::{NodeFacts, NodeState, NodeView};
 use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 
-use crate::table::{Table, facts};
-use crate::{units, words};
+use crate::output::table::{Table, facts};
+use crate::output::{units, words};
 
 pub(crate) fn pool(node: &NodeView) -> &str {
     node.facts

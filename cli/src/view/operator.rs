@@ -5,8 +5,8 @@ use berth_client::api::{MemberView, StatusReply};
 use berth_spec::escape;
 use berth_types::time::Millis;
 
-use crate::table::Table;
-use crate::{units, words};
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 pub(crate) fn members(members: &[MemberView]) -> String {
     let mut table = Table::new(["ID", "ROLE", "PEERS AT", "CLIENTS AT", "LOG", "REACHABLE"]).right([0, 4]);

@@ -2,8 +2,8 @@ use berth_client::api::{MachineView, PoolView, Scaling};
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
 
-use crate::table::{Table, facts};
-use crate::{units, words};
+use crate::output::table::{Table, facts};
+use crate::output::{units, words};
 
 pub(crate) fn list(pools: &[PoolView]) -> String {
     let mut table = Table::new(["POOL", "POLICY", "NODES", "CPU", "MEMORY", "MACHINES"]).right([2]);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use berth_client::api::{Progress, TaskUsage};
 
-use crate::table::Table;
-use crate::{units, words};
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 /// The most tasks whose progress is drawn.
 pub(crate) const SAID_MAX: usize = 8;

@@ -5,8 +5,8 @@ use berth_spec::escape;
 use berth_types::name::counted;
 
 use super::lineage::{hidden, named};
-use crate::table::Table;
-use crate::units;
+use crate::output::table::Table;
+use crate::output::units;
 
 pub(crate) fn list(repairs: &[RepairView], now_ms: u64) -> String {
     let mut table = Table::new(["REPAIR", "JOB", "WINDOW", "STATE", "MADE", "BEGAN", "BY"]).right([0, 4]);

@@ -2,9 +2,9 @@
 
 use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView};
 
-use crate::table::{Table, facts};
+use crate::output::table::{Table, facts};
+use crate::output::{units, words};
 use crate::view::task::{FailedTask, failure};
-use crate::{units, words};
 
 pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
     let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "CREATED", "TOOK"]).painted(2, color);

@@ -4,8 +4,8 @@ use berth_client::api::{ErrorGroup, FindReply, Hit};
 use berth_spec::escape;
 use berth_types::name::counted;
 
-use crate::table::Table;
-use crate::{units, words};
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// The most characters of a histogram.

@@ -4,9 +4,10 @@ use berth_client::api::{AttemptView, TaskState, TaskView};
 use berth_spec::escape;
 use serde_json::{Value, json};
 
-use crate::table::Table;
+use crate::json;
+use crate::output::table::Table;
+use crate::output::{units, words};
 use crate::view::progress;
-use crate::{json, units, words};
 
 /// A task that ran and failed.
 #[derive(Debug, Clone)]

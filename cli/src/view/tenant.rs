@@ -3,8 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_client::api::{TenantUsageReply, TenantView};
 use berth_types::resources::NamedResources;
 
-use crate::table::{Table, facts};
-use crate::{units, words};
+use crate::output::table::{Table, facts};
+use crate::output::{units, words};
 
 /// Children stand below their parent, further to the right.
 pub(crate) fn list(tenants: &[TenantView]) -> String {

@@ -3,8 +3,9 @@
 use berth_client::api::{TaskUsage, UsageReply};
 use serde_json::{Value, json};
 
-use crate::table::Table;
-use crate::{json, units, words};
+use crate::json;
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 const FIGURES: [&str; 7] = ["CPU", "OF", "WAITED", "MEMORY", "OF", "PROCESSES", "DISK"];
 

@@ -4,8 +4,8 @@ use berth_client::api::{PlanReply, QueuedStep, WaitingStep, WhyReply};
 use berth_spec::escape;
 use berth_types::name::counted;
 
-use crate::table::Table;
-use crate::{units, words};
+use crate::output::table::Table;
+use crate::output::{units, words};
 
 /// The most rows of a plan that are shown as text.
 const ROWS_MAX: usize = 20;

@@ -48,6 +48,6 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
              self.write(RequestKey::random(), call!(UpgradesClient::relax, request)).await.map(drop)
          }",
     ),
-    ("cli/src/verb/operator/upgrade.rs", "enum Upgrade {^", "Relax,"),
-    ("cli/src/verb/operator/upgrade.rs", "match self {^", "Upgrade::Relax => Ok(client.relax().await.map(|()| Exit::Ok)?),"),
+    ("cli/src/commands/cluster/operator/upgrade.rs", "enum Upgrade {^", "Relax,"),
+    ("cli/src/commands/cluster/operator/upgrade.rs", "match self {^", "Upgrade::Relax => Ok(client.relax().await.map(|()| Exit::Ok)?),"),
 ];

@@ -1,0 +1,6 @@
+//! Subcommands that administer a cluster: nodes, pools, servers and the web UI.
+
+pub(crate) mod node;
+pub(crate) mod operator;
+pub(crate) mod pool;
+pub(crate) mod ui;

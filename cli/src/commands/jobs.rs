@@ -1,0 +1,7 @@
+//! Subcommands that define jobs: specs, schedules, trigger events and imports.
+
+pub(crate) mod event;
+pub(crate) mod explain;
+pub(crate) mod import;
+pub(crate) mod job;
+pub(crate) mod schedule;

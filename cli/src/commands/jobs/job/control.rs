@@ -1,0 +1,68 @@
+//! `berth job pause | resume | delete | history`
+
+use serde_json::json;
+
+use super::Named;
+use crate::args::timestamp::Moment;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::json;
+use crate::output::units;
+use crate::session::Session;
+use crate::view::job as view;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Pause {
+    #[command(flatten)]
+    job: Named,
+    /// Why, for everybody who looks at the job
+    #[arg(long, default_value = "")]
+    note: String,
+    /// When the schedule goes on by itself: an instant, or a time from now such as 2h
+    #[arg(long, value_name = "TIME")]
+    until: Option<Moment>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct History {
+    #[command(flatten)]
+    job: Named,
+    /// How many instants to show, at most 1,000
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
+    lines: u32,
+}
+
+pub(crate) async fn pause(session: &Session, Pause { job, note, until }: Pause) -> Result<Exit, Failure> {
+    let (tenant, name) = job.parts();
+    session.client()?.pause_job(tenant, name, &note, until.map(|until| until.0)).await?;
+    let until_ms = until.map(|until| until.0);
+    let end = match until_ms {
+        Some(until) => format!("until {}", units::instant(until)),
+        None => format!("until `berth job resume {tenant}/{name}`"),
+    };
+    let text = format!("{tenant}/{name}: paused {end}; active runs go on\n");
+    let json = || json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
+    session.output.data(|| text, json)
+}
+
+pub(crate) async fn resume(session: &Session, job: &Named) -> Result<Exit, Failure> {
+    let (tenant, name) = job.parts();
+    session.client()?.resume_job(tenant, name).await?;
+    let text = format!("{tenant}/{name}: its schedule goes on\n");
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "paused": false }))
+}
+
+pub(crate) async fn delete(session: &Session, job: &Named) -> Result<Exit, Failure> {
+    let (tenant, name) = job.parts();
+    session.client()?.delete_job(tenant, name).await?;
+    let text =
+        format!("{tenant}/{name}: deleted; `berth run list --job {tenant}/{name}` still shows its runs\n");
+    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "deleted": true }))
+}
+
+pub(crate) async fn history(session: &Session, History { job, lines }: History) -> Result<Exit, Failure> {
+    let (tenant, name) = job.parts();
+    let job = session.client()?.job_with_history(tenant, name, 0, lines).await?;
+    let json = || json!({ "tenant": tenant, "job": name, "outcomes": json::outcomes(&job.outcomes) });
+    session.output.data(|| view::outcomes(&job), json)
+}

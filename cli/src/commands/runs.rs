@@ -1,0 +1,11 @@
+//! Subcommands that inspect and control runs and their tasks.
+
+pub(crate) mod exec;
+pub(crate) mod logs;
+pub(crate) mod notify;
+pub(crate) mod progress;
+pub(crate) mod queue;
+pub(crate) mod run;
+pub(crate) mod search;
+pub(crate) mod top;
+pub(crate) mod why;

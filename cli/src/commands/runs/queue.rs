@@ -1,0 +1,50 @@
+//! `berth queue`
+
+use clap::Args;
+use clap_complete::engine::ArgValueCandidates;
+use futures_util::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
+
+use crate::args::completion;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::output::units;
+use crate::session::Session;
+use crate::{json, view};
+
+#[derive(Debug, Args)]
+pub(crate) struct Queue {
+    /// Only the queue of this tenant
+    #[arg(long, env = "BERTH_TENANT", add = ArgValueCandidates::new(completion::tenants))]
+    tenant: Option<String>,
+    /// The most rows
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+impl Queue {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let (client, limit) = (session.client()?, self.limit as usize);
+        if let Some(tenant) = &self.tenant {
+            // A misspelt name must not look like an empty queue.
+            client.tenant(tenant).await?;
+        }
+        let mut steps: Vec<_> = client.queue(self.tenant).take(limit + 1).try_collect().await?;
+        let has_more = steps.len() > limit;
+        steps.truncate(limit);
+        let json =
+            || json!({ "steps": steps.iter().map(json::queued).collect::<Vec<Value>>(), "more": has_more });
+        let text = || {
+            if steps.is_empty() {
+                "no task waits for a node\n".to_owned()
+            } else {
+                view::why::queue(&steps, units::now_ms())
+            }
+        };
+        session.output.data(text, json)?;
+        if has_more {
+            session.output.say("more tasks wait; `--limit` and `--tenant` show them");
+        }
+        Ok(Exit::Ok)
+    }
+}
