@@ -1,11 +1,14 @@
-//! `cargo xtask bench` and `cargo xtask sim`: build and start the programs behind them.
+//! `cargo xtask bench` and `cargo xtask sim`: build and run the benchmarks and the simulator.
+
+pub(crate) mod durations;
+
+use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::command::{cargo, command, run as run_command};
-use crate::durations;
-use crate::machine::Machine;
-use crate::stores::{self, Programs};
+use crate::command::{cargo, program, run as run_command};
+use crate::host::Host;
+use crate::setup::{Environment, Life, Prerequisite};
 use crate::workspace;
 
 const BENCHMARKS: [&str; 13] = [
@@ -23,51 +26,40 @@ const BENCHMARKS: [&str; 13] = [
     "state",
     "time",
 ];
-/// With `all`: measures README's first build too, which takes minutes.
-const BUILD: &str = "--build";
 
-/// Runs a benchmark, or all, built with the profile of the packages.
-pub(crate) fn run(arguments: &[String]) -> Result<()> {
+/// The Cargo arguments that optimize the crates in which the simulation spends its time.
+pub(crate) const SIMULATION_PROFILE: [&str; 2] = ["--config", ".cargo/simulation.toml"];
+
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let name = match arguments.first() {
-        Some(name) if BENCHMARKS.contains(&name.as_str()) => name.as_str(),
-        Some(name) => bail!("unknown benchmark {name}; there are {}", BENCHMARKS.join(", ")),
+        Some(name) if BENCHMARKS.contains(name) => *name,
+        Some(name) => bail!("unknown benchmark `{name}`; choose one of {}", BENCHMARKS.join(", ")),
         None => bail!("name a benchmark: {}", BENCHMARKS.join(", ")),
     };
-    let (build, arguments): (Vec<String>, Vec<String>) =
-        arguments.iter().cloned().partition(|argument| name == "all" && argument == BUILD);
+    let (build, arguments): (Vec<&str>, Vec<&str>) =
+        arguments.iter().partition(|argument| name == "all" && **argument == "--build");
     if !build.is_empty() {
-        durations::first_build()?;
+        durations::measure_first_build()?;
     }
-    // Copies are measured with stores, as far as they are here.
-    let stores =
-        if ["all", "copies"].contains(&name) { stores::here(Machine::here())?.0 } else { Vec::new() };
-    // The benchmarks start real servers and agents, which are the product's own binary.
-    run_built(
-        &[
-            "--release",
-            "--bin",
-            "berth",
-            "--bin",
-            "berth-transfer",
-            "--bin",
-            "berth-search",
-            "--bin",
-            "berth-bench",
-        ],
-        "release/berth-bench",
-        &arguments,
-        stores,
+    let mut environment = Environment::new(Host::detect(false), Life::Bound);
+    if ["all", "copies"].contains(&name) {
+        environment.provide_available(&[Prerequisite::Azurite, Prerequisite::Postgres])?;
+    }
+    // The benchmarks start real servers and agents.
+    let programs = ["berth", "berth-transfer", "berth-search", "berth-bench"].map(|name| ["--bin", name]);
+    run_command(build_command().arg("--release").args(programs.as_flattened()))?;
+    run_command(
+        program(&workspace::target().join("release/berth-bench")).args(arguments).envs(environment.variables),
     )
 }
 
-pub(crate) fn simulate(arguments: &[String]) -> Result<()> {
-    run_built(&["--bin", "sim"], "debug/sim", arguments, Vec::new())
+pub(crate) fn simulate(arguments: &[&str]) -> Result<()> {
+    // `--examples` enables the features of dev-dependencies, so the simulation suite's build is reused.
+    run_command(build_command().args(SIMULATION_PROFILE).args(["--examples", "--bin", "sim"]))?;
+    run_command(program(&workspace::target().join("debug/sim")).args(arguments))
 }
 
-/// Builds with the features of the whole workspace, so that libraries are compiled once for all programs.
-/// Then starts one of the programs.
-fn run_built(build: &[&str], program: &str, arguments: &[String], variables: Programs) -> Result<()> {
-    run_command(cargo(&["build", "--quiet", "--workspace"]).args(build))?;
-    let program = workspace::target().join(program);
-    run_command(command(&program.to_string_lossy(), &[]).args(arguments).envs(variables))
+/// With the features of the whole workspace, each library is compiled once for all programs.
+fn build_command() -> Command {
+    cargo(&["build", "--workspace"])
 }

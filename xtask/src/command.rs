@@ -1,7 +1,7 @@
 //! Calls other programs.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
@@ -9,29 +9,28 @@ use anyhow::{Context as _, Result, bail};
 use crate::workspace;
 
 /// A command with its arguments, run in the root of the repository.
-pub(crate) fn command(program: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    command.args(arguments).current_dir(workspace::root());
+pub(crate) fn command(name: &str, arguments: &[&str]) -> Command {
+    let mut command = program(Path::new(name));
+    command.args(arguments);
     command
 }
 
-/// The cargo that called this program.
-pub(crate) fn cargo(arguments: &[&str]) -> Command {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut cargo = command(&cargo, arguments);
-    // The build script of `ring` watches these. With the values of this package, all above it would be compiled again.
+/// A command without arguments, run in the root of the repository.
+pub(crate) fn program(path: &Path) -> Command {
+    let mut command = Command::new(path);
+    command.current_dir(workspace::root());
+    // `cargo run` sets these to xtask's values. The build script of `ring` watches them, so a nested build would recompile it.
     for (key, _) in env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| key.to_string_lossy().starts_with(prefix)) {
-            cargo.env_remove(key);
+            command.env_remove(key);
         }
     }
-    cargo
+    command
 }
 
-/// Builds the programs as the cluster tests do, so that nothing is compiled again. Returns their folder.
-pub(crate) fn build_programs() -> Result<PathBuf> {
-    run(&mut cargo(&["build", "--workspace", "--bins", "--examples"]))?;
-    Ok(workspace::target().join("debug"))
+/// The cargo that started this program.
+pub(crate) fn cargo(arguments: &[&str]) -> Command {
+    command(&env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()), arguments)
 }
 
 /// Shows the command and runs it on this terminal. Fails when the command fails.

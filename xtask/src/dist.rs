@@ -13,46 +13,74 @@ mod images;
 mod lists;
 
 use std::env::consts::ARCH;
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
 use self::tree::VERSION;
-use crate::command::{command, run as run_command};
-use crate::docker::Life;
-use crate::machine::{Machine, Missing};
-use crate::venv::Venv;
-use crate::{python, setup, workspace};
+use crate::command::{cargo, command, quiet, run as run_command};
+use crate::host::{Host, Missing};
+use crate::setup::{Environment, Life, Prerequisite, Venv};
+use crate::workspace;
 
+pub(crate) const PYTHON_SOURCE: &str = "./sdk/python";
 const TOOLS: [(&str, &str); 3] = [("dpkg-deb", "dpkg"), ("apt-get", "apt"), ("objdump", "binutils")];
 const TEST_TOOLS: [(&str, &str); 3] =
     [("mmdebstrap", "mmdebstrap"), ("mkfs.ext4", "e2fsprogs"), ("qemu-system-x86_64", "qemu-system-x86")];
 
-pub(crate) fn run(arguments: &[String]) -> Result<()> {
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let (options, tests) =
-        arguments.strip_suffix(&["--test"]).map_or((&arguments[..], false), |rest| (rest, true));
-    let machine = Machine::here();
-    ready(machine, tests)??;
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    let (options, with_tests) =
+        arguments.strip_suffix(&["--test"]).map_or((arguments, false), |rest| (rest, true));
+    let mut environment = Environment::new(Host::detect(false), Life::Bound);
+    require(&environment.host, with_tests)?;
     let programs = match options {
         [] => programs::build("release")?,
         ["--profile", profile] => programs::build(profile)?,
-        ["--programs", folder] => fs::canonicalize(folder).with_context(|| format!("no folder {folder}"))?,
+        ["--programs", dir] => fs::canonicalize(dir).with_context(|| format!("cannot find {dir}"))?,
         _ => bail!("usage: cargo xtask dist [--profile NAME | --programs DIR] [--test]"),
     };
     let packages = pack(&programs)?;
     println!("the packages are in {}", packages.display());
-    if tests { test(machine, &packages) } else { Ok(()) }
+    if with_tests {
+        environment.provide(Prerequisite::Docker)?;
+        test(&packages, &environment.variables)?;
+    }
+    Ok(())
 }
 
-pub(crate) fn ready(machine: Machine, tests: bool) -> Result<Result<(), Missing>> {
-    if tests && !(machine.root && ARCH == "x86_64") {
-        let (what, install) = ("root on x86-64".to_owned(), "run it as root on such a machine".to_owned());
-        return Ok(Err(Missing { what, install }));
+/// Builds and tests the release packages. `variables` must name a Docker engine.
+pub(crate) fn build_and_test(variables: &[(&str, OsString)]) -> Result<()> {
+    test(&pack(&programs::build("release")?)?, variables)
+}
+
+/// Installs the tools that build the packages and, with `with_tests`, those that test them.
+pub(crate) fn require(host: &Host, with_tests: bool) -> Result<()> {
+    if with_tests && !(host.is_root && ARCH == "x86_64") {
+        bail!(Missing {
+            what: "root on x86-64".to_owned(),
+            remedy: "run it as root on such a host".to_owned()
+        });
     }
-    let tools = [&TOOLS[..], if tests { &TEST_TOOLS } else { &[] }].concat();
-    Ok(machine.provide(&tools)?.and(Venv::ready(machine)?))
+    host.require(&[&TOOLS[..], if with_tests { &TEST_TOOLS } else { &[] }].concat())?;
+    Venv::require(host)
+}
+
+/// Builds the Python SDK's wheel, and returns its path.
+pub(crate) fn build_wheel(venv: &Venv) -> Result<PathBuf> {
+    let dir = workspace::fresh("python/wheel")?;
+    quiet(venv.command("pip", &["wheel", "--no-deps", PYTHON_SOURCE, "--wheel-dir"]).arg(&dir))?;
+    Ok(fs::read_dir(dir)?.next().context("pip built no wheel")??.path())
+}
+
+/// `cargo xtask keep-release NAME`: archives data directories that later releases must be able to read.
+pub(crate) fn archive_data_directories(arguments: &[&str]) -> Result<()> {
+    let [name] = arguments else { bail!("usage: cargo xtask keep-release NAME, such as 0.2.0") };
+    let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "keep_this_release"];
+    run_command(cargo(&test).env("BERTH_TEST_RELEASE", name))?;
+    println!("commit tests/releases/{name}.tar.zst");
+    Ok(())
 }
 
 fn pack(programs: &Path) -> Result<PathBuf> {
@@ -63,17 +91,16 @@ fn pack(programs: &Path) -> Result<PathBuf> {
     archive::pack(&work, &[&name], &packages.join(format!("{name}.tar.gz")))?;
     deb::make(&tree, &packages)?;
     images::make(&tree, &packages)?;
-    let wheel = python::wheel(&Venv::named("dist")?)?;
+    let wheel = build_wheel(&Venv::named("dist")?)?;
     fs::copy(&wheel, packages.join(wheel.file_name().context("the wheel has no name")?))?;
     lists::write(&packages)?;
     Ok(packages)
 }
 
 /// Uses the images in a Docker engine, and all other packages on a clean Debian in a virtual machine.
-fn test(machine: Machine, packages: &Path) -> Result<()> {
-    let engine = setup::docker(machine, Life::Bound)??;
+fn test(packages: &Path, variables: &[(&str, OsString)]) -> Result<()> {
     run_command(
-        command("bash", &["tests/packages/images", VERSION]).arg(packages).env("DOCKER_HOST", engine.host()),
+        command("bash", &["tests/packages/images", VERSION]).arg(packages).envs(variables.iter().cloned()),
     )?;
     let (work, pip) = (workspace::fresh("packing")?, Venv::named("dist")?.programs().join("pip"));
     run_command(command("bash", &["tests/packages/machine"]).args([packages, &work, &pip]))?;

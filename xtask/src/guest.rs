@@ -5,6 +5,8 @@
 //! nested hardware virtualisation is not reliable. It is 20 to 60 times slower than the host, so its tests
 //! check behaviour and never a time.
 
+mod kernel;
+
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -16,9 +18,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::command::{cargo, command, find, quiet, run as run_command};
-use crate::kernel;
-use crate::machine::{Machine, Missing};
-use crate::setup;
+use crate::host::{Host, Missing};
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,33 +38,45 @@ enum Ending {
 }
 
 /// `cargo xtask guest [--test NAME | PROGRAM] [ARG..]`.
-pub(crate) fn run(arguments: &[String]) -> Result<()> {
-    ready(Machine::here())??;
-    let (first, rest) =
-        arguments.split_first().map_or((None, arguments), |(first, rest)| (Some(first.as_str()), rest));
-    match (first, rest.split_first()) {
-        (None, _) => TESTS.iter().try_for_each(|(name, filters)| test(name, filters)),
-        (Some("--test"), Some((name, rest))) => test(name, &Vec::from_iter(rest.iter().map(String::as_str))),
-        (Some("--test"), None) => bail!("--test wants the name of a test program"),
-        (Some(program), _) => {
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    require(&Host::detect(false))?;
+    match arguments {
+        [] => run_tests(),
+        ["--test"] => bail!("--test needs the name of a test target"),
+        ["--test", name, rest @ ..] => test(name, rest),
+        [program, rest @ ..] => {
             let program =
-                Path::new(program).canonicalize().with_context(|| format!("no program {program}"))?;
-            start(&program, &[], &Vec::from_iter(rest.iter().map(String::as_str)))
+                Path::new(program).canonicalize().with_context(|| format!("cannot find {program}"))?;
+            start(&program, &[], rest)
         }
     }
 }
 
-/// Checks whether the guest can run on this machine.
-pub(crate) fn ready(machine: Machine) -> Result<Result<(), Missing>> {
+/// Installs the emulator and downloads the guest's kernel.
+pub(crate) fn require(host: &Host) -> Result<()> {
     if cfg!(not(all(target_os = "linux", target_arch = "x86_64"))) || find("apt-get").is_none() {
-        let what = "an x86-64 Debian or Ubuntu, whose kernel package the guest boots".to_owned();
-        return Ok(Err(Missing { what, install: "run the suite on such a machine".to_owned() }));
+        let what = "Debian or Ubuntu on x86-64, whose kernel package the guest boots".to_owned();
+        bail!(Missing { what, remedy: "run this suite on such a host".to_owned() });
     }
-    setup::guest_tools(machine)
+    host.require(&[
+        ("qemu-system-x86_64", "qemu-system-x86"),
+        ("busybox", "busybox-static"),
+        ("cpio", "cpio"),
+    ])?;
+    if kernel::image().is_err() {
+        // The package lists may be missing or out of date.
+        host.update_package_lists("current package lists", &["linux-image-cloud-amd64"])?;
+        kernel::image()?;
+    }
+    Ok(())
+}
+
+pub(crate) fn run_tests() -> Result<()> {
+    TESTS.iter().try_for_each(|(name, filters)| test(name, filters))
 }
 
 /// Builds a test program of the workspace and runs it in the guest.
-pub(crate) fn test(name: &str, arguments: &[&str]) -> Result<()> {
+fn test(name: &str, arguments: &[&str]) -> Result<()> {
     let (program, others) = build(name)?;
     start(&program, &others, arguments)
 }

@@ -1,32 +1,14 @@
-//! `cargo xtask`: sets up the machine, tests, simulates, measures and packs.
+//! `cargo xtask`: test, benchmark and packaging automation. See CONTRIBUTING.md.
 //!
-//! ```text
-//!   test --> setup (packages, Docker engine, test image) --> fmt, layers, alerts, clippy, tests, page, python, guest --> summary
-//! ```
-//!
-//! This program only calls others. What is tested and measured is in the crates themselves.
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a tool for people at a terminal")]
+//! This program only runs other programs. The tests and benchmarks themselves live in their crates.
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
-mod alerts;
 mod bench;
 mod command;
-mod durations;
-mod docker;
-mod guest;
-mod http;
-mod image;
-mod kernel;
-mod layers;
-mod machine;
-mod release;
-mod setup;
-mod stores;
-mod page;
-mod venv;
-mod python;
-mod languages;
 mod dist;
-mod summary;
+mod guest;
+mod host;
+mod setup;
 mod test;
 mod workspace;
 
@@ -35,31 +17,34 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 
 const USAGE: &str = "\
-usage: cargo xtask <verb>
+usage: cargo xtask COMMAND
 
-  test [STEP..]              everything, or only the named steps: fmt layers alerts clippy tests page python guest
-  test long                  the tests with larger numbers, for an hour or more; before an issue is closed
-  setup [--stop]             prepare the machine as `test` does, and leave the Docker engine running;
-                             --stop ends that engine
+  test [SUITE..]             run the default tier, the named suites, or `all`
+      --list                 list the suites and their steps
+      --step NAME            run only the steps whose name contains NAME
+      --install              install missing system packages with sudo (always done as root)
+      --long                 use much larger counts; this takes hours
+  setup [--install]          prepare for `cargo test` by hand, and leave a Docker engine running
+  setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]
-                             the cgroup v2 tests, another test program, or PROGRAM, in a QEMU guest
-  dist [--profile NAME | --programs DIR] [--test]
-                             all packages, in target/packages: of a build (profile release), or of ready programs;
-                             --test installs and uses each of them, which needs root
-  keep-release NAME          adds small data directories of this source to tests/releases; needs root
+                             run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
-                             the simulated cluster; W is any, restless-agents, restless-schedules, wrong-clocks
-                             or lying-disks; a story tells what happens
-  bench NAME [--short]       a benchmark, built as packages are (profile release); without a name, their list
+                             run the simulator; W is any, restless-agents, restless-schedules, wrong-clocks
+                             or lying-disks; --story prints every event
+  bench NAME [--short]       run a benchmark in a release build; without a name, list them
   bench all [--build] [--keep]
-                             all of them in a short form, beside the ratios in docs/benchmarks.md; --build also
-                             measures the first build, and --keep writes the new ratios there
+                             run all in short form and compare them with docs/benchmarks.md; --build also
+                             times the first build, and --keep updates that file
+  dist [--profile NAME | --programs DIR] [--test]
+                             write all packages to target/packages, from a release build or from prebuilt
+                             programs; --test installs and uses each of them, which needs root
+  keep-release NAME          archive this build's data directories in tests/releases; needs root
 
-CI=true installs what is missing from the distribution's packages, and a skipped step is a failure.";
+With CI=true, missing packages are installed and a skipped step is a failure.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match run(&arguments) {
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("xtask: {error:#}");
@@ -68,22 +53,20 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &[String]) -> Result<()> {
-    let Some((verb, rest)) = arguments.split_first() else {
-        bail!("no verb given\n{USAGE}");
-    };
-    match verb.as_str() {
-        "test" => test::run(rest),
-        "setup" => setup::run(rest),
-        "guest" => guest::run(rest),
-        "dist" => dist::run(rest),
-        "keep-release" => release::keep(rest),
-        "sim" => bench::simulate(rest),
-        "bench" => bench::run(rest),
-        "help" | "--help" | "-h" => {
+fn run(arguments: &[&str]) -> Result<()> {
+    match arguments {
+        ["help", ..] | [.., "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }
-        other => bail!("unknown verb {other}\n{USAGE}"),
+        ["test", rest @ ..] => test::run(rest),
+        ["setup", rest @ ..] => setup::run(rest),
+        ["guest", rest @ ..] => guest::run(rest),
+        ["sim", rest @ ..] => bench::simulate(rest),
+        ["bench", rest @ ..] => bench::run(rest),
+        ["dist", rest @ ..] => dist::run(rest),
+        ["keep-release", rest @ ..] => dist::archive_data_directories(rest),
+        [other, ..] => bail!("unknown command `{other}`\n{USAGE}"),
+        [] => bail!("missing command\n{USAGE}"),
     }
 }

@@ -1,76 +1,155 @@
-//! Prepares the machine for the full suite, or says what it lacks.
+//! Installs and starts what the tests need.
+//!
+//! System packages come from apt (see [`Host`]). npm and PyPI packages are installed below the target directory.
 
-use anyhow::{Result, bail};
+mod docker;
+mod image;
+mod stores;
+mod venv;
 
+use std::ffi::OsString;
+
+use anyhow::{Context as _, Result, bail};
+
+use self::docker::Engine;
+pub(crate) use self::docker::Life;
+pub(crate) use self::venv::Venv;
 use crate::command::find;
-use crate::docker::{Engine, Life};
-use crate::image;
-use crate::machine::{Machine, Missing};
-use crate::stores;
+use crate::host::{Host, Missing};
+use crate::{dist, guest, test};
 
-/// `cargo xtask setup`.
-pub(crate) fn run(arguments: &[String]) -> Result<()> {
-    match arguments {
-        [] => {}
-        [stop] if stop == "--stop" => return Engine::stop_kept(),
-        _ => bail!("setup takes nothing but --stop"),
+/// Something that a test step needs beyond the Rust toolchain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Prerequisite {
+    /// The programs that tests use to create network namespaces and loopback file systems.
+    SystemTools,
+    Docker,
+    Postgres,
+    MariaDb,
+    Azurite,
+    Moto,
+    Sshd,
+    Chromium,
+    Python,
+    GoAndNode,
+    Promtool,
+    Qemu,
+    PackagingTools,
+}
+
+use Prerequisite::*;
+
+pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, Moto, Sshd];
+
+/// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
+#[derive(Debug)]
+pub(crate) struct Environment {
+    pub(crate) host: Host,
+    /// The environment variables through which tests find the prerequisites.
+    pub(crate) variables: Vec<(&'static str, OsString)>,
+    engine: Option<Engine>,
+    engine_life: Life,
+}
+
+impl Environment {
+    pub(crate) fn new(host: Host, engine_life: Life) -> Self {
+        Self { host, variables: Vec::new(), engine: None, engine_life }
     }
-    let machine = Machine::here();
-    if let Err(missing) = guest_tools(machine)? {
-        println!("the guest tests lack {}\n  {}", missing.what, missing.install);
+
+    /// # Errors
+    /// [`Missing`] if it is absent and cannot be installed with the current permissions.
+    pub(crate) fn provide(&mut self, prerequisite: Prerequisite) -> Result<()> {
+        let host = &self.host;
+        let (variable, path) = match prerequisite {
+            SystemTools => {
+                return host.require(&[
+                    ("ip", "iproute2"),
+                    ("iptables", "iptables"),
+                    ("mkfs.ext4", "e2fsprogs"),
+                    ("mkfs.xfs", "xfsprogs"),
+                    ("mkfs.btrfs", "btrfs-progs"),
+                ]);
+            }
+            Docker => return self.provide_docker(),
+            Python => return Venv::require(host).and_then(|()| host.require(&[("openssl", "openssl")])),
+            GoAndNode => {
+                return host.require(&[("go", "golang-go"), ("protoc", "protobuf-compiler"), ("npm", "npm")]);
+            }
+            Promtool => return test::alerts::require_promtool(host),
+            Qemu => return guest::require(host),
+            PackagingTools => return dist::require(host, true),
+            Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
+            MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
+            Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
+            Moto => ("BERTH_TEST_MOTO", stores::moto(host)?),
+            Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
+            Chromium => {
+                host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
+                ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
+            }
+        };
+        self.variables.push((variable, path.into()));
+        Ok(())
     }
-    match docker(machine, Life::Kept)? {
-        Ok(engine) => {
-            println!("a Docker engine answers; for tests started by hand:");
-            println!("  export BERTH_TEST_DOCKER_HOST={}", engine.host());
-            println!("a private one is ended by: cargo xtask setup --stop");
-            engine.keep();
+
+    /// Uses a running Docker engine or, as root, starts a private one. Then imports the test image.
+    fn provide_docker(&mut self) -> Result<()> {
+        let mut programs = vec![
+            ("busybox", "busybox-static"),
+            ("docker-registry", "docker-registry"),
+            ("ip", "iproute2"),
+            ("iptables", "iptables"),
+        ];
+        if Engine::running().is_none() {
+            programs.push(("dockerd", "docker.io"));
         }
-        Err(missing) => println!("the Docker tests lack {}\n  {}", missing.what, missing.install),
+        self.host.require(&programs)?;
+        let engine = match Engine::running() {
+            Some(engine) => engine,
+            None if self.host.is_root => Engine::start(self.engine_life)?,
+            None => bail!(Missing {
+                what: "access to a running Docker engine".to_owned(),
+                remedy: "run `sudo systemctl start docker`, and join the group `docker`".to_owned(),
+            }),
+        };
+        image::ensure_imported(engine.socket())?;
+        self.variables.extend([
+            ("BERTH_TEST_DOCKER_HOST", engine.host().into()),
+            ("DOCKER_HOST", engine.host().into()),
+            ("BERTH_TEST_DOCKER_IMAGE", image::NAME.into()),
+        ]);
+        self.engine = Some(engine);
+        Ok(())
     }
-    let (found, lacking) = stores::here(machine)?;
-    for (variable, program) in found {
-        println!("  export {variable}={}", program.display());
+
+    /// Provides as many of the prerequisites as possible, and prints one line for each that is missing.
+    pub(crate) fn provide_available(&mut self, prerequisites: &[Prerequisite]) -> Result<()> {
+        for &prerequisite in prerequisites {
+            if let Err(error) = self.provide(prerequisite) {
+                eprintln!("skipping {prerequisite:?}: {}", error.downcast::<Missing>()?);
+            }
+        }
+        Ok(())
     }
-    for missing in lacking {
-        println!("the tests of copies lack {}\n  {}", missing.what, missing.install);
+}
+
+/// `cargo xtask setup`: prepares for running `cargo test` by hand.
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    let install = match arguments {
+        [] => false,
+        ["--install"] => true,
+        ["--stop"] => return Engine::stop_kept(),
+        _ => bail!("usage: cargo xtask setup [--install | --stop]"),
+    };
+    let mut environment = Environment::new(Host::detect(install), Life::Kept);
+    environment.provide_available(&[&[SystemTools], STORES, &[Docker]].concat())?;
+    println!("\nSet these variables before you run `cargo test`:");
+    for (variable, value) in &environment.variables {
+        println!("export {variable}={}", value.display());
+    }
+    if let Some(engine) = environment.engine {
+        println!("If a private Docker engine was started, `cargo xtask setup --stop` stops it.");
+        engine.keep();
     }
     Ok(())
-}
-
-/// Returns a Docker engine that answers and has the test image. With `CI=true`, an engine is installed and
-/// started if there is none. Otherwise an installed engine is started if this user may do that.
-pub(crate) fn docker(machine: Machine, life: Life) -> Result<Result<Engine, Missing>> {
-    let packages = ["docker.io", "busybox-static", "docker-registry", "iproute2", "iptables"];
-    let lacking = |what: &str| Missing { what: what.to_owned(), install: machine.install_command(&packages) };
-    let running = Engine::running();
-    let engine_here = running.is_some() || find("dockerd").is_some();
-    let lacks =
-        ["busybox", "docker-registry", "ip", "iptables"].into_iter().find(|program| find(program).is_none());
-    if !engine_here || lacks.is_some() {
-        if !machine.ci {
-            return Ok(Err(lacking(lacks.filter(|_| engine_here).unwrap_or("a Docker engine"))));
-        }
-        machine.install(&packages)?;
-    }
-    let engine = match running {
-        Some(engine) => engine,
-        // The package may have started the system's own engine.
-        None => match Engine::running() {
-            Some(engine) => engine,
-            None if machine.root => Engine::start(life)?,
-            None => {
-                let what = "a Docker engine that answers (one is installed)".to_owned();
-                return Ok(Err(Missing { what, install: "sudo systemctl start docker".to_owned() }));
-            }
-        },
-    };
-    image::ensure_imported(engine.socket())?;
-    Ok(Ok(engine))
-}
-
-/// Checks for the programs that build and run the QEMU guest.
-pub(crate) fn guest_tools(machine: Machine) -> Result<Result<(), Missing>> {
-    let needed = [("qemu-system-x86_64", "qemu-system-x86"), ("busybox", "busybox-static"), ("cpio", "cpio")];
-    machine.provide(&needed)
 }

@@ -1,4 +1,3 @@
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -6,8 +5,6 @@ import pytest
 from cluster import Cluster
 
 import berth
-
-collect_ignore = [] if "BERTH_TEST_LONG" in os.environ else ["test_airflow.py"]
 
 
 @pytest.fixture(autouse=True)

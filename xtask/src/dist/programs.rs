@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 
 use crate::command::{cargo, command, quiet, run};
-use crate::venv::Venv;
+use crate::setup::Venv;
 use crate::workspace;
 
 /// Each program with its crate. `berth` finds the others beside itself.

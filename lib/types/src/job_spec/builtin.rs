@@ -70,7 +70,7 @@ impl Transfer {
     }
 
     /// How a copy is tried again if its spec does not say: often, because each attempt goes on where the last one stopped,
-    /// and not after what no other try can help: see `executors/transfer/src/fault.rs`.
+    /// and not after what no other try can help: see `executors/transfer/src/error.rs`.
     pub fn usual_retry() -> Retry {
         Retry {
             max_attempts: 20,
@@ -267,7 +267,7 @@ impl Wait {
     }
 
     /// A look lasts a few minutes and is then begun again, until the timeout. What no other look can change ends it: see
-    /// `executors/transfer/src/fault.rs`.
+    /// `executors/transfer/src/error.rs`.
     pub fn usual_retry() -> Retry {
         Retry {
             max_attempts: u32::MAX,
@@ -355,7 +355,7 @@ impl Remote {
     }
 
     /// How it is tried again if its spec does not say: as often as a copy, after anything but a failure of the job itself, and
-    /// what no other try can help: see `executors/transfer/src/fault.rs`.
+    /// what no other try can help: see `executors/transfer/src/error.rs`.
     pub fn usual_retry() -> Retry {
         Retry { not_on: [1, 64, 77].map(Cause::Exit).into(), ..Transfer::usual_retry() }
     }

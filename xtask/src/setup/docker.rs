@@ -2,6 +2,8 @@
 
 use std::env;
 use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -11,11 +13,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 
 use crate::command::{command, find, quiet};
-use crate::http;
 use crate::workspace;
 
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 /// The kernel allows 108 bytes for the path of a socket, and containerd adds some of its own.
 const SOCKET_PATH_MAX: usize = 70;
@@ -175,7 +177,7 @@ fn folder() -> PathBuf {
 }
 
 fn answers(socket: &Path) -> bool {
-    socket.exists() && http::request(socket, "GET", "/_ping", b"").is_ok_and(|(status, _)| status == 200)
+    socket.exists() && request(socket, "GET", "/_ping", b"").is_ok_and(|(status, _)| status == 200)
 }
 
 /// The process in the id file of the private engine, if it is still an engine.
@@ -199,4 +201,24 @@ fn tail(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(20)..].join("\n")
+}
+
+/// Sends an HTTP request to the engine. Returns the status code and the raw response, including headers and chunk sizes.
+pub(super) fn request(socket: &Path, method: &str, path: &str, body: &[u8]) -> Result<(u16, String)> {
+    let mut stream =
+        UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+    let length = body.len();
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\
+         Content-Type: application/x-tar\r\nContent-Length: {length}\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes())?;
+    stream.write_all(body)?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer)?;
+    let answer = String::from_utf8_lossy(&answer).into_owned();
+    let status = answer.split_whitespace().nth(1).and_then(|code| code.parse().ok());
+    Ok((status.context("the answer is no HTTP")?, answer))
 }

@@ -1,34 +1,33 @@
 //! Checks the alerts and the dashboard in `xtask/dist/monitoring` with the tool of Prometheus.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
+use super::Context;
 use crate::command::{command, find, quiet, run};
-use crate::machine::{Machine, Missing};
+use crate::host::Host;
 use crate::workspace;
 
 /// Older distributions have the tool in the package of the server.
 const PACKAGES: [&str; 2] = ["promtool", "prometheus"];
 const HEADINGS: [&str; 3] = ["## What it means", "## What to look at", "## What to do"];
 
-/// Finds the tool. With `CI=true` its package is unpacked: an installation would start a server.
-pub(crate) fn promtool(machine: Machine) -> Result<Result<PathBuf, Missing>> {
+fn find_promtool() -> Result<Option<PathBuf>> {
+    let unpacked = folder()?.join("usr/bin/promtool");
+    Ok(find("promtool").or_else(|| unpacked.is_file().then_some(unpacked)))
+}
+
+/// Unpacks the package instead of installing it, which would start a Prometheus server.
+pub(crate) fn require_promtool(host: &Host) -> Result<()> {
+    if find_promtool()?.is_some() {
+        return Ok(());
+    }
+    host.update_package_lists("promtool", &["prometheus"])?;
     let folder = folder()?;
-    let unpacked = folder.join("usr/bin/promtool");
-    if let Some(found) = find("promtool").or_else(|| unpacked.is_file().then(|| unpacked.clone())) {
-        return Ok(Ok(found));
-    }
-    if !machine.ci {
-        return Ok(Err(Missing {
-            what: "promtool".to_owned(),
-            install: machine.install_command(&["prometheus"]),
-        }));
-    }
-    machine.update()?;
     let download = |package| {
         quiet(
             command("apt-get", &["-qq", "-o", "APT::Sandbox::User=root", "download", package])
@@ -37,10 +36,11 @@ pub(crate) fn promtool(machine: Machine) -> Result<Result<PathBuf, Missing>> {
     };
     download(PACKAGES[0]).or_else(|_| download(PACKAGES[1]))?;
     quiet(command("sh", &["-c", "dpkg-deb -x *.deb . && rm *.deb"]).current_dir(&folder))?;
-    Ok(Ok(unpacked))
+    Ok(())
 }
 
-pub(crate) fn test(promtool: &Path) -> Result<()> {
+pub(super) fn test(_: &Context) -> Result<()> {
+    let promtool = &find_promtool()?.context("cannot find promtool")?;
     each_alert_has_a_case_and_a_page()?;
     let queries = folder()?.join("dashboard-queries.yml");
     fs::write(&queries, dashboard_as_rules()?.to_string())?;

@@ -8,15 +8,15 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::docker::request;
 use crate::command::{command, find, quiet};
-use crate::http;
 use crate::workspace;
 
 pub(crate) const NAME: &str = "berth-test:local";
 
 /// Imports the image unless the engine has it.
 pub(crate) fn ensure_imported(socket: &Path) -> Result<()> {
-    let (status, _) = http::request(socket, "GET", &format!("/images/{NAME}/json"), b"")?;
+    let (status, _) = request(socket, "GET", &format!("/images/{NAME}/json"), b"")?;
     if status == 200 {
         return Ok(());
     }
@@ -31,7 +31,7 @@ pub(crate) fn ensure_imported(socket: &Path) -> Result<()> {
     ensure!(packed.status.success(), "tar failed: {}", packed.status);
     let (name, tag) = NAME.split_once(':').expect("the name has a tag");
     let path = format!("/images/create?fromSrc=-&repo={name}&tag={tag}");
-    let (status, answer) = http::request(socket, "POST", &path, &packed.stdout)?;
+    let (status, answer) = request(socket, "POST", &path, &packed.stdout)?;
     // Errors after the first byte come in an answer with status 200.
     ensure!(status == 200 && !answer.contains("\"error\""), "the engine refused the image {NAME}:\n{answer}");
     println!("imported the image {NAME}");

@@ -6,17 +6,17 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::command::{command, quiet};
-use crate::machine::{Machine, Missing};
+use crate::host::Host;
 use crate::workspace;
 
 #[derive(Debug)]
 pub(crate) struct Venv(PathBuf);
 
 impl Venv {
-    pub(crate) fn ready(machine: Machine) -> Result<Result<(), Missing>> {
+    pub(crate) fn require(host: &Host) -> Result<()> {
         match quiet(&mut command("python3", &["-c", "import ensurepip, tomllib"])) {
-            Ok(_) => Ok(Ok(())),
-            Err(_) => machine.lacks("Python 3.11 or later with venv", &["python3", "python3-venv"]),
+            Ok(_) => Ok(()),
+            Err(_) => host.install("Python 3.11 or later with venv", &["python3", "python3-venv"]),
         }
     }
 

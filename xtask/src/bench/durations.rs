@@ -16,7 +16,7 @@ const FUNCTIONS: usize = 1_000;
 
 /// Measures README's first build, into an empty target folder. The sources of other crates are fetched before,
 /// because the network is no part of the figure.
-pub(crate) fn first_build() -> Result<()> {
+pub(crate) fn measure_first_build() -> Result<()> {
     run_command(&mut cargo(&["fetch", "--locked"]))?;
     let folder = workspace::target().join("first-build");
     let _ = fs::remove_dir_all(&folder);
@@ -25,11 +25,11 @@ pub(crate) fn first_build() -> Result<()> {
     let took = began.elapsed();
     fs::remove_dir_all(&folder)?;
     built?;
-    note("first-build", took)
+    record("first-build", took)
 }
 
 /// Writes down how long something took, and how long the fixed build takes now.
-pub(crate) fn note(name: &str, took: Duration) -> Result<()> {
+pub(crate) fn record(name: &str, took: Duration) -> Result<()> {
     let folder = workspace::target().join("measured");
     fs::create_dir_all(&folder)?;
     let fixed = fixed_build()?;

@@ -1,0 +1,154 @@
+//! The host that the tests run on, and installation of Debian packages on it.
+
+use std::cell::Cell;
+use std::io::{self, IsTerminal as _};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{env, fmt, thread};
+
+use anyhow::Result;
+
+use crate::command::{command, find, quiet};
+
+/// How long to wait for another process, such as unattended-upgrades, to release the apt and dpkg locks.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The host lacks a prerequisite that this program may not install. Steps that need it are skipped.
+#[derive(Clone, Debug)]
+pub(crate) struct Missing {
+    pub(crate) what: String,
+    /// A command or instruction that provides it.
+    pub(crate) remedy: String,
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "needs {}: {}", self.what, self.remedy)
+    }
+}
+
+impl std::error::Error for Missing {}
+
+#[derive(Debug)]
+pub(crate) struct Host {
+    /// `CI=true`: a skipped step is a failure.
+    pub(crate) is_ci: bool,
+    pub(crate) is_root: bool,
+    may_install: bool,
+    has_package_lists: Cell<bool>,
+}
+
+impl Host {
+    /// System packages are installed as root, in CI, or if `install` is set.
+    pub(crate) fn detect(install: bool) -> Self {
+        let is_root = rustix::process::geteuid().is_root();
+        let is_ci = env::var("CI").is_ok_and(|value| value == "true" || value == "1");
+        let may_install = (install || is_root || is_ci) && find("apt-get").is_some();
+        Self { is_ci, is_root, may_install, has_package_lists: Cell::new(false) }
+    }
+
+    /// Installs those of the `(program, Debian package)` pairs whose program is not found.
+    ///
+    /// # Errors
+    /// [`Missing`] if a program is not found and installing is not allowed.
+    pub(crate) fn require(&self, programs: &[(&str, &str)]) -> Result<()> {
+        let absent = programs.iter().copied().filter(|(program, _)| find(program).is_none());
+        let (programs, mut packages): (Vec<&str>, Vec<&str>) = absent.unzip();
+        packages.dedup();
+        if programs.is_empty() { Ok(()) } else { self.install(&programs.join(", "), &packages) }
+    }
+
+    /// Installs the packages that provide `what`.
+    ///
+    /// # Errors
+    /// [`Missing`] if installing is not allowed.
+    pub(crate) fn install(&self, what: &str, packages: &[&str]) -> Result<()> {
+        self.update_package_lists(what, packages)?;
+        println!("installing {}", packages.join(" "));
+        self.apt_get(&[&["install", "-y", "-qq", "--no-install-recommends"], packages].concat())
+    }
+
+    /// Runs `apt-get update` once, so that the packages that provide `what` can be installed or downloaded.
+    ///
+    /// # Errors
+    /// [`Missing`] if installing is not allowed.
+    pub(crate) fn update_package_lists(&self, what: &str, packages: &[&str]) -> Result<()> {
+        if !self.may_install {
+            let packages = packages.join(" ");
+            let remedy = match find("apt-get") {
+                Some(_) => format!("pass --install, or run `sudo apt-get install {packages}`"),
+                None => format!("install your distribution's equivalent of Debian's {packages}"),
+            };
+            return Err(Missing { what: what.to_owned(), remedy }.into());
+        }
+        if !self.has_package_lists.get() {
+            self.apt_get(&["update", "-qq"])?;
+            self.has_package_lists.set(true);
+        }
+        Ok(())
+    }
+
+    fn apt_get(&self, arguments: &[&str]) -> Result<()> {
+        let sudo: &[&str] = match (self.is_root, io::stdin().is_terminal()) {
+            (true, _) => &[],
+            (false, true) => &["sudo"],
+            (false, false) => &["sudo", "--non-interactive"],
+        };
+        let apt_get = ["env", "DEBIAN_FRONTEND=noninteractive", "LC_ALL=C", "apt-get"];
+        let words = [sudo, &apt_get, arguments].concat();
+        retry_while_locked(&mut command(words[0], &words[1..]), LOCK_TIMEOUT)
+    }
+}
+
+/// apt's own `DPkg::Lock::Timeout` does not cover the locks on the package lists and the download cache.
+fn retry_while_locked(apt_get: &mut Command, timeout: Duration) -> Result<()> {
+    let started = Instant::now();
+    let mut is_waiting = false;
+    loop {
+        let Err(error) = quiet(apt_get) else { return Ok(()) };
+        let output = error.to_string();
+        let Some(line) = output.lines().find(|line| line.contains("Could not get lock")) else {
+            return Err(error);
+        };
+        if started.elapsed() >= timeout {
+            return Err(error.context(format!("apt is still locked after {} s", timeout.as_secs())));
+        }
+        if !is_waiting {
+            println!("waiting for another package manager to finish ({line})");
+            is_waiting = true;
+        }
+        thread::sleep(LOCK_POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCKED: &str = "echo 'E: Could not get lock /var/lib/dpkg/lock-frontend.' >&2; exit 100";
+
+    #[test]
+    fn apt_is_retried_until_the_lock_is_released() {
+        let marker = env::temp_dir().join(format!("xtask-lock-{}", std::process::id()));
+        let script = format!("rmdir \"$0\" && exit; mkdir \"$0\"; {LOCKED}");
+        retry_while_locked(command("sh", &["-c", &script]).arg(&marker), LOCK_TIMEOUT).unwrap();
+        assert!(!marker.exists());
+    }
+
+    #[test]
+    fn other_errors_and_a_lock_that_is_never_released_fail() {
+        retry_while_locked(&mut command("false", &[]), LOCK_TIMEOUT).unwrap_err();
+        let error = retry_while_locked(&mut command("sh", &["-c", LOCKED]), Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("still locked"), "{error}");
+    }
+
+    #[test]
+    fn without_permission_to_install_the_error_names_the_package() {
+        let host = Host { may_install: false, ..Host::detect(false) };
+        let error = host.require(&[("sh", "dash"), ("no-such-program", "some-package")]).unwrap_err();
+        let missing = error.downcast::<Missing>().unwrap();
+        assert_eq!(missing.what, "no-such-program");
+        assert!(missing.remedy.contains("some-package") && !missing.remedy.contains("dash"), "{missing}");
+    }
+}

@@ -1,0 +1,47 @@
+//! Builds the Python SDK's wheel, installs it into a virtual environment and tests it there.
+
+use anyhow::Result;
+
+use super::Context;
+use crate::command::run;
+use crate::dist::{PYTHON_SOURCE, build_wheel};
+use crate::setup::Venv;
+use crate::workspace;
+
+const GUIDE_TEST: &str = "tests/test_guide.py";
+const AIRFLOW_TEST: &str = "tests/test_airflow.py";
+
+/// Runs the code blocks of the SDK's guide.
+pub(super) fn test_guide(context: &Context) -> Result<()> {
+    run_tools(context, "test", &[&["pytest", "-q", GUIDE_TEST]])
+}
+
+pub(super) fn test_sdk(context: &Context) -> Result<()> {
+    let tools: [&[&str]; 4] = [
+        &["ruff", "format", "--check"],
+        &["ruff", "check"],
+        &["mypy", "--exclude", "/airflow.py"],
+        &["pytest", "-q", "--ignore", GUIDE_TEST, "--ignore", AIRFLOW_TEST],
+    ];
+    run_tools(context, "test", &tools)
+}
+
+pub(super) fn test_airflow(context: &Context) -> Result<()> {
+    run_tools(context, "airflow", &[&["mypy"], &["pytest", "-q", AIRFLOW_TEST]])
+}
+
+/// Installs the wheel and a dependency group of `pyproject.toml`, then runs each command line.
+fn run_tools(context: &Context, group: &str, tools: &[&[&str]]) -> Result<()> {
+    let venv = Venv::named(group)?;
+    let wheel = build_wheel(&venv)?;
+    let wheel = wheel.to_string_lossy();
+    // The SDK must install without a compiler. Dependency groups need pip 25.1.
+    venv.install(&["--only-binary", ":all:", &wheel, "pip>=25.1"])?;
+    // The wheel of an earlier run has the same version.
+    venv.install(&["--force-reinstall", "--no-deps", &wheel])?;
+    venv.install(&["--group", &format!("{PYTHON_SOURCE}/pyproject.toml:{group}")])?;
+    tools.iter().try_for_each(|words| {
+        let mut tool = venv.command(words[0], &words[1..]);
+        run(tool.current_dir(workspace::root().join(PYTHON_SOURCE)).envs(context.variables()))
+    })
+}

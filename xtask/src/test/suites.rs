@@ -1,0 +1,221 @@
+//! The test suites, and the steps that each consists of.
+//!
+//! Every Rust test runs in exactly one step. A step with filters claims the tests that match; a step without filters takes
+//! what is left of its executable; and [`Action::CrateTests`] takes all executables that no step names. A new test therefore
+//! runs without being registered here.
+
+use anyhow::Result;
+
+use super::{Context, alerts, layers, node, python};
+use crate::command::{cargo, run};
+use crate::setup::Prerequisite::{self, *};
+use crate::setup::STORES;
+use crate::{dist, guest};
+
+pub(super) const DEFAULT: &str = "default";
+
+#[derive(Debug)]
+pub(super) struct Suite {
+    pub(super) name: &'static str,
+    pub(super) about: &'static str,
+    pub(super) steps: &'static [Step],
+}
+
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    /// The step is skipped unless all of these are available.
+    pub(super) needs: &'static [Prerequisite],
+    pub(super) action: Action,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    /// A check that does not use the test build, and runs before it.
+    Lint(fn(&Context) -> Result<()>),
+    /// All test executables that no [`Action::Tests`] names.
+    CrateTests,
+    /// The tests of a Cargo test target that match one of the libtest filters or, without filters, that no other step claims.
+    Tests { target: &'static str, filters: &'static [&'static str] },
+    /// Anything else. It runs after the build.
+    Other(fn(&Context) -> Result<()>),
+}
+
+const fn lint(name: &'static str, needs: &'static [Prerequisite], check: fn(&Context) -> Result<()>) -> Step {
+    Step { name, needs, action: Action::Lint(check) }
+}
+
+const fn tests(
+    name: &'static str,
+    needs: &'static [Prerequisite],
+    target: &'static str,
+    filters: &'static [&'static str],
+) -> Step {
+    Step { name, needs, action: Action::Tests { target, filters } }
+}
+
+const fn other(name: &'static str, needs: &'static [Prerequisite], work: fn(&Context) -> Result<()>) -> Step {
+    Step { name, needs, action: Action::Other(work) }
+}
+
+/// The cluster tests of the default tier: no work is lost or duplicated under `kill -9`, and no tenant sees another's data.
+const CORE_CLUSTER_TESTS: &[&str] = &[
+    "failover::word_count::",
+    "failover::submissions::",
+    "failover::schedules::",
+    "failover::agent_restart::",
+    "security::access::",
+    "cli::command_line::",
+    "cli::dev::",
+    "jobs::retries::",
+    "upgrade::next_release::",
+];
+
+pub(super) const SUITES: &[Suite] = &[
+    Suite {
+        name: DEFAULT,
+        about: "lints, unit and crate tests, a short simulation, core cluster tests, smoke tests of real components",
+        steps: &[
+            lint("fmt", &[], |_| run(&mut cargo(&["fmt", "--all", "--", "--check"]))),
+            lint("layers", &[], |_| layers::check()),
+            lint("clippy", &[], |_| {
+                run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))
+            }),
+            Step { name: "crate tests", needs: &[], action: Action::CrateTests },
+            tests("short simulation", &[], "simulation", &[]),
+            tests("core cluster tests", &[], "cluster", CORE_CLUSTER_TESTS),
+            tests("smoke: Docker", &[Docker], "cluster", &["docker::containers::"]),
+            tests("smoke: PostgreSQL", &[Postgres], "cluster", &["a_table_comes_whole_or_not_at_all"]),
+            tests("smoke: Azurite", &[Azurite], "transfer", &["blobs_are_checked_in_both_directions"]),
+            other("smoke: Chromium", &[Chromium], |context| node::test_web_ui(context, "smoke.js")),
+            other("smoke: Python wheel", &[Python], python::test_guide),
+        ],
+    },
+    Suite {
+        name: "stores",
+        about: "transfers against PostgreSQL, MariaDB, Azurite, an S3 emulator and OpenSSH",
+        steps: &[
+            tests("stores: berth-transfer", STORES, "transfer", &[]),
+            tests("stores: through a cluster", STORES, "cluster", &["stores::"]),
+        ],
+    },
+    Suite {
+        name: "cluster",
+        about: "the remaining tests with real server and agent processes",
+        steps: &[tests("cluster", &[], "cluster", &[])],
+    },
+    Suite {
+        name: "simulation",
+        about: "the deterministic simulation with many seeds and injected bugs, in an optimized build",
+        steps: &[other("simulation", &[], super::test_simulation)],
+    },
+    Suite {
+        name: "docker",
+        about: "the Docker executor against a real engine",
+        steps: &[tests("docker", &[Docker], "docker", &[])],
+    },
+    Suite {
+        name: "upgrade",
+        about: "a rolling upgrade to a patched next release, and archived data directories",
+        steps: &[tests("upgrade", &[], "cluster", &["upgrade::"])],
+    },
+    Suite {
+        name: "cgroup-v2",
+        about: "the exec executor in a QEMU guest that has only cgroup v2",
+        steps: &[other("cgroup-v2", &[Qemu], |_| guest::run_tests())],
+    },
+    Suite {
+        name: "web",
+        about: "the web UI in Chromium, and the REST API",
+        steps: &[other("web", &[Chromium], |context| node::test_web_ui(context, "suite.js"))],
+    },
+    Suite {
+        name: "python",
+        about: "the Python SDK: lints, types and tests of the installed wheel",
+        steps: &[other("python", &[Python], python::test_sdk)],
+    },
+    Suite {
+        name: "docs",
+        about: "rustdoc without warnings, doctests, and the Prometheus alerts with their runbooks",
+        steps: &[
+            lint("alerts", &[Promtool], alerts::test),
+            lint("rustdoc", &[], |_| {
+                run(cargo(&["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
+            }),
+            other("doctests", &[], |_| run(&mut cargo(&["test", "--workspace", "--doc"]))),
+        ],
+    },
+    Suite {
+        name: "airflow",
+        about: "the Airflow operator in a real Airflow",
+        steps: &[other("airflow", &[Python], python::test_airflow)],
+    },
+    Suite {
+        name: "sdk-examples",
+        about: "the Go and TypeScript examples",
+        steps: &[other("sdk-examples", &[GoAndNode], node::test_sdk_examples)],
+    },
+    Suite {
+        name: "images",
+        about: "builds the example images and runs the jobs that use them",
+        steps: &[tests("images", &[Docker], "cluster", &["docker::example_images::"])],
+    },
+    Suite {
+        name: "packages",
+        about: "a release build, installed from each package in Docker and on a clean Debian",
+        steps: &[lint("packages", &[PackagingTools, Docker], |context| {
+            dist::build_and_test(&context.variables)
+        })],
+    },
+];
+
+/// The steps that run Rust tests, as target and filters, in the order in which they claim tests.
+fn claims() -> impl Iterator<Item = (&'static Step, &'static str, &'static [&'static str])> {
+    SUITES.iter().flat_map(|suite| suite.steps).filter_map(|step| match step.action {
+        Action::Tests { target, filters } => Some((step, target, filters)),
+        Action::Lint(_) | Action::CrateTests | Action::Other(_) => None,
+    })
+}
+
+pub(super) fn is_claimed(target: &str) -> bool {
+    claims().any(|(_, claimed, _)| claimed == target)
+}
+
+/// The filters of the tests that a step must skip because another step runs them. Where filters overlap, the earlier step wins.
+pub(super) fn skipped_filters(step: &Step) -> Vec<&'static str> {
+    let Action::Tests { target, filters } = step.action else { return Vec::new() };
+    let rivals = claims().take_while(|(other, ..)| filters.is_empty() || other.name != step.name);
+    rivals.filter(|(_, claimed, _)| *claimed == target).flat_map(|(.., filters)| filters).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The steps that run a test, by libtest's rules for filters and `--skip`.
+    fn steps_of(target: &str, test: &str) -> Vec<&'static str> {
+        let matches = |filters: &[&str]| filters.iter().any(|filter| test.contains(filter));
+        claims()
+            .filter(|(_, claimed, filters)| *claimed == target && (filters.is_empty() || matches(filters)))
+            .filter(|(step, ..)| !matches(&skipped_filters(step)))
+            .map(|(step, ..)| step.name)
+            .collect()
+    }
+
+    #[test]
+    fn every_test_runs_in_exactly_one_step() {
+        for (_, target, filters) in claims() {
+            for test in filters.iter().chain(&["a_test_that_was_just_added"]) {
+                assert_eq!(steps_of(target, test).len(), 1, "{target}: {test}");
+            }
+        }
+        assert_eq!(steps_of("cluster", "stores::a_table_comes_whole_or_not_at_all"), ["smoke: PostgreSQL"]);
+    }
+
+    #[test]
+    fn the_contributor_guide_lists_every_suite() {
+        for Suite { name, .. } in SUITES {
+            assert!(include_str!("../../../CONTRIBUTING.md").contains(&format!("| `{name}` |")), "{name}");
+        }
+    }
+}
