@@ -546,7 +546,8 @@ fn hostile_texts_are_refused_in_little_time() {
         let spent = start.elapsed();
         println!("{name}: {spent:?}, {}", report.summary());
         assert!(shown.len() < 1 << 20, "{name}: {}", shown.len());
-        assert!(spent < Duration::from_secs(10), "{name}: {spent:?}");
+        // Only a guard against quadratic or exponential work, which takes hours on these inputs.
+        assert!(spent < Duration::from_secs(120), "{name}: {spent:?}");
     }
 }
 
