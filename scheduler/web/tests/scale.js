@@ -5,7 +5,7 @@ import { inspect, inspectSections, sees, setUp } from "./support/browser.js";
 import { fake, until } from "./support/cluster.js";
 
 const NODES = 200;
-const RUNS = process.env.BERTH_TEST_LONG ? 100_000 : 600;
+const RUNS = process.env.BERTH_TEST_SIZE === "long" ? 100_000 : 600;
 const AT_ONCE = 50;
 
 /** Scrolls a list until its last row is there. Only a few rows may be in the document then. */

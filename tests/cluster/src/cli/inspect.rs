@@ -1,0 +1,233 @@
+//! People who look into tasks: a program beside one, its files, and what it uses.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::symlink;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use berth_client::{Submit, TaskFilter};
+use nix::unistd::Uid;
+
+use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::specs;
+use crate::harness::waiting::until;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Starts a run of one task and waits until the task has written `ready`.
+async fn a_running_task(cluster: &mut Cluster, line: &str) -> Result<String> {
+    cluster.add_agent("a", "4")?;
+    cluster.node_ready("a").await?;
+    let client = cluster.client()?;
+    let spec = specs::shell("host", 1, "100m", &format!("{line}; echo ready; exec sleep 300"))?;
+    let run = client.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
+    until("the task", PATIENCE, async || {
+        let log = cluster.berth(&["logs", &run])?;
+        Ok(log.stdout.ends_with(b"ready\n").then_some(()))
+    })
+    .await?;
+    Ok(run)
+}
+
+fn text(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+#[test]
+fn a_visitor_is_the_task_in_all_that_it_may_do() {
+    with_cluster(1, async |cluster| {
+        let run = a_running_task(cluster, "echo mine > note; export SECRET=1").await?;
+        let exec = |script: &str| cluster.berth(&["exec", &run, "work", "--", "sh", "-c", script]);
+
+        let output = exec("cat note; echo oops >&2; exit 7")?;
+        ensure!(output.stdout == b"mine\n" && output.stderr == b"oops\n", "{}", text(&output));
+        ensure!(output.status.code() == Some(7), "{}", text(&output));
+
+        let mut shout = cluster.command();
+        shout.args(["exec", &run, "--", "tr", "a-z", "A-Z"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut shout = shout.spawn()?;
+        std::io::Write::write_all(&mut shout.stdin.take().expect("it is piped"), b"loud\n")?;
+        ensure!(shout.wait_with_output()?.stdout == b"LOUD\n");
+
+        if Uid::effective().is_root() {
+            let facts = exec(
+                "id -u; grep -c . /proc/self/status; grep NoNewPrivs /proc/self/status; \
+                              grep CapEff /proc/self/status; grep ^Seccomp: /proc/self/status; ls /proc | grep -c '^[0-9]'",
+            )?;
+            let facts = text(&facts);
+            let lines: Vec<&str> = facts.lines().collect();
+            ensure!(lines[0].parse::<u32>()? > 100_000, "{facts}");
+            ensure!(
+                facts.contains("NoNewPrivs:\t1") && facts.contains("CapEff:\t0000000000000000"),
+                "{facts}"
+            );
+            ensure!(facts.contains("Seccomp:\t2"), "{facts}");
+            ensure!(
+                lines.last().is_some_and(|count| count.parse().is_ok_and(|count: u32| count < 10)),
+                "{facts}"
+            );
+        }
+        // `script` gives the command line a terminal, as a person has one.
+        let line = format!(
+            "{} exec {run} -- sh -c 'test -t 0 && tty && stty size'",
+            cluster.command().get_program().display()
+        );
+        let mut terminal = Command::new("script");
+        terminal
+            .args(["-qec", &line, "/dev/null"])
+            .env("BERTH_SERVER", cluster.endpoints())
+            .stdin(Stdio::null());
+        let seen = terminal.output()?;
+        ensure!(text(&seen).contains("/dev/pts/"), "{}", text(&seen));
+
+        let gone = exec("no-such-program")?;
+        ensure!(gone.status.code() == Some(127), "{}", text(&gone));
+        let missing = cluster.berth(&["exec", &run, "--", "no-such-program"])?;
+        ensure!(text(&missing).contains("`no-such-program` was not found"), "{}", text(&missing));
+        ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
+        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(20));
+        let late = exec("true")?;
+        ensure!(text(&late).contains("does not run now"), "{}", text(&late));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_program_ends_with_its_visitor_and_with_its_task() {
+    with_cluster(1, async |cluster| {
+        let run = a_running_task(cluster, "true").await?;
+        let beats = || {
+            let files = cluster.berth(&["run", "files", "cat", &run, "work/beats"])?;
+            anyhow::Ok(files.stdout.len())
+        };
+        // The loop is not the program itself, which is one of two others.
+        let script = "while true; do echo >> beats; sleep 0.05; done | sleep 1000; true";
+        let mut visitor = cluster.command();
+        let mut visitor =
+            visitor.args(["exec", &run, "--", "sh", "-c", script]).stdin(Stdio::null()).spawn()?;
+        until("the program", PATIENCE, async || Ok((beats()? > 3).then_some(()))).await?;
+        visitor.kill()?;
+        visitor.wait()?;
+        until("the end of the program", PATIENCE, async || {
+            let before = beats()?;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            Ok((beats()? == before).then_some(()))
+        })
+        .await?;
+
+        // Also one that takes none of its input, with more of that than fits anywhere.
+        let mut visitor = cluster.command();
+        visitor.args(["exec", &run, "--", "sh", "-c", "echo $$ > number; exec sleep 1000"]);
+        let mut visitor = visitor.stdin(Stdio::piped()).spawn()?;
+        let mut typed = visitor.stdin.take().context("it is piped")?;
+        let typing = std::thread::spawn(move || while typed.write_all(&[b'y'; 65_536]).is_ok() {});
+        let lives = || {
+            anyhow::Ok(
+                cluster.berth(&["exec", &run, "--", "sh", "-c", "kill -0 $(cat number)"])?.status.success(),
+            )
+        };
+        until("the program without input", PATIENCE, async || Ok(lives()?.then_some(()))).await?;
+        visitor.kill()?;
+        visitor.wait()?;
+        until("its end", PATIENCE, async || Ok((!lives()?).then_some(()))).await?;
+        typing.join().expect("it does not panic");
+
+        let (mut visitor, script) = (cluster.command(), "touch there; exec sleep 300");
+        let visitor = visitor.args(["exec", &run, "--", "sh", "-c", script]).stdin(Stdio::null()).spawn()?;
+        until("the second program", PATIENCE, async || {
+            let there = cluster.berth(&["run", "files", "cat", &run, "work/there"])?;
+            Ok(there.status.success().then_some(()))
+        })
+        .await?;
+        ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
+        let end = tokio::task::spawn_blocking(move || visitor.wait_with_output());
+        ensure!(!tokio::time::timeout(PATIENCE, end).await???.status.success());
+        Ok(())
+    });
+}
+
+#[test]
+fn files_of_a_task_can_be_listed_read_and_copied_also_when_it_is_over() {
+    with_cluster(1, async |cluster| {
+        let line = "mkdir -p out/deep; echo 1,2 > out/deep/a.csv; echo x > $BERTH_RUN_DIR/shared; ln -s /etc/passwd leak; \
+                    mkfifo pipe; chmod 600 out/deep/a.csv";
+        let run = a_running_task(cluster, line).await?;
+        let files = |arguments: &[&str]| cluster.berth(&[&["run", "files"], arguments].concat());
+        ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
+        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(20));
+
+        let list = text(&files(&["ls", &run, "work", "-R"])?);
+        for path in ["work/out/", "work/out/deep/a.csv", "work/leak -> /etc/passwd", "work/pipe"] {
+            ensure!(list.contains(path), "{path}: {list}");
+        }
+        ensure!(files(&["cat", &run, "work/out/deep/a.csv"])?.stdout == b"1,2\n");
+        let leak = text(&files(&["cat", &run, "work/leak"])?);
+        ensure!(leak.contains("leads out") && !leak.contains("root:"), "{leak}");
+        let none = files(&["cat", &run, "work/none"])?;
+        ensure!(none.status.code() == Some(4), "{}", text(&none));
+
+        let to = cluster.directory("copy")?;
+        symlink("/nowhere", to.join("kept"))?;
+        let to = to.display().to_string();
+        let copied = files(&["get", &run, "work/out", "--to", &to])?;
+        ensure!(copied.status.success(), "{}", text(&copied));
+        ensure!(fs::read(format!("{to}/out/deep/a.csv"))? == b"1,2\n");
+        let again = text(&files(&["get", &run, "work/out", "--to", &to])?);
+        ensure!(again.contains("--force"), "{again}");
+        Ok(())
+    });
+}
+
+#[test]
+fn what_a_task_uses_is_seen_while_it_runs() {
+    with_cluster(1, async |cluster| {
+        let run = a_running_task(cluster, "while :; do :; done & true").await?;
+        let top = cluster.berth(&["top", "-o", "json"])?;
+        let top: serde_json::Value = serde_json::from_slice(&top.stdout)?;
+        let task = &top["tasks"][0];
+        ensure!(task["run"] == *run && task["task"] == "work", "{top:#}");
+        if Uid::effective().is_root() {
+            ensure!(task["usage"]["memory_bytes"].as_u64().is_some_and(|bytes| bytes > 4096), "{top:#}");
+            ensure!(task["cpu_now_milli"].as_u64().is_some_and(|cpu| cpu > 50), "{top:#}");
+            let shown = text(&cluster.berth(&["run", "show", &run])?);
+            ensure!(shown.contains("MEMORY") && shown.contains("PROCESSES"), "{shown}");
+        }
+        let tasks = cluster.client()?.tasks(&run, TaskFilter::default()).collect().await?;
+        ensure!(tasks.len() == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_task_says_how_far_it_is_though_its_agent_is_killed_meanwhile() {
+    with_cluster(1, async |cluster| {
+        let counting =
+            "(sleep 2; for i in $(seq 900); do echo ::berth progress $i/1000 counting::; sleep 0.2; done) &";
+        let run = a_running_task(cluster, &format!("{counting} true")).await?;
+        let past = async |cluster: &Cluster, wanted: u64| {
+            until("progress", PATIENCE, async || {
+                let shown = cluster.berth(&["run", "show", &run, "-o", "json"])?;
+                let shown: serde_json::Value = serde_json::from_slice(&shown.stdout)?;
+                let said = &shown["running_tasks"][0]["progress"];
+                ensure!(said.is_null() || said["total"] == 1000 && said["note"] == "counting", "{said}");
+                Ok(said["done"].as_u64().filter(|done| *done > wanted))
+            })
+            .await
+        };
+        let before = past(cluster, 0).await?;
+        cluster.kill_agent(0)?;
+        cluster.start_agent(0)?;
+        past(cluster, before + 5).await?;
+        let cancelled = cluster.berth(&["run", "cancel", &run])?;
+        ensure!(cancelled.status.success(), "{}", text(&cancelled));
+        until("the last value", PATIENCE, async || {
+            let tasks = cluster.client()?.tasks(&run, TaskFilter::default()).collect().await?;
+            let said = tasks[0].attempts[0].progress.clone();
+            Ok(said.filter(|said| said.done > before && said.total == Some(1000)))
+        })
+        .await?;
+        Ok(())
+    });
+}

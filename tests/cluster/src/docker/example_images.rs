@@ -1,0 +1,86 @@
+//! The examples with containers, on the images that are built for them.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use berth_client::TaskFilter;
+
+use crate::docker::containers::until_engine;
+use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::programs;
+use crate::harness::waiting::until;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Runs an example to its end and returns what it printed.
+fn output_of(cluster: &Cluster, name: &str) -> Result<String> {
+    let spec = programs::repository().join(format!("examples/{name}.yaml")).display().to_string();
+    let run = cluster.berth(&["job", "run", &spec, "--wait", "-o", "json"])?;
+    let shown = String::from_utf8_lossy(&run.stdout).into_owned();
+    ensure!(run.status.success(), "{name}: {shown}{}", String::from_utf8_lossy(&run.stderr));
+    let runs = cluster.berth(&["run", "list", "-o", "json"])?;
+    let runs: serde_json::Value = serde_json::from_slice(&runs.stdout)?;
+    let id = runs["runs"][0]["id"].as_str().context("a run")?;
+    Ok(String::from_utf8_lossy(&cluster.berth(&["logs", id])?.stdout).into_owned())
+}
+
+#[test]
+fn the_examples_with_containers_run_on_their_images() {
+    let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
+        eprintln!("SKIPPED: no Docker engine: run `cargo xtask test images`");
+        return;
+    };
+    let build = |images: &[&str]| {
+        let mut script = Command::new(programs::repository().join("examples/images/build.sh"));
+        script.args(images).env("DOCKER_HOST", &host).status().is_ok_and(|status| status.success())
+    };
+    assert!(build(&["python", "postgres", "nginx"]));
+    let spark = build(&["spark"]);
+    with_cluster(1, async |cluster| {
+        let at = cluster.add_agent("a", "4")?;
+        cluster.stop_agent(at).await?;
+        cluster.agents[at].docker = host.strip_prefix("unix://").map(PathBuf::from);
+        cluster.start_agent(at)?;
+        until_engine(cluster, true).await?;
+        let text = output_of(cluster, "python")?;
+        ensure!(text.contains("the best customer is acme"), "{text}");
+        for run in 1..=2 {
+            let text = output_of(cluster, "postgres")?;
+            ensure!(text.contains(&format!("runs so far: {run}")), "{text}");
+        }
+        if spark {
+            let text = output_of(cluster, "spark")?;
+            ensure!(text.contains("5 a") && text.contains("3 rose"), "{text}");
+        } else {
+            eprintln!("SKIPPED: the example with Spark, because containers cannot reach PyPI here");
+        }
+
+        let site = programs::repository().join("examples/nginx.yaml").display().to_string();
+        let started = cluster.berth(&["job", "run", &site])?;
+        let run = String::from_utf8_lossy(&started.stdout).trim().to_owned();
+        let client = cluster.client()?;
+        let port = until("the port", PATIENCE, async || {
+            let tasks = client.tasks(&run, TaskFilter::default()).collect().await?;
+            Ok(tasks.first().and_then(|task| Some(task.attempts.last()?.ports.first()?.port)))
+        })
+        .await?;
+        let page = until("the page", PATIENCE, async || {
+            let mut page = String::new();
+            let Ok(mut site) = TcpStream::connect(("127.0.0.1", u16::try_from(port)?)) else {
+                return Ok(None);
+            };
+            site.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+            site.read_to_string(&mut page)?;
+            Ok((!page.is_empty()).then_some(page))
+        })
+        .await?;
+        ensure!(page.ends_with(&format!("This is run {run}.\n")), "{page}");
+        ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
+        cluster.berth(&["run", "wait", &run])?;
+        Ok(())
+    });
+}

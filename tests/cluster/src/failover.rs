@@ -1,0 +1,12 @@
+//! No work is lost or duplicated when servers and agents crash, stall or are restored.
+
+mod agent_restart;
+mod busy_agent;
+mod disconnect;
+mod membership;
+mod restore;
+mod schedules;
+mod sdk_examples;
+mod slow_disks;
+mod submissions;
+mod word_count;

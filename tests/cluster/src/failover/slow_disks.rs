@@ -1,0 +1,71 @@
+//! Three servers whose every fsync takes 1.5 s, injected with `LD_PRELOAD`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use berth_client::api::TenantSpec;
+
+use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::waiting::until;
+use crate::observability::endpoints;
+
+const FSYNC_MS: u64 = 1_500;
+const WRITE_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[test]
+fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
+    with_cluster(3, async |cluster| {
+        let library = compile_library(cluster.path())?;
+        let switch = cluster.path().join("slow-fsync");
+        for at in 0..3 {
+            cluster.kill_server(at)?;
+            cluster.servers[at].env =
+                vec![("LD_PRELOAD", library.clone()), ("SLOW_FSYNC_SWITCH", switch.clone())];
+            cluster.start_server(at)?;
+        }
+        create_tenant(cluster, "before").await?;
+        cluster.agree().await?;
+
+        fs::write(&switch, "")?;
+        create_tenant(cluster, "slow").await?;
+        let leader = cluster.leader().await?;
+        ensure!(has_slow_fsyncs(cluster, leader)?, "the library has not delayed any fsync");
+        cluster.kill_server(leader)?;
+        create_tenant(cluster, "after-failover").await?;
+
+        fs::remove_file(&switch)?;
+        cluster.start_server(leader)?;
+        create_tenant(cluster, "recovered").await?;
+        cluster.agree().await
+    });
+}
+
+fn compile_library(directory: &Path) -> Result<PathBuf> {
+    let (source, library) = (directory.join("slow_fsync.c"), directory.join("slow_fsync.so"));
+    fs::write(&source, include_str!("slow_fsync.c"))?;
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", &format!("-DDELAY_MS={FSYNC_MS}"), "-o"]).arg(&library).arg(&source);
+    let output = cc.output().context("cannot run cc")?;
+    ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(library)
+}
+
+async fn create_tenant(cluster: &Cluster, name: &str) -> Result<()> {
+    let client = cluster.client()?;
+    let tenant = TenantSpec { name: name.to_owned(), weight: 1, ..TenantSpec::default() };
+    let what = format!("the write of tenant {name}");
+    until(&what, WRITE_TIMEOUT, async || Ok(Some(client.apply_tenant(tenant.clone()).await?))).await
+}
+
+/// Whether a server's histogram of fsync durations has a sample above one second.
+fn has_slow_fsyncs(cluster: &Cluster, at: usize) -> Result<bool> {
+    let metrics = endpoints::get(cluster.servers[at].metrics, "/metrics")?;
+    let bucket = |bound: &str| {
+        let name = format!("berth_raft_fsync_seconds_bucket{{le=\"{bound}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&name)).with_context(|| format!("no {name}"))
+    };
+    Ok(bucket("1.0")? != bucket("+Inf")?)
+}

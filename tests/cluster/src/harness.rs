@@ -1,0 +1,14 @@
+//! The test harness: it starts real servers and agents, and waits for conditions.
+
+pub(crate) mod attempts;
+pub(crate) mod cgroups;
+pub(crate) mod cluster;
+pub(crate) mod daemon;
+pub(crate) mod hosts;
+pub(crate) mod ports;
+pub(crate) mod programs;
+pub(crate) mod secure_cluster;
+pub(crate) mod shell;
+pub(crate) mod specs;
+pub(crate) mod waiting;
+pub(crate) mod webhook_receiver;

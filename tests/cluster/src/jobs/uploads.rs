@@ -1,0 +1,59 @@
+//! Folders that come along with specs: nodes need not have the scripts of a job.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use anyhow::ensure;
+use nix::unistd::Uid;
+
+use crate::harness::cluster::with_cluster;
+
+const SPEC: &str = r#"
+apiVersion: berth/v1
+kind: Job
+name: scripts
+tenant: default
+tasks:
+  - name: say
+    count: 20
+    exec: { command: ["${spec.dir}/bin/say.sh"] }
+    env: { WORDS: "${spec.dir}/words.txt" }
+    resources: { cpu: 100m, memory: 16Mi }
+"#;
+
+#[test]
+fn scripts_come_along_with_their_spec_to_every_node() {
+    if !Uid::effective().is_root() {
+        return;
+    }
+    with_cluster(3, async |cluster| {
+        for name in ["a", "b"] {
+            cluster.add_agent(name, "1")?;
+            cluster.node_ready(name).await?;
+        }
+        // Tasks do not see this directory.
+        let home = tempfile::tempdir()?;
+        let jobs = home.path().join("jobs");
+        fs::create_dir_all(jobs.join("bin"))?;
+        fs::write(jobs.join("bin/say.sh"), "#!/bin/sh\ncat \"$WORDS\" && ! touch \"$WORDS\" 2> /dev/null\n")?;
+        fs::set_permissions(jobs.join("bin/say.sh"), fs::Permissions::from_mode(0o755))?;
+        // More than one part.
+        fs::write(jobs.join("large"), vec![7; 1 << 20])?;
+        fs::write(jobs.join("scripts.yaml"), SPEC)?;
+        let file = jobs.join("scripts.yaml").display().to_string();
+        for words in ["first", "second"] {
+            fs::write(jobs.join("words.txt"), words)?;
+            let output = cluster.berth(&["job", "run", &file, "--upload", "--wait", "-o", "json"])?;
+            ensure!(output.status.success(), "{output:?}");
+            let run: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+            let logs = cluster.berth(&["logs", run["id"].as_str().unwrap_or_default()])?;
+            let logs = String::from_utf8_lossy(&logs.stdout).into_owned();
+            ensure!(logs.matches(words).count() == 20, "{logs}");
+        }
+        // What is registered needs no folder any more.
+        fs::remove_dir_all(&jobs)?;
+        let output = cluster.berth(&["job", "run", "scripts", "--wait"])?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    });
+}

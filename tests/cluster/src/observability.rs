@@ -1,0 +1,7 @@
+//! Health endpoints, metrics, logs, tracing spans and log search.
+
+pub(crate) mod endpoints;
+mod failure_signals;
+mod monitoring;
+mod search;
+mod spans;

@@ -1,0 +1,4 @@
+//! Authentication, authorization, secrets and mTLS.
+
+mod access;
+mod joining;

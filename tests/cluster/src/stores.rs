@@ -1,0 +1,4 @@
+//! Transfers between real stores, run as jobs.
+
+mod examples;
+pub(crate) mod transfers;

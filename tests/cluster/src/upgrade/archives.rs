@@ -1,0 +1,213 @@
+//! Starts the current build on archived data directories: its own, and those of each release in `tests/releases`.
+//! That directory does not exist until the first release.
+//!
+//! Each archive has a server with a snapshot and entries after it, and an agent with a volume and with the end of an
+//! attempt that the server has not heard of. `cargo xtask keep-release NAME` makes one.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use berth_client::{Client, JobSpec, KeepChange, Submit};
+use berth_daemon::metrics::{Health, Registry};
+use berth_daemon::tasks::Tasks;
+use berth_raft::config::Settings;
+use berth_scheduler::config::{Birth, Config};
+use berth_scheduler::server::Server;
+use berth_types::job_spec::VolumeUse;
+use nix::unistd::Uid;
+use tokio::time::timeout;
+
+use crate::harness::cluster::{Cluster, READY_WITHIN, with_cluster};
+use crate::harness::waiting::until;
+use crate::harness::{attempts, programs, specs};
+
+/// The file with a line for each run: its id, and how it ends.
+const RUNS: &str = "runs.txt";
+const YEARLY: &str = r#"apiVersion: berth/v1
+kind: Job
+name: yearly
+tenant: default
+schedule: { cron: "0 2 1 1 *", timezone: Europe/Berlin }
+tasks:
+  - name: first
+    exec: { command: ["sh", "-c", "echo kept > ${run.dir}/word"] }
+    resources: { cpu: 10m, memory: 16Mi }
+  - name: second
+    after: [first]
+    count: 2
+    exec: { command: ["grep", "kept", "${run.dir}/word"] }
+    resources: { cpu: 10m, memory: 16Mi }
+"#;
+
+#[test]
+fn the_current_build_starts_on_its_own_archive_and_on_those_of_releases() {
+    // Their files belong to the users of runs.
+    if !Uid::effective().is_root() {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let current = scratch.path().join("current.tar.zst");
+    with_cluster(1, async |cluster| write_archive(cluster, &current).await);
+    let mut archives = vec![current];
+    if folder().exists() {
+        archives.extend(fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()));
+    }
+    for archive in archives {
+        with_cluster(1, async |cluster| {
+            go_on(cluster, &archive).await.context(archive.display().to_string())
+        });
+    }
+}
+
+async fn go_on(cluster: &mut Cluster, archive: &Path) -> Result<()> {
+    cluster.kill_server(0)?;
+    fs::remove_dir_all(&cluster.servers[0].data_dir)?;
+    let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(archive)?)?);
+    archive.set_preserve_ownerships(true);
+    archive.set_preserve_permissions(true);
+    archive.unpack(cluster.path())?;
+    cluster.start_server(0)?;
+    cluster.leader().await?;
+    cluster.add_agent("a", "1")?;
+
+    let client = cluster.client()?;
+    for line in fs::read_to_string(cluster.path().join(RUNS))?.lines() {
+        let (run, expected) = line.split_once(' ').context("a run and its end")?;
+        let end = timeout(READY_WITHIN, client.wait(run)).await??;
+        ensure!(end.reason.word() == expected, "run {run}: {}", end.reason);
+    }
+    let again = cluster.berth(&["job", "run", "yearly", "--wait"])?;
+    ensure!(again.status.success(), "{again:?}");
+    let read = run(&client, with_volume("read", "grep kept /data/word")?).await?;
+    ensure!(read.ends_with(" succeeded"), "the volume has lost its file: {read}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "makes an archive; `cargo xtask keep-release NAME` runs it"]
+fn keep_this_release() {
+    with_cluster(1, async |cluster| {
+        ensure!(Uid::effective().is_root(), "only root can make a volume");
+        let path = folder().join(format!("{}.tar.zst", std::env::var("BERTH_TEST_RELEASE")?));
+        ensure!(!path.exists(), "{} exists, and a kept release never changes", path.display());
+        fs::create_dir_all(folder())?;
+        write_archive(cluster, &path).await
+    });
+}
+
+/// Runs some jobs, stops the cluster and archives its data directories.
+async fn write_archive(cluster: &mut Cluster, path: &Path) -> Result<()> {
+    let runs = make_history(cluster).await?;
+    fs::write(cluster.path().join(RUNS), runs.join("\n"))?;
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.follow_symlinks(false);
+    for part in [&cluster.path().join(RUNS), &cluster.servers[0].data_dir, &cluster.agents[0].data_dir] {
+        append(&mut archive, cluster.path(), part)?;
+    }
+    Ok(fs::write(path, zstd::encode_all(&*archive.into_inner()?, 19)?)?)
+}
+
+/// Leaves the server and an agent stopped. Returns the lines of [`RUNS`].
+async fn make_history(cluster: &mut Cluster) -> Result<Vec<String>> {
+    cluster.add_agent("a", "1")?;
+    let client = cluster.client()?;
+    let century = Some(Duration::from_hours(100 * 365 * 24));
+    client.set_keep(KeepChange { succeeded: century, failed: century, bytes: None }).await?;
+    let mut runs = vec![
+        run(&client, berth_client::parse_spec("yearly", YEARLY)?).await?,
+        run(&client, with_volume("write", "echo kept > /data/word")?).await?,
+    ];
+    cluster.stop_server(0).await?;
+    take_snapshot(cluster).await?;
+    cluster.start_server(0)?;
+    cluster.leader().await?;
+    runs.push(run(&client, specs::shell("fails", 1, "10m", "exit 3")?).await?);
+
+    // This directory is not kept, so the task would fail if a later release started it again.
+    let gate = cluster.directory("gate")?;
+    let line = format!("cd {} && until [ -e open ]; do sleep 0.1; done", gate.display());
+    let unheard = client.submit(Submit::spec(specs::shell("unheard", 1, "10m", &line)?).start()).await?;
+    runs.push(format!("{} succeeded", unheard.run.context("a run")?));
+    let agent = cluster.agents[0].data_dir.clone();
+    let (name, _) =
+        until("the task", READY_WITHIN, async || Ok(attempts::running(&agent)?.pop_first())).await?;
+    cluster.stop_server(0).await?;
+    fs::write(gate.join("open"), "")?;
+    let end = agent.join("attempts").join(name).join("end");
+    until("its end in the journal", READY_WITHIN, async || Ok(end.exists().then_some(()))).await?;
+    cluster.stop_agent(0).await?;
+    Ok(runs)
+}
+
+/// Runs the server in this process until it has written a snapshot. The program waits for far more entries.
+async fn take_snapshot(cluster: &Cluster) -> Result<()> {
+    let stopped = &cluster.servers[0];
+    let mut raft = Settings::default();
+    raft.snapshots.every_entries = 1;
+    let config = Config {
+        page_url: None,
+        logs: Default::default(),
+        data_dir: stopped.data_dir.clone(),
+        listen: stopped.clients,
+        socket: None,
+        advertise: None,
+        peer_listen: stopped.peers,
+        insecure: true,
+        make_keys: false,
+        birth: Birth::Together {
+            cluster: "kept".into(),
+            id: 1,
+            members: vec![(1, stopped.peers.to_string())],
+        },
+        leader: Default::default(),
+        raft,
+        pace: Default::default(),
+        channels: None,
+        providers: None,
+    };
+    let (tasks, registry) = (Tasks::new(), Registry::new());
+    let server = Server::start(config, &tasks, &registry, &Health::new()).await?;
+    let written = || !registry.encode().contains("berth_raft_stored_snapshots_total 0");
+    until("a snapshot", READY_WITHIN, async || Ok((server.log().leads() && written()).then_some(()))).await?;
+    tasks.begin_shutdown();
+    server.ended().await?;
+    // This process may still lock the files, so the program gets copies.
+    for entry in fs::read_dir(&stopped.data_dir)?.collect::<Vec<_>>() {
+        let (file, copy) = (entry?.path(), cluster.path().join("copy"));
+        if file.is_file() {
+            fs::copy(&file, &copy)?;
+            fs::rename(copy, file)?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds files and directories, without sockets, pipes and the attempts' copies of this machine's list of users.
+fn append(archive: &mut tar::Builder<Vec<u8>>, root: &Path, path: &Path) -> Result<()> {
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if (kind.is_dir() || kind.is_file() || kind.is_symlink()) && !path.ends_with("users") {
+        archive.append_path_with_name(path, path.strip_prefix(root)?)?;
+    }
+    if kind.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| append(archive, root, &entry?.path()))?;
+    }
+    Ok(())
+}
+
+/// Runs a job, and returns its line for [`RUNS`].
+async fn run(client: &Client, spec: JobSpec) -> Result<String> {
+    let run = client.submit(Submit::spec(spec).start()).await?.run.context("a run")?;
+    Ok(format!("{run} {}", timeout(READY_WITHIN, client.wait(&run)).await??.reason.word()))
+}
+
+fn with_volume(name: &str, line: &str) -> Result<JobSpec> {
+    let mut spec = specs::shell(name, 1, "10m", line)?;
+    spec.tasks[0].volumes = vec![VolumeUse { name: "data".into(), path: "/data".into(), read_only: false }];
+    Ok(spec)
+}
+
+fn folder() -> PathBuf {
+    programs::repository().join("tests/releases")
+}
