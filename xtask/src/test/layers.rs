@@ -7,7 +7,11 @@ use crate::command::{cargo, quiet};
 /// A package, and what must not be in its dependency tree. A shim exists for each task and outlives its
 /// agent, so it has no async runtime. The replicated log knows no jobs. The page reaches a server only as its client.
 /// No fault of an index may stop a server.
-const APART: [(&str, &[&str]); 4] = [
+const APART: [(&str, &[&str]); 8] = [
+    ("berth-client", &["berth-state", "berth-planner"]),
+    ("berth-agent", &["berth-state", "berth-planner"]),
+    ("berth-executors", &["berth-state", "berth-planner"]),
+    ("berth-planner", &["tokio"]),
     ("berth-cli", &["tantivy"]),
     ("berth-web", &["berth-scheduler", "berth-raft"]),
     ("berth-shim", &["tokio"]),

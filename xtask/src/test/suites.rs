@@ -86,7 +86,7 @@ pub(super) const SUITES: &[Suite] = &[
             tests("core cluster tests", &[], "cluster", CORE_CLUSTER_TESTS),
             tests("smoke: Docker", &[Docker], "cluster", &["docker::containers::"]),
             tests("smoke: PostgreSQL", &[Postgres], "cluster", &["a_table_comes_whole_or_not_at_all"]),
-            tests("smoke: Azurite", &[Azurite], "transfer", &["blobs_are_checked_in_both_directions"]),
+            tests("smoke: Azurite", &[Azurite], "integration", &["blobs_are_checked_in_both_directions"]),
             other("smoke: Chromium", &[Chromium], |context| node::test_web_ui(context, "smoke.js")),
             other("smoke: Python wheel", &[Python], python::test_guide),
         ],
@@ -95,7 +95,7 @@ pub(super) const SUITES: &[Suite] = &[
         name: "stores",
         about: "transfers against PostgreSQL, MariaDB, Azurite, an S3 emulator and OpenSSH",
         steps: &[
-            tests("stores: berth-transfer", STORES, "transfer", &[]),
+            tests("stores: berth-transfer", STORES, "integration", &[]),
             tests("stores: through a cluster", STORES, "cluster", &["stores::"]),
         ],
     },
