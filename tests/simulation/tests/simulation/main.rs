@@ -91,14 +91,14 @@ fn weathered(weather: Weather, seeds: u64) -> Counts {
 
 #[test]
 fn late_reports_of_replaced_agents_are_refused_and_nothing_is_lost_by_it() {
-    let counts = weathered(Weather::RestlessAgents, size(1, 20, 20));
+    let counts = weathered(Weather::RestlessAgents, size(1, 50, 50));
     assert!(counts.agent_crashes >= 30, "only {} agents crashed", counts.agent_crashes);
     assert!(counts.fenced_reports >= size(0, 20, 20), "only {} reports were fenced", counts.fenced_reports);
 }
 
 #[test]
 fn a_wrong_wall_clock_neither_fires_early_nor_carries_state_time_away() {
-    let counts = weathered(Weather::WrongClocks, size(1, 20, 20));
+    let counts = weathered(Weather::WrongClocks, size(1, 30, 30));
     assert!(counts.wrong_clocks >= size(1, 60, 60), "only {} clocks were wrong", counts.wrong_clocks);
 }
 
