@@ -29,8 +29,8 @@ usage: cargo xtask COMMAND
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim --seeds N [--seed S] [--seconds T] [--weather W] [--story 1]
-                             run the simulator; W is any, restless-agents, restless-schedules, wrong-clocks
-                             or lying-disks; --story prints every event
+                             run the simulator; W is any, restless-agents, restless-schedules, wrong-clocks,
+                             slow-disks or lying-disks; --story prints every event
   bench NAME [--short]       run a benchmark in a release build; without a name, list them
   bench all [--build] [--keep]
                              run all in short form and compare them with docs/benchmarks.md; --build also

@@ -70,9 +70,15 @@ pub(crate) struct Context {
     /// The environment variables of every test process.
     variables: Vec<(&'static str, OsString)>,
     long: bool,
+    /// Empty until the build has run.
+    executables: Vec<Executable>,
 }
 
 impl Context {
+    fn full_size(&self) -> &'static str {
+        if self.long { "long" } else { "full" }
+    }
+
     fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         self.variables.iter().cloned()
     }
@@ -97,19 +103,20 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut variables = environment.variables.clone();
     variables.push(("BERTH_TEST_PROGRAMS", workspace::target().join("debug").into()));
     variables.extend(options.long.then(|| ("BERTH_TEST_SIZE", "long".into())));
-    let context = Context { variables, long: options.long };
+    let mut context = Context { variables, long: options.long, executables: Vec::new() };
 
     let (lints, tests): (Vec<_>, Vec<_>) =
         steps.into_iter().partition(|step| matches!(step.action, Action::Lint(_)));
     for step in lints {
-        report.step(step.name, || run_step(step, &context, &[]));
+        report.step(step.name, || run_step(step, &context));
     }
     if !tests.is_empty()
         && let Some(executables) = report.step("build", || executables::build(&["--bins", "--tests"]))
     {
+        context.executables = executables;
         let tests_started = Instant::now();
         for step in tests {
-            report.step(step.name, || run_step(step, &context, &executables));
+            report.step(step.name, || run_step(step, &context));
         }
         // `cargo xtask bench all` tracks the duration of the default tier.
         if arguments.is_empty() {
@@ -140,7 +147,8 @@ fn set_up(
     steps
 }
 
-fn run_step(step: &Step, context: &Context, executables: &[Executable]) -> Result<()> {
+fn run_step(step: &Step, context: &Context) -> Result<()> {
+    let executables = &context.executables;
     match step.action {
         Action::Lint(work) | Action::Other(work) => work(context),
         Action::CrateTests => {
@@ -169,12 +177,14 @@ fn find_target<'a>(executables: &'a [Executable], target: &str) -> Result<&'a Ex
     Ok(executable)
 }
 
+/// Repeats the Raft driver's randomized tests, which are part of the crate tests, with all their seeds.
+fn test_raft_seeds(context: &Context) -> Result<()> {
+    let mut raft = find_target(&context.executables, "berth_raft")?.command();
+    run_command(raft.arg("driver::").env("BERTH_TEST_SIZE", context.full_size()))
+}
+
 fn test_simulation(context: &Context) -> Result<()> {
     let executables = executables::build(&[&SIMULATION_PROFILE[..], &["--test", "simulation"]].concat())?;
     let mut simulation = find_target(&executables, "simulation")?.command();
-    run_command(
-        simulation
-            .arg("--include-ignored")
-            .env("BERTH_TEST_SIZE", if context.long { "long" } else { "full" }),
-    )
+    run_command(simulation.arg("--include-ignored").env("BERTH_TEST_SIZE", context.full_size()))
 }

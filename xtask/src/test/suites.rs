@@ -1,6 +1,6 @@
 //! The test suites, and the steps that each consists of.
 //!
-//! Every Rust test runs in exactly one step. A step with filters claims the tests that match; a step without filters takes
+//! Every Rust test belongs to exactly one step. A step with filters claims the tests that match; a step without filters takes
 //! what is left of its executable; and [`Action::CrateTests`] takes all executables that no step names. A new test therefore
 //! runs without being registered here.
 
@@ -107,7 +107,10 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "simulation",
         about: "the deterministic simulation with many seeds and injected bugs, in an optimized build",
-        steps: &[other("simulation", &[], super::test_simulation)],
+        steps: &[
+            other("raft seeds", &[], super::test_raft_seeds),
+            other("simulation", &[], super::test_simulation),
+        ],
     },
     Suite {
         name: "docker",
