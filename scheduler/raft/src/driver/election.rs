@@ -6,7 +6,7 @@
 //! | timer | length |
 //! |---|---|
 //! | follower of a leader | the configured timeout, doubled for each step of backoff |
-//! | pre-candidate | the configured timeout: a pre-vote disturbs nobody |
+//! | pre-candidate | the configured timeout: a pre-vote does not increment the term |
 //! | candidate, voter, leadership transfer | like a follower, plus the time to write to the disks |
 //! | quorum check | twice a follower's, at most [`QUORUM_TIMEOUT_MAX`] |
 
@@ -56,12 +56,20 @@ enum Phase {
 
 #[derive(Debug, Default)]
 struct Leading {
-    /// Ticks since each voter last responded in this term.
-    silence: BTreeMap<MemberId, u64>,
+    silence: BTreeMap<MemberId, Silence>,
     /// The target of the leadership transfer in progress, and the transfer's age in ticks.
     transfer: Option<(MemberId, u64)>,
     /// Whether this leader has begun a transfer, so that losing leadership is no failure.
     resigned: bool,
+}
+
+/// Time since a voter last responded in this term, in ticks.
+#[derive(Debug, Default, Clone, Copy)]
+struct Silence {
+    /// Ticks that this process has executed.
+    executed: u64,
+    /// Also includes the ticks that it missed while it was suspended or starved.
+    elapsed: u64,
 }
 
 impl Election {
@@ -124,17 +132,18 @@ impl<O> Driver<O> {
             && message.term == self.election.term
             && let Some(leading) = &mut self.election.leading
         {
-            leading.silence.insert(message.from, 0);
+            leading.silence.insert(message.from, Silence::default());
         }
     }
 
-    /// Counts time in which the process did not run against the quorum timeout. Otherwise a deposed leader
-    /// would act for a whole backed-off timeout after it resumes.
+    /// Counts time in which the process did not run against [`QUORUM_TIMEOUT_MAX`]. Otherwise a deposed
+    /// leader would act for a whole backed-off timeout after it resumes. The grace period is granted once per silence.
     pub(super) fn on_ticks_missed(&mut self, ticks: u64) {
-        let limit = self.quorum_timeout().saturating_sub(self.settings.ticks_in(RESUME_GRACE));
+        let limit = self.settings.ticks_in(QUORUM_TIMEOUT_MAX.saturating_sub(RESUME_GRACE));
         let Some(leading) = &mut self.election.leading else { return };
-        for silence in leading.silence.values_mut() {
-            *silence = silence.saturating_add(ticks).min(limit).max(*silence);
+        for Silence { elapsed, .. } in leading.silence.values_mut() {
+            let total = elapsed.saturating_add(ticks);
+            *elapsed = if *elapsed < limit { total.min(limit) } else { total };
         }
     }
 
@@ -197,7 +206,7 @@ impl<O> Driver<O> {
             return;
         }
         let silence = if self.is_leader() {
-            self.quorum_silence()
+            self.quorum_silence(|silence| silence.executed)
         } else {
             u64::try_from(self.raw.raft.election_elapsed).unwrap_or(u64::MAX)
         };
@@ -210,9 +219,9 @@ impl<O> Driver<O> {
     }
 
     /// Ticks since a quorum, including this leader, last responded.
-    fn quorum_silence(&self) -> u64 {
+    fn quorum_silence(&self, ticks: fn(Silence) -> u64) -> u64 {
         let Some(leading) = &self.election.leading else { return 0 };
-        let silence_of = |id| leading.silence.get(&id).copied().unwrap_or(0);
+        let silence_of = |id| leading.silence.get(&id).copied().map_or(0, ticks);
         let mut silences: Vec<u64> = self.membership.voters().map(silence_of).collect();
         silences.sort_unstable();
         silences.get(silences.len() / 2).copied().unwrap_or(0)
@@ -221,9 +230,13 @@ impl<O> Driver<O> {
     fn check_quorum(&mut self) {
         let Some(leading) = &mut self.election.leading else { return };
         for peer in self.membership.voters().filter(|id| *id != self.member) {
-            *leading.silence.entry(peer).or_default() += 1;
+            let silence = leading.silence.entry(peer).or_default();
+            silence.executed += 1;
+            silence.elapsed = silence.elapsed.saturating_add(1);
         }
-        if self.quorum_silence() >= self.quorum_timeout() {
+        if self.quorum_silence(|silence| silence.executed) >= self.quorum_timeout()
+            || self.quorum_silence(|silence| silence.elapsed) >= self.settings.ticks_in(QUORUM_TIMEOUT_MAX)
+        {
             let term = self.term();
             tracing::warn!(term, "stepping down: no quorum has responded in time");
             self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));

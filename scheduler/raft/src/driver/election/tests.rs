@@ -225,3 +225,14 @@ fn an_isolated_leader_that_was_suspended_steps_down_a_second_after_it_resumes() 
     cluster.member(leader).step(Input::TicksMissed { ticks: 80 });
     run_until(&mut cluster, 1_050, false, |cluster| cluster.member(leader).status().role != Role::Leader);
 }
+
+#[test]
+fn an_isolated_leader_that_is_starved_steps_down_by_elapsed_time() {
+    let (mut cluster, leader) = isolated_leader();
+    // The driver runs every 400 ms, so it executes one tick of 50 ms in eight.
+    for _ in 0..9 {
+        cluster.member(leader).step(Input::TicksMissed { ticks: 7 });
+        cluster.run(50, &CALM, false);
+    }
+    assert_ne!(cluster.member(leader).status().role, Role::Leader);
+}
