@@ -18,7 +18,7 @@ pub(crate) fn program() -> Option<PathBuf> {
 pub(crate) fn needed() -> Result<PathBuf, Failure> {
     program().ok_or_else(|| {
         Failure::new(Exit::NotFound, None, "the program berth-transfer is not beside this one")
-            .help("cargo build --release -p berth-transfer")
+            .help("cargo build -p berth-transfer, with the same profile as berth")
     })
 }
 

@@ -247,7 +247,7 @@ impl Executor for ExecExecutor {
                 Health::Ready { detail: "berth-transfer".to_owned(), missing: missing.clone() }
             }
             (None, Health::Ready { .. }) => Health::Unavailable {
-                reason: "the program berth-transfer is not beside berth: `cargo build --release -p berth-transfer` builds it"
+                reason: "the program berth-transfer is not beside berth: run `cargo build -p berth-transfer` with the same profile"
                     .to_owned(),
             },
             (_, Health::Unavailable { .. }) => health.clone(),

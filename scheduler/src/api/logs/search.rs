@@ -135,7 +135,7 @@ impl Shape {
         let help = match self.has_index {
             true => "narrow it with more words, `job:`, `since:` or `until:`",
             false => {
-                "the server has no index: put the program `berth-search` beside it (`cargo build --release -p berth-search`)"
+                "the server has no index: put the program `berth-search` beside it (`cargo build -p berth-search` with the same profile)"
             }
         };
         format!("the search stopped early, so lines of {} and before may be missing; {help}", until.rfc3339())
