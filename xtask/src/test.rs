@@ -136,6 +136,9 @@ fn set_up(
     // Without these, the few Rust tests that use them skip themselves and the others still run.
     if steps.iter().any(|step| matches!(step.action, Action::CrateTests | Action::Tests { .. })) {
         wanted.insert(Prerequisite::SystemTools);
+        if !environment.host.is_root {
+            report.skip("tests of cgroups, mounts and network namespaces", "needs root".to_owned());
+        }
     }
     wanted.retain(|&wanted| {
         report.step(&format!("set up {wanted:?}"), || environment.provide(wanted)).is_some()

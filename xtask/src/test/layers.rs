@@ -24,7 +24,7 @@ pub(crate) fn check() -> Result<()> {
         let tree = quiet(&mut cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none"]))?;
         let found = found(&tree, apart);
         ensure!(found.is_empty(), "{package} must not depend on {}", found.join(", "));
-        println!("{package} has neither {}", apart.join(" nor "));
+        println!("{package} does not depend on {}", apart.join(" or "));
     }
     Ok(())
 }
