@@ -71,8 +71,7 @@ fn sources_take_codes_from_the_catalogue_and_do_not_write_them_as_text() {
     files(&workspace(), &[".rs"], &mut found);
     // Tests say what users see, as text.
     let is_a_test = |file: &Path| {
-        let parts = || file.components().rev().take(4).map(|part| part.as_os_str());
-        parts().any(|part| part == "tests" || part == "tests.rs")
+        file.strip_prefix(workspace()).unwrap().iter().any(|part| part == "tests" || part == "tests.rs")
     };
     for file in found.iter().filter(|file| !is_the_catalogue_or_this_test(file) && !is_a_test(file)) {
         let source = fs::read_to_string(file).unwrap();
