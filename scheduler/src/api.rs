@@ -1,5 +1,5 @@
-//! The public gRPC API. [`authorize`] admits each request. The handler then validates the fields, and reads a view or
-//! proposes a command. Services are grouped by resource; [`render`] converts state records to API messages.
+//! The public gRPC API. `authorize` admits each request. The handler then validates the fields, and reads a view or
+//! proposes a command. Services are grouped by resource; `render` converts state records to API messages.
 
 mod agents;
 mod authorize;

@@ -59,7 +59,7 @@ impl Plan {
     }
 
     /// The first instant after `after`. `None` when nothing follows. It is also `None` if the exceptions leave out so many
-    /// instants in a row that [`QUESTIONS_MAX`] is reached.
+    /// instants in a row that `QUESTIONS_MAX` is reached.
     pub fn next_after(&self, after: Timestamp) -> Option<Instant> {
         let after = after.max(self.not_before - Millis(1));
         let mut nexts: Vec<Option<Instant>> =

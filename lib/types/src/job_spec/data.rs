@@ -88,7 +88,7 @@ impl Output {
 }
 
 impl Uri {
-    /// The same as one text of [`format`].
+    /// The same as one text of [`mod@format`].
     pub fn format(&self, tenant: &str, job: &str) -> String {
         // No text of a spec has a zero byte, so it can stand for the percent signs of formats.
         let Ok(text) = self.0.render(|variable| {

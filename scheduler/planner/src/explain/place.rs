@@ -51,7 +51,7 @@ pub struct RuledOut {
     /// For example `2 have at most 400m of 500m cpu free`.
     pub text: String,
     pub count: usize,
-    /// At most [`NAMES_MAX`] of them. The one that is nearest to a fit comes first.
+    /// At most `NAMES_MAX` of them. The one that is nearest to a fit comes first.
     pub nodes: Vec<String>,
 }
 
