@@ -16,7 +16,7 @@ use crate::commands::access::{audit, context, login, secret, tenant, token};
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
-use crate::commands::jobs::{event, explain, import, job, schedule};
+use crate::commands::jobs::{batch, event, explain, import, job, schedule};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 
 /// Berth is a multi-tenant cluster scheduler for batch jobs and data pipelines
@@ -56,6 +56,9 @@ pub(crate) enum Command {
     Lineage(lineage::Lineage),
     /// Rebuild time windows in which a job's output is bad, and everything downstream of them
     Repair(repair::Repair),
+    /// List, inspect, wait for, pause, resume and cancel backfills and repairs
+    #[command(subcommand)]
+    Batch(batch::Batch),
     /// Send and list the events that trigger jobs
     #[command(subcommand)]
     Event(event::Event),

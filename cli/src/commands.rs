@@ -51,6 +51,7 @@ async fn dispatch(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Queue(queue) => Box::pin(queue.run(session)).await,
         Command::Lineage(lineage) => Box::pin(lineage.run(session)).await,
         Command::Repair(repair) => Box::pin(repair.run(session)).await,
+        Command::Batch(batch) => Box::pin(batch.run(session)).await,
         Command::Event(event) => Box::pin(event.run(session)).await,
         Command::Logs(logs) => Box::pin(logs.run(session)).await,
         Command::Search(search) => Box::pin(search.run(session)).await,

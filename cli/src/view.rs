@@ -1,6 +1,7 @@
 //! Renders server responses as tables and text. Rendering is pure: the output depends only on the response
 //! and the current time.
 
+pub(crate) mod batch;
 pub(crate) mod job;
 pub(crate) mod lineage;
 pub(crate) mod node;
@@ -8,7 +9,6 @@ pub(crate) mod notification;
 pub(crate) mod operator;
 pub(crate) mod pool;
 pub(crate) mod progress;
-pub(crate) mod repair;
 pub(crate) mod run;
 pub(crate) mod search;
 pub(crate) mod task;

@@ -38,6 +38,7 @@ pub fn wait_kind(wait: &WaitReason) -> &'static str {
         Kind::Retry => "retry",
         Kind::Scheduled => "scheduled",
         Kind::PreviousRun => "previous_run",
+        Kind::Paused => "paused",
     }
 }
 
@@ -111,7 +112,7 @@ pub fn run_status(run: &RunView) -> &'static str {
         RunState::Cancelling => "cancelling",
         RunState::Ended if run.stale => "stale",
         RunState::Ended => match run.reason.as_ref().map_or("unknown", reason_kind) {
-            kind @ ("succeeded" | "cancelled" | "unknown") => kind,
+            kind @ ("succeeded" | "cancelled" | "skipped" | "unknown") => kind,
             _ => "failed",
         },
     }

@@ -3,6 +3,7 @@
 
 mod agents;
 mod authorize;
+mod batches;
 mod jobs;
 mod lineage;
 mod logs;
@@ -45,7 +46,7 @@ pub struct Api {
     explaining: BlockingQueue,
     /// Queue for placement previews, which scan every node and all queued tasks.
     planning: BlockingQueue,
-    /// Queue for lineage traces, which may read every window of a dataset.
+    /// Queue for lineage traces and batches, which may read every window of a dataset.
     tracing: BlockingQueue,
 }
 
@@ -71,6 +72,12 @@ fn can_see_job(scope: &Scope, state: &State, job: JobHandle) -> bool {
         Scope::Everything => true,
         Scope::Tenant(_) | Scope::Tree(..) => scope.includes(&state.tenant(state.job(job).tenant).name),
     }
+}
+
+/// Whether a tenant is in this scope. A deleted tenant is not, because a new one may reuse its name.
+fn can_see_tenant(scope: &Scope, state: &State, tenant: TenantHandle) -> bool {
+    let tenant = state.tenant(tenant);
+    *scope == Scope::Everything || (!tenant.deleted && scope.includes(&tenant.name))
 }
 
 /// The tenants whose jobs a caller with this scope may run.

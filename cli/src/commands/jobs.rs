@@ -1,5 +1,6 @@
-//! Subcommands that define jobs: specs, schedules, trigger events and imports.
+//! Subcommands that define jobs: specs, schedules, batches, trigger events and imports.
 
+pub(crate) mod batch;
 pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod import;

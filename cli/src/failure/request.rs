@@ -108,7 +108,8 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Token => Some("list tokens with `berth token list`"),
         ObjectKind::Volume => Some("list volumes with `berth volume list`"),
         ObjectKind::File => Some("list files with `berth run files ls RUN`"),
-        ObjectKind::Other => None,
+        // The message for an unknown batch includes the remedy.
+        ObjectKind::Batch | ObjectKind::Other => None,
     }
 }
 

@@ -1,4 +1,4 @@
-use berth_client::api::{BackfillView, JobView, RunView};
+use berth_client::api::{JobView, RunView};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use jiff::tz::TimeZone;
 
@@ -50,8 +50,8 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         rule("count"),
         rule("jitter"),
         rule("overlap"),
-        rule("max_parallel"),
         rule("catch_up"),
+        ("max_active_runs", job.max_active_runs.map(|max| max.to_string()).unwrap_or_default()),
         ("next", next.unwrap_or_default()),
         ("tasks", job.tasks.to_string()),
         (
@@ -63,9 +63,9 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         text.push('\n');
         text.push_str(&next_fire_times(job, local_zone));
     }
-    if !job.backfills.is_empty() {
+    if !job.batches.is_empty() {
         text.push('\n');
-        text.push_str(&backfills(&job.backfills, now_ms));
+        text.push_str(&super::batch::list(&job.batches, now_ms));
     }
     if !job.runs.is_empty() {
         text.push('\n');
@@ -107,22 +107,6 @@ fn schedule_zone(job: &JobView) -> (&str, TimeZone) {
         Ok(zone) => (zone_name, zone),
         Err(_) => ("UTC", TimeZone::UTC),
     }
-}
-
-pub(crate) fn backfills(backfills: &[BackfillView], now_ms: u64) -> String {
-    let mut table = Table::new(["BACKFILL", "STATE", "DONE", "FAILED", "ACTIVE", "BY", "CREATED"]);
-    for backfill in backfills {
-        table.row([
-            backfill.id.to_string(),
-            if backfill.ended_ms.is_some() { "finished" } else { "running" }.to_owned(),
-            format!("{}/{}", backfill.succeeded, backfill.total),
-            backfill.failed.to_string(),
-            backfill.active.to_string(),
-            backfill.by.clone(),
-            units::relative(now_ms, backfill.created_ms),
-        ]);
-    }
-    table.render()
 }
 
 /// Renders the outcome of each of a job's scheduled times, one per row, newest first.
@@ -194,9 +178,9 @@ mod tests {
             updated_ms: now - 7_200_000,
             tasks: 3,
             active_runs: 1,
+            max_active_runs: Some(2),
             schedule: Some(schedule_to_proto(&Schedule {
                 jitter: Millis(60_000),
-                max_parallel: 2,
                 ..Schedule::new(
                     Recurrence {
                         timezone: "Europe/Berlin".into(),
@@ -218,18 +202,18 @@ mod tests {
         JOB           VERSION  STATE    SCHEDULE   NEXT   ACTIVE  LAST
         acme/nightly        4  enabled  every 10m  in 6m       1  -
 
-        job           acme/nightly
-        version       4
-        kind          job
-        state         enabled
-        priority      50
-        schedule      every 10m
-        jitter        1m
-        overlap       buffer_all
-        max_parallel  2
-        next          2026-07-31T12:10:00Z (in 6m)
-        tasks         3
-        updated       2026-07-31T10:03:59Z (2h ago)
+        job              acme/nightly
+        version          4
+        kind             job
+        state            enabled
+        priority         50
+        schedule         every 10m
+        jitter           1m
+        overlap          buffer_all
+        max_active_runs  2
+        next             2026-07-31T12:10:00Z (in 6m)
+        tasks            3
+        updated          2026-07-31T10:03:59Z (2h ago)
 
         NEXT IN Europe/Berlin         IN America/New_York
         Fri 2026-07-31 14:10:00 CEST  Fri 2026-07-31 08:10:00 EDT

@@ -1,6 +1,6 @@
 //! Renders runs and their steps.
 
-use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView};
+use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason};
 
 use crate::output::table::{Table, key_values};
 use crate::output::{labels, units};
@@ -42,14 +42,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ("run", run.id.clone()),
         ("job", format!("{}/{}, version {}", run.tenant, run.job, run.version)),
         ("state", state),
-        (
-            "cause",
-            if run.upstream_run.is_empty() {
-                run.cause.clone()
-            } else {
-                format!("{} run {}", run.cause, run.upstream_run)
-            },
-        ),
+        ("cause", cause(run)),
         ("window", run.window.clone()),
         // Omit the logical date if it adds nothing, as for a manual run, where it equals the creation time.
         (
@@ -60,6 +53,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
                 units::timestamp(run.logical_date_ms)
             },
         ),
+        ("time zone", run.timezone.clone()),
         (
             "params",
             run.params.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", "),
@@ -108,6 +102,22 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&format!("and {more} more: berth run show {id} --tasks=failed\n"));
     }
     text
+}
+
+/// Describes what started a run, such as `schedule` or `after run ID (backfill)`.
+fn cause(run: &RunView) -> String {
+    let upstream =
+        if run.upstream_run.is_empty() { String::new() } else { format!(" run {}", run.upstream_run) };
+    let root = if run.cause == "after" { format!(" ({})", run.root_cause) } else { String::new() };
+    format!("{}{upstream}{root}", run.cause)
+}
+
+/// Returns the reason why a run has not started, or `None` if it has.
+pub(crate) fn wait_reason(run: &RunView) -> Option<&WaitReason> {
+    let mut reasons = run.steps.iter().filter_map(|step| step.wait.as_ref());
+    reasons
+        .find(|wait| wait.kind() != wait_reason::Kind::Dependency)
+        .filter(|_| run.state() == RunState::Waiting)
 }
 
 /// Renders one row per step, with its task counts and why it is waiting or has failed.
@@ -169,7 +179,7 @@ pub(crate) fn is_unfinished(step: &StepView) -> bool {
 /// Returns true if upstream steps caused this step to finish before any of its tasks started.
 fn never_ran(step: &StepView) -> bool {
     let word = step.first_failure.as_ref().map(labels::reason_kind);
-    step.succeeded == 0 && matches!(word, Some("upstream_failed" | "skipped"))
+    step.succeeded == 0 && word == Some("upstream_failed")
 }
 
 /// Explains why a step is waiting and what would unblock it, or why it failed.

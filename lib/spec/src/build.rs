@@ -6,11 +6,10 @@ pub(crate) mod schedule;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec,
-    JoinPolicy, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule,
-    Spread, TaskSpec, UpstreamJobs, Wait,
+    CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec, Missed,
+    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskSpec,
+    UpstreamJobs, Wait,
 };
-use berth_types::model::PARALLEL_DEFAULT;
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
 use crate::check::Graph;
@@ -65,11 +64,9 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
         after: fields.after.value().map(|after| UpstreamJobs {
             on: after.on,
+            allow_gaps: after.allow_gaps,
             jobs: after.jobs.iter().map(|job| job.value.0.clone()).collect(),
-            join: after.join.unwrap_or(match fields.schedule.valid() {
-                Some(_) => JoinPolicy::Window,
-                None => JoinPolicy::SameRun,
-            }),
+            join: after.join_policy(fields.schedule.valid().is_some()),
         }),
         params,
         data,
@@ -77,6 +74,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         notify: fields.notify.value().map(|list| list.0.clone()),
         deadline: fields.deadline.value().map(|deadline| deadline.0),
         upload: None,
+        max_active_runs: fields.max_active_runs.value().and_then(|max| u32::try_from(max.0).ok()),
     })
 }
 
@@ -104,12 +102,6 @@ fn schedule(fields: &ScheduleFields, has_windows: bool) -> Option<Schedule> {
             (Some(overlap), _) => overlap.0,
             (None, Missed::All) => Overlap::BufferAll,
             (None, Missed::Latest | Missed::Skip) => Overlap::Skip,
-        },
-        max_parallel: match fields.max_parallel.valid()? {
-            // If `max_parallel` was not set, run time windows in parallel, so that a window that is waiting
-            // for its inputs does not block later ones.
-            max if has_windows && max.span == max.key => PARALLEL_DEFAULT,
-            max => u32::try_from(max.value.0).ok()?,
         },
         catch_up,
         jitter: fields.jitter.value()?.0,

@@ -1,7 +1,11 @@
 //! Cross-field validation: dependencies between tasks, and consistency within a task.
 
+use berth_types::job_spec::JoinPolicy;
+
+use crate::code::Code;
+use crate::diagnostic::Diagnostic;
 use crate::fields::JobFields;
-use crate::reader::Reader;
+use crate::reader::{Reader, Slot};
 
 mod graph;
 mod outputs;
@@ -16,6 +20,7 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     if let Some(schedule) = job.schedule.valid() {
         schedule::check(job, schedule, reader);
     }
+    check_gaps(job, reader);
     params::check(job, reader);
     let list = job.tasks.value()?;
     for task in &list.tasks {
@@ -24,4 +29,16 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     let graph = Graph::check(list, reader)?;
     outputs::check(list, &graph, reader);
     Some(graph)
+}
+
+/// Rejects `allow_gaps` under a join policy that has no gaps to allow.
+fn check_gaps(job: &JobFields, reader: &mut Reader<'_>) {
+    let Some(after) = job.after.valid() else { return };
+    let join = after.value.join_policy(!matches!(job.schedule, Slot::Absent));
+    if after.value.allow_gaps && join != JoinPolicy::Window {
+        let message = format!("`allow_gaps` cannot be used with `join: {}`", join.as_str());
+        let help = "remove it, or set `join: window` and give the job a `schedule`";
+        reader
+            .report(Diagnostic::new(Code::IllegalValue, after.span, message).help(help).at_path(&after.path));
+    }
 }

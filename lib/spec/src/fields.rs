@@ -51,6 +51,9 @@ object! {
         optional priority: IntIn<0, 100> = "50", aka "prio", aka "nice";
         /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
         optional schedule: ScheduleFields, aka "trigger", aka "triggers", aka "when";
+        /// Maximum number of runs in progress, whatever started them, including backfills and retries. Other
+        /// runs wait for their turn. No job-wide limit by default.
+        optional max_active_runs: IntIn<1, 1_000_000>, aka "max_parallel", aka "max_runs", aka "parallelism";
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
         optional notify: NotifyList, aka "notifications", aka "alerts", aka "email", aka "mailto";
@@ -107,6 +110,9 @@ object! {
         /// Upstream result that starts this job: `succeeded`, `failed` or `ended` (any result). `join`
         /// applies only to `succeeded`. With the other values, every matching upstream run starts this job.
         optional on: UponWord = "succeeded", aka "when", aka "if", aka "trigger";
+        /// With `join: window`, do not wait for upstream scheduled times that never got a run, such as those
+        /// skipped because of overlap. Upstream runs that failed still block this job.
+        optional allow_gaps: Flag = "false", aka "gaps", aka "allow_missing";
     }
 }
 
@@ -156,20 +162,20 @@ object! {
         /// Ends the schedule after this many scheduled times.
         optional count: IntIn<1, { u32::MAX as u64 }>, aka "times", aka "limit", aka "repetitions";
         /// Maximum delay added to the start of each run, so that jobs with the same schedule do not all start
-        /// simultaneously.
+        /// simultaneously. Each job gets a fixed fraction of this duration, or of the time until its next
+        /// scheduled time if that is shorter.
         optional jitter: DurationIn<0, { 7 * DAY }> = "0s", aka "splay", aka "spread", aka "random_delay",
             aka "randomizeddelaysec";
-        /// Action to take when a run is due while `max_parallel` runs are active. `skip` (default) skips it.
-        /// `allow_all` starts it anyway. `buffer_one` queues one run. `buffer_all` queues up to 100 runs.
+        /// Action to take when a run is due while `max_active_runs` runs are in progress, not counting
+        /// backfills and repairs. If that field is not set, the threshold is 1, or 8 for a job that is
+        /// partitioned into time windows. `skip` (default) skips the run. `allow_all` starts it, or queues it
+        /// if the job is at `max_active_runs`. `buffer_one` queues one run. `buffer_all` queues up to 100 runs.
         /// `cancel_other` cancels the earlier runs. With `catch_up: all`, the default is `buffer_all`.
         optional overlap: OverlapWord, aka "concurrency", aka "concurrencypolicy";
-        /// Maximum number of concurrent runs. Defaults to `8` for a job that is partitioned into time
-        /// windows.
-        optional max_parallel: IntIn<1, 1_000_000> = "1", aka "max_runs", aka "max_active_runs", aka "parallelism";
         /// Handling of scheduled times that were missed while the servers were down. `latest` runs only the
-        /// most recent one. `skip` runs none. `all` runs all from the last 24 hours, oldest first; change its
-        /// limits with `{ policy: all, window: 7d, max: 1000 }`. Defaults to `all` for a job that is
-        /// partitioned into time windows.
+        /// newest one. `skip` runs the newest one only if it is at most five minutes late. `all` runs all from
+        /// the last 24 hours, oldest first. Change the limits with `{ policy: all, window: 7d, max: 1000 }`.
+        /// Defaults to `all` for a job that is partitioned into time windows.
         optional catch_up: CatchUpShape = "latest", aka "catchup", aka "missed";
     }
 }
@@ -193,10 +199,10 @@ object! {
 object! {
     /// Catch-up policy for scheduled times that were missed while the servers were down.
     CatchUpFields, "catch_up" {
-        /// Missed times to run: `latest`, `all`, or `skip` for none.
+        /// Missed times to run: `latest`, `all`, or `skip` for none unless the newest is only slightly late.
         required policy: MissedWord, aka "missed", aka "mode";
-        /// Maximum age of a missed time. Older ones are skipped. Defaults to one day for `all` and to no
-        /// limit for `latest`.
+        /// How late a scheduled time may be and still run. Defaults to one day for `all`, to five minutes for
+        /// `skip`, and to no limit for `latest`.
         optional window: DurationIn<1, { 366 * DAY }>, aka "max_age", aka "within";
         /// Maximum number of missed times to run with `all`. The most recent ones are run. Defaults to `100`.
         optional max: IntIn<1, { CATCH_UP_LIMIT as u64 }>, aka "limit", aka "count";

@@ -41,21 +41,21 @@ pub fn to_yaml(job: &JobSpec) -> String {
     line(0, &format!("priority: {}", job.priority));
     if let Some(schedule) = &job.schedule {
         let mut fields = schedule_fields(schedule);
-        // Jobs with time windows have different defaults for `max_parallel` and `catch_up`, so write these
-        // values explicitly.
-        if job.data.is_some() && schedule.max_parallel == 1 {
-            fields.push(("max_parallel", "1".to_owned()));
-        }
+        // Jobs with time windows have a different default for `catch_up`, so write the value explicitly.
         if job.data.is_some() && schedule.catch_up == CatchUp::default() {
             fields.push(("catch_up", schedule.catch_up.missed.as_str().to_owned()));
         }
         line(0, &format!("schedule: {}", schedule::flow_map(&fields)));
     }
-    if let Some(UpstreamJobs { jobs, join, on }) = &job.after {
+    if let Some(max) = job.max_active_runs {
+        line(0, &format!("max_active_runs: {max}"));
+    }
+    if let Some(UpstreamJobs { jobs, join, on, allow_gaps }) = &job.after {
         let jobs = list(jobs.iter().map(|job| double_quote(job)));
         let on =
             if *on == UpstreamResult::default() { String::new() } else { format!(", on: {}", on.as_str()) };
-        line(0, &format!("after: {{ jobs: {jobs}, join: {}{on} }}", join.as_str()));
+        let gaps = if *allow_gaps { ", allow_gaps: true" } else { "" };
+        line(0, &format!("after: {{ jobs: {jobs}, join: {}{on}{gaps} }}", join.as_str()));
     }
     if let Some(timeout) = job.timeout {
         line(0, &format!("timeout: {timeout}"));

@@ -110,6 +110,42 @@ fn on_disconnect_accepts_only_documented_values() {
     assert_eq!(warnings("replace"), Vec::<&str>::new());
 }
 
+fn job_with(fields: &str) -> String {
+    format!(
+        "apiVersion: berth/v1\nkind: Job\nname: a\n{fields}\ntasks: [{{ name: t, exec: {{ command: [x] }} }}]\n"
+    )
+}
+
+#[test]
+fn run_limit_in_a_trigger_points_to_the_job_field() {
+    for trigger in ["schedule: { every: 1h", "events: { names: order"] {
+        for key in ["max_parallel", "max_active_runs", "max_runs"] {
+            let text = job_with(&format!("{trigger}, {key}: 2 }}"));
+            let report = parse(text.as_bytes(), "job.yaml").unwrap_err().render(false);
+            assert!(report.contains("set `max_active_runs` at the top level"), "{report}");
+        }
+    }
+}
+
+#[test]
+fn allow_gaps_requires_a_window_join() {
+    for join in ["", ", join: same_run", ", join: latest"] {
+        let text = job_with(&format!("after: {{ jobs: [b], allow_gaps: true{join} }}"));
+        let report = parse(text.as_bytes(), "job.yaml").unwrap_err().render(false);
+        assert!(report.contains("`allow_gaps` cannot be used"), "{report}");
+    }
+    let text = job_with("schedule: { every: 1h }\nafter: { jobs: [b], allow_gaps: true }");
+    assert!(parse(text.as_bytes(), "job.yaml").is_ok());
+}
+
+#[test]
+fn limits_that_have_an_effect_cause_no_warning() {
+    let text = job_with(
+        "max_active_runs: 3\nschedule: { every: 1h, overlap: allow_all, catch_up: { policy: skip, window: 1m } }",
+    );
+    assert!(parse(text.as_bytes(), "job.yaml").unwrap().warnings.is_empty());
+}
+
 #[test]
 fn warns_about_suspicious_schedules() {
     let text = "\
@@ -120,8 +156,6 @@ schedule:
   cron: 0 2 */2 * MON
   iso: R/2026-01-31T02:00:00+05:00/P1M
   timezone: Europe/Berlin
-  overlap: allow_all
-  max_parallel: 3
   catch_up: { policy: latest, max: 3 }
 tasks: [{ name: load, exec: { command: [x] } }]
 ";

@@ -89,11 +89,16 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         priority: u8::try_from(rng.below(101)).unwrap(),
         schedule: rng.maybe(random_schedule),
         tasks: (0..tasks).map(|index| random_task(rng, u16::try_from(index).unwrap())).collect(),
-        after: rng.maybe(|rng| UpstreamJobs {
-            jobs: vec!["import".to_owned(), "clean".to_owned()],
-            join: [JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window][rng.index(3)],
-            on: UpstreamResult::ALL[rng.index(3)],
+        after: rng.maybe(|rng| {
+            let join = [JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window][rng.index(3)];
+            UpstreamJobs {
+                jobs: vec!["import".to_owned(), "clean".to_owned()],
+                join,
+                on: UpstreamResult::ALL[rng.index(3)],
+                allow_gaps: join == JoinPolicy::Window && rng.index(2) == 1,
+            }
         }),
+        max_active_runs: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
         timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         queue_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         params: (0..rng.below(3))
@@ -129,7 +134,6 @@ fn random_schedule(rng: &mut Rng) -> Schedule {
             not_after: rng.maybe(|rng| Timestamp(5_000_000_000_000 + rng.below(1000))),
         },
         overlap: OVERLAPS[rng.index(5)],
-        max_parallel: 1 + u32::try_from(rng.below(3)).unwrap(),
         catch_up: CatchUp {
             missed: [Missed::Latest, Missed::Skip, Missed::All][rng.index(3)],
             window: rng.maybe(|rng| rng.millis(1, 86_400_000)),

@@ -20,9 +20,9 @@ use crate::job_spec::{JobSpec, Values};
 use crate::model::{AuditEvent, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::{Millis, Timestamp};
 
-pub use data::{Emit, RepairAction, RepairRequest, ResolvedData, WindowSelector};
+pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
-pub use fire::{Fire, FireDecision};
+pub use fire::{Fire, FireDecision, RunInterval};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use shares::{Reserve, TenantInTree, TenantSpec};
@@ -82,6 +82,8 @@ pub enum Command {
     Report(NodeReport),
     /// Processes each scheduled time that is due, by either starting a run or skipping it.
     Fire(Vec<Fire>),
+    /// Tells waiting runs with `join: window` which scheduled times of their upstream jobs they depend on.
+    SetIntervals(Vec<RunInterval>),
     /// Processes the timers that are due, except for job schedules. Performs at most [`TRANSITIONS_MAX`]
     /// state transitions.
     Advance,
@@ -117,7 +119,7 @@ pub enum Command {
     SetStopAfter {
         seconds: u32,
     },
-    /// Pauses a job's schedule, or resumes it from now if `pause` is `None`. Active runs are not affected.
+    /// Pauses a job, or resumes it from now if `pause` is `None`. Runs that have started are not affected.
     PauseJob {
         tenant: String,
         job: String,
@@ -134,17 +136,12 @@ pub enum Command {
     MarkTask(MarkTask),
     /// Runs a job for past logical dates.
     Backfill(BackfillRequest),
-    /// Cancels a backfill and its active runs.
-    CancelBackfill {
-        tenant: String,
-        job: String,
-        id: u64,
-    },
     /// Rebuilds time windows of a dataset, and everything downstream of them.
     Repair(RepairRequest),
-    ControlRepair {
+    /// Pauses, resumes or cancels a backfill or repair.
+    ControlBatch {
         id: u64,
-        action: RepairAction,
+        action: BatchAction,
     },
     /// Marks missing and stale time windows as materialized without running the job.
     Accept(WindowSelector),
@@ -235,11 +232,12 @@ canonical!(enum Command {
     22: ApplyTenants { 1: tenants, 2: force },
     23: DeleteTenant { 1: name },
     24: Reserve(changes),
+    25: SetIntervals(intervals),
     30: RecordDeliveries(deliveries),
-    31: RetryNotifications(notices),
+    31: RetryNotifications(notifications),
     32: TestChannel { 1: channel, 2: tenant },
     40: Backfill(request),
-    41: CancelBackfill { 1: tenant, 2: job, 3: id },
+    41: ControlBatch { 1: id, 2: action },
     50: SetRetention(change),
     60: SetUserIds(ids),
     61: DeleteVolume { 1: tenant, 2: volume },
@@ -258,7 +256,6 @@ canonical!(enum Command {
     111: DeletePool { 1: pool },
     112: Scale(changes),
     120: Repair(request),
-    121: ControlRepair { 1: id, 2: action },
     122: Accept(windows),
     123: Emit(emit),
 });
@@ -302,12 +299,24 @@ pub struct Submit {
     pub as_of: Option<Timestamp>,
     /// Do not trigger downstream jobs.
     pub no_downstream: bool,
+    /// Start the run regardless of the job's concurrency limits and upstream jobs.
+    pub force: bool,
     /// The time zone offsets and store addresses for the spec's inputs and outputs. `None` if it declares
     /// none.
     pub facts: Option<ResolvedData>,
 }
 
-canonical!(Submit { 1: tenant, 2: job, 3: spec, 4: start, 5: params, 6: as_of, 7: no_downstream, 40: facts });
+canonical!(Submit {
+    1: tenant,
+    2: job,
+    3: spec,
+    4: start,
+    5: params,
+    6: as_of,
+    7: no_downstream,
+    8: force,
+    40: facts
+});
 
 /// A request to run a job for past logical dates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -321,9 +330,18 @@ pub struct BackfillRequest {
     pub max_parallel: u32,
     /// Do not trigger downstream jobs.
     pub no_downstream: bool,
+    /// Also run dates that have already succeeded.
+    pub rerun: bool,
 }
 
-canonical!(BackfillRequest { 1: tenant, 2: job, 3: logical_dates, 4: max_parallel, 5: no_downstream });
+canonical!(BackfillRequest {
+    1: tenant,
+    2: job,
+    3: logical_dates,
+    4: max_parallel,
+    5: no_downstream,
+    6: rerun
+});
 
 /// A request to pause a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -45,6 +45,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         notify: None,
         deadline: None,
         upload: None,
+        max_active_runs: None,
     }
 }
 

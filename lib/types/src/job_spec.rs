@@ -39,8 +39,9 @@ pub use runtime::{
     RuntimeOptions, STOP_AFTER_MIN, TaskFile, VOLUME_PATH_BYTES_MAX, VOLUMES_MAX, VolumeMount,
 };
 pub use schedule::{
-    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst, Missed,
-    Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Recurrence, Schedule, ScheduleOwner,
+    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst,
+    MISFIRE_GRACE, Missed, Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Recurrence, Schedule,
+    ScheduleOwner,
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
 
@@ -94,6 +95,8 @@ pub struct JobSpec {
     pub deadline: Option<Deadline>,
     /// The name of the directory that was uploaded with the spec.
     pub upload: Option<String>,
+    /// The maximum number of runs in progress, whatever started them. `None` means no job-wide limit.
+    pub max_active_runs: Option<u32>,
 }
 
 canonical!(JobSpec {
@@ -107,6 +110,7 @@ canonical!(JobSpec {
     8: after,
     9: timeout,
     10: queue_timeout,
+    11: max_active_runs,
     30: notify,
     31: deadline,
     40: data,

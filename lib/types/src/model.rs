@@ -1,6 +1,7 @@
 //! The records stored in the replicated state: tenants, jobs, runs, steps, tasks, attempts and nodes.
 
 mod access;
+mod batch;
 mod cluster;
 mod job;
 mod lineage;
@@ -17,18 +18,19 @@ pub mod transition;
 pub use access::{
     AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, Role, Secret, Token,
 };
+pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use cluster::{
     Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase, Retention,
     STOP_AFTER_S, UserIds,
 };
 pub use job::{
-    Backfill, Cursor, EventQueue, Job, Outcome, OutcomeKind, Pause, SpecRecord, Stopping, Superseded,
-    TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TriggerEvent, Upload,
+    Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,
+    Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TriggerEvent, Upload,
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,
-    PARALLEL_DEFAULT, Rebuild, RebuildState, Repair, RepairState, Stale, StaleCause, TargetWindow,
-    TenantScope, WINDOWS_PER_PAGE, Window, WorkItem,
+    PARALLEL_DEFAULT, Rebuild, RebuildState, Stale, StaleCause, TargetWindow, TenantScope, WINDOWS_PER_PAGE,
+    Window, WorkItem,
 };
 pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
@@ -38,8 +40,8 @@ pub use pool::{
     DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolSpec, Scaling, Shape,
 };
 pub use run::{
-    FileLocation, Labels, Mark, PreviousTasks, Run, RunCause, RunOrigin, RunRetries, RunState, RunSummary,
-    RunWait, StepRetries,
+    FileLocation, Interval, Labels, Mark, PreviousTasks, RootCause, Run, RunCause, RunOrigin, RunRetries,
+    RunState, RunSummary, RunWait, StepRetries,
 };
 pub use step::{MISSING_ON_MAX, Step, StepState};
 pub use task::{

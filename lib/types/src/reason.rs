@@ -6,7 +6,6 @@ mod detail;
 use std::fmt;
 
 use crate::encoding::canonical::canonical;
-use crate::id::RunId;
 use crate::time::Timestamp;
 
 pub use detail::Detail;
@@ -72,9 +71,11 @@ pub enum SkipReason {
     Upstream,
     /// The job was paused or stopped.
     Paused,
+    /// Another run had succeeded for this logical date by the time this one could start.
+    AlreadySucceeded,
 }
 
-canonical!(enum SkipReason { 1: Overlap, 2: CatchUp, 3: Full, 4: Superseded, 5: Upstream, 6: Paused });
+canonical!(enum SkipReason { 1: Overlap, 2: CatchUp, 3: Full, 4: Superseded, 5: Upstream, 6: Paused, 7: AlreadySucceeded });
 
 impl SkipReason {
     /// Returns the name used in CLI output and JSON.
@@ -86,6 +87,7 @@ impl SkipReason {
             SkipReason::Superseded => "superseded",
             SkipReason::Upstream => "upstream",
             SkipReason::Paused => "paused",
+            SkipReason::AlreadySucceeded => "already_succeeded",
         }
     }
 }
@@ -191,8 +193,7 @@ impl fmt::Display for EndReason {
 pub enum WaitReason {
     /// These upstream tasks must succeed first.
     Dependency { steps: Vec<String> },
-    /// The run is waiting for the upstream runs in its schedule interval to succeed, or for the inputs of its
-    /// time window to be up to date.
+    /// The run is waiting for upstream runs to succeed, or for the inputs of its time window to be up to date.
     Window { what: String },
     /// The tenant has reached a limit. The text gives the limit and the current usage.
     Quota { what: String },
@@ -203,8 +204,10 @@ pub enum WaitReason {
     Retry { at: Timestamp, after: EndReason, message: String },
     /// The job is scheduled for this time.
     Fire { at: Timestamp },
-    /// An earlier run of the job is still active.
-    Overlap { run: RunId },
+    /// Other runs of the job must finish first.
+    Overlap { what: String },
+    /// The run's job or batch is paused.
+    Paused { what: String },
 }
 
 impl WaitReason {
@@ -218,6 +221,7 @@ impl WaitReason {
             WaitReason::Retry { .. } => "retry",
             WaitReason::Fire { .. } => "scheduled",
             WaitReason::Overlap { .. } => "previous_run",
+            WaitReason::Paused { .. } => "paused",
         }
     }
 }
@@ -226,9 +230,11 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WaitReason::Dependency { steps } => write!(f, "depends on {}", steps.join(", ")),
-            WaitReason::Window { what } | WaitReason::Quota { what } | WaitReason::Placement { what } => {
-                f.write_str(what)
-            }
+            WaitReason::Window { what }
+            | WaitReason::Quota { what }
+            | WaitReason::Placement { what }
+            | WaitReason::Overlap { what }
+            | WaitReason::Paused { what } => f.write_str(what),
             WaitReason::Retry { at, after, message } if message.is_empty() => {
                 write!(f, "{after}, retrying at {}", at.rfc3339())
             }
@@ -236,7 +242,6 @@ impl fmt::Display for WaitReason {
                 write!(f, "{after}: {message}, retrying at {}", at.rfc3339())
             }
             WaitReason::Fire { at } => write!(f, "fires at {}", at.rfc3339()),
-            WaitReason::Overlap { run } => write!(f, "earlier run {run} must finish first"),
         }
     }
 }

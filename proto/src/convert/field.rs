@@ -119,4 +119,4 @@ choice!(NotificationTrigger: Failed, Recovered, Late, NeverStarted, Succeeded, S
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(ParamKind: Text, Integer, Bool, Date);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
-choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused);
+choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded);

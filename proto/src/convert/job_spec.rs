@@ -31,6 +31,7 @@ pub use schedule::{from_proto as schedule_from_proto, to_proto as schedule_to_pr
 /// Maximum duration in a spec: 100 years.
 pub const DURATION_MS_MAX: u64 = 100 * 366 * 86_400_000;
 const PRIORITY_MAX: u32 = 100;
+const ACTIVE_RUNS_MAX: u64 = 1_000_000;
 
 /// Checks that a spec fits in a Raft log entry, which is limited to 1 MiB.
 ///
@@ -73,6 +74,9 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     if upload.as_ref().is_some_and(|name| !is_name_of(&spec.tenant, name)) {
         return Err(Error::at("upload", ErrorKind::Invalid("not a valid upload name for this tenant")));
     }
+    if let Some(max) = spec.max_active_runs {
+        check_range(max.into(), 1, ACTIVE_RUNS_MAX, "max_active_runs")?;
+    }
     let spec = JobSpec {
         kind,
         tenant: spec.tenant,
@@ -100,6 +104,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         notify: spec.notify.map(|list| notify::from_proto(list.items, "notify")).transpose()?,
         deadline: spec.deadline.map(deadline_from_proto).transpose()?,
         upload,
+        max_active_runs: spec.max_active_runs,
     };
     for (field, error) in [("data", spec.data_error()), ("events", spec.events_error())] {
         error.map_or(Ok(()), |error| Err(Error::at(field, ErrorKind::Custom(error))))?;
@@ -146,6 +151,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         after: spec.after.as_ref().map(after::to_proto),
         timeout_ms: spec.timeout.map(|ms| ms.0),
         queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
+        max_active_runs: spec.max_active_runs,
         data: spec.data.as_ref().map(data::to_proto),
         events: spec.events.as_ref().map(data::events_to_proto),
         notify: spec.notify.as_deref().map(|list| v1::NotifyList { items: notify::to_proto(list) }),

@@ -102,6 +102,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
         WaitReason::Fire { at } => {
             v1::WaitReason { at_ms: Some(at.0), ..message(Kind::Scheduled, "scheduled".to_owned()) }
         }
-        WaitReason::Overlap { .. } => message(Kind::PreviousRun, wait.to_string()),
+        WaitReason::Overlap { what } => message(Kind::PreviousRun, what.clone()),
+        WaitReason::Paused { what } => message(Kind::Paused, what.clone()),
     }
 }

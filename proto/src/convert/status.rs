@@ -51,7 +51,8 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::KeyReused => ErrorCode::KeyReused,
         Rejection::UnknownTenant(_) => ErrorCode::UnknownTenant,
         Rejection::UnknownJob { .. } => ErrorCode::UnknownJob,
-        Rejection::UnknownRun(_) | Rejection::UnknownBackfill(_) => ErrorCode::UnknownRun,
+        Rejection::UnknownRun(_) => ErrorCode::UnknownRun,
+        Rejection::UnknownBatch(_) => ErrorCode::UnknownBatch,
         Rejection::UnknownNode(_) => ErrorCode::UnknownNode,
         Rejection::NeverFits { .. } => ErrorCode::NeverFits,
         Rejection::Invalid(_) => ErrorCode::Invalid,
@@ -115,6 +116,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken
         | ErrorCode::UnknownPool
+        | ErrorCode::UnknownBatch
         | ErrorCode::UnknownSecret => (Code::NotVisible, Grpc::NotFound),
         ErrorCode::Denied => (Code::NotVisible, Grpc::PermissionDenied),
         ErrorCode::Token => (Code::Token, Grpc::Unauthenticated),

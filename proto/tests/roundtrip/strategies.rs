@@ -286,11 +286,10 @@ fn schedule() -> impl Strategy<Value = Schedule> {
     let missed = prop_oneof![Just(Missed::Latest), Just(Missed::Skip), Just(Missed::All)];
     let catch_up = (missed, option::of(0u64..1_000_000_000), option::of(any::<u32>()))
         .prop_map(|(missed, window, max)| CatchUp { missed, window: window.map(Millis), max });
-    (when, overlap, 1u32.., catch_up, 0u64..1_000_000_000, option::of(any::<u32>())).prop_map(
-        |(when, overlap, max_parallel, catch_up, jitter, count)| Schedule {
+    (when, overlap, catch_up, 0u64..1_000_000_000, option::of(any::<u32>())).prop_map(
+        |(when, overlap, catch_up, jitter, count)| Schedule {
             when,
             overlap,
-            max_parallel,
             catch_up,
             jitter: Millis(jitter),
             count,
@@ -314,24 +313,27 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
     let tasks =
         (1u16..5).prop_flat_map(|size| (0..size).map(|index| task(index).boxed()).collect::<Vec<_>>());
     let kind = prop_oneof![Just(JobKind::Job), Just(JobKind::Service)];
-    let notifications = (option::of(notify()), option::of(deadline()));
-    (kind, name(), name(), 0u8..=100, option::of(schedule()), tasks, params(), notifications).prop_map(
-        |(kind, tenant, name, priority, schedule, tasks, params, (notify, deadline))| JobSpec {
-            kind,
-            upload: deadline.map(|_| format!("{tenant}.{:032x}", 7)),
-            tenant,
-            name,
-            priority,
-            schedule,
-            tasks,
-            params,
-            after: None,
-            timeout: None,
-            queue_timeout: None,
-            data: None,
-            events: None,
-            notify,
-            deadline,
+    let options = (option::of(notify()), option::of(deadline()), option::of(1u32..=1_000_000));
+    (kind, name(), name(), 0u8..=100, option::of(schedule()), tasks, params(), options).prop_map(
+        |(kind, tenant, name, priority, schedule, tasks, params, (notify, deadline, max_active_runs))| {
+            JobSpec {
+                kind,
+                upload: deadline.map(|_| format!("{tenant}.{:032x}", 7)),
+                tenant,
+                name,
+                priority,
+                schedule,
+                tasks,
+                params,
+                after: None,
+                timeout: None,
+                queue_timeout: None,
+                max_active_runs,
+                data: None,
+                events: None,
+                notify,
+                deadline,
+            }
         },
     )
 }
@@ -379,7 +381,8 @@ pub(crate) fn skip() -> impl Strategy<Value = SkipReason> {
         Just(SkipReason::Overlap),
         Just(SkipReason::CatchUp),
         Just(SkipReason::Full),
-        Just(SkipReason::Superseded)
+        Just(SkipReason::Superseded),
+        Just(SkipReason::AlreadySucceeded)
     ]
 }
 
@@ -482,7 +485,7 @@ pub(crate) fn rejection() -> impl Strategy<Value = Rejection> {
         name().prop_map(Rejection::NodeInService),
         (name(), any::<u64>()).prop_map(|(job, runs)| Rejection::JobBusy { job, runs }),
         name().prop_map(Rejection::JobHasDownstream),
-        any::<u64>().prop_map(Rejection::UnknownBackfill),
+        any::<u64>().prop_map(Rejection::UnknownBatch),
         (name(), name()).prop_map(|(tenant, volume)| Rejection::UnknownVolume { tenant, volume }),
         name().prop_map(Rejection::InUse),
         name().prop_map(Rejection::DoesNotFit),

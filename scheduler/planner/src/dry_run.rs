@@ -43,6 +43,7 @@ pub fn simulate_run(
         start,
         facts,
         no_downstream: true,
+        force: true,
         ..Submit::default()
     };
     let run = match simulate(&mut state, Command::Submit(submit), now).reply {

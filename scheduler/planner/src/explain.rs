@@ -15,7 +15,7 @@ mod tests;
 use berth_state::{QueueKey, State};
 use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, Permission};
-use berth_types::model::{AttemptState, NodeState, Run, RunState, RunWait, Step, StepState, TaskState};
+use berth_types::model::{AttemptState, NodeState, Run, RunState, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, WaitReason};
 use berth_types::time::Timestamp;
 
@@ -35,7 +35,10 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
     let run = state.run(step.run);
     match run.state {
         RunState::Active => {}
-        RunState::Waiting(wait) if step.waits_for == 0 => return run_wait_reason(state, run, wait),
+        RunState::Waiting(_) if step.is_ended() => return None,
+        RunState::Waiting(_) if step.waits_for == 0 || step.state == StepState::Open => {
+            return state.run_wait_reason(run);
+        }
         RunState::Waiting(_) => return Some(dependency(state, run, step)),
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
@@ -44,27 +47,6 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         StepState::Open if step.ready() > 0 => Some(ready(state, run, step)),
         StepState::Open if step.backoff > 0 => first_retry(state, step),
         StepState::Open | StepState::Succeeded | StepState::Failed | StepState::Skipped => None,
-    }
-}
-
-fn run_wait_reason(state: &State, run: &Run, wait: RunWait) -> Option<WaitReason> {
-    match wait {
-        RunWait::Until(at) => Some(WaitReason::Fire { at }),
-        RunWait::Period { from } => {
-            let (job, succeeded, runs) = state.incomplete_upstream(run.job, from, run.logical_date)?;
-            let what = format!(
-                "{succeeded} of {runs} runs of upstream job {job} in this run's schedule interval have \
-            succeeded"
-            );
-            Some(WaitReason::Window { what })
-        }
-        RunWait::Inputs => {
-            Some(WaitReason::Window { what: state.blocker_of_run(run)?.describe_for(state, Some(run)) })
-        }
-        RunWait::Overlap => {
-            let first = state.runs_in_progress(run.job).next()?;
-            Some(WaitReason::Overlap { run: state.run(first).id })
-        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! The `Jobs` service: submits, lists, pauses and deletes jobs.
 
-mod backfill;
 pub(super) mod list;
 mod spec_text;
 
@@ -12,7 +11,7 @@ use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_types::command::reply::Reply;
-use berth_types::command::{BackfillRequest, Command, PauseRequest, Submit};
+use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::upload::{Bytes, UploadPart};
 use berth_types::time::Timestamp;
@@ -44,6 +43,9 @@ impl Jobs for Api {
         if spec.is_none() && !request.start {
             return Err(invalid("start", "must be set if there is no spec"));
         }
+        if request.force && !request.start {
+            return Err(invalid("force", "requires `start`"));
+        }
         let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
             Some(spec) => {
                 facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?
@@ -58,6 +60,7 @@ impl Jobs for Api {
             start: request.start.then_some(key),
             params: request.params.into_iter().collect(),
             as_of: request.as_of_ms.map(Timestamp),
+            force: request.force,
             no_downstream: request.no_downstream,
         };
         match admitted.write(Some(key), Command::Submit(submit)).await? {
@@ -158,54 +161,6 @@ impl Jobs for Api {
         Ok(Response::new(v1::DeleteJobReply { index }))
     }
 
-    async fn backfill(
-        &self,
-        request: Request<v1::BackfillRequest>,
-    ) -> Result<Response<v1::BackfillReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = parse_idempotency_key(&request.idempotency_key)?
-            .ok_or_else(|| invalid("idempotency_key", "missing"))?;
-        let view = admitted.read(false).await?;
-        let job = find_job(&view.state, admitted.scope(), &request.job)?;
-        if let Some(id) = backfill::find_existing(&view.state, key) {
-            let known = view.state.tables().backfills.get(&id);
-            let logical_dates_ms =
-                known.iter().flat_map(|known| known.logical_dates.iter()).map(|at| at.0).collect();
-            let index = view.applied.index;
-            return Ok(Response::new(v1::BackfillReply { id, logical_dates_ms, index }));
-        }
-        let logical_dates = backfill::logical_dates(&view.state, job, &request)?;
-        let logical_dates_ms = logical_dates.iter().map(|at| at.0).collect();
-        if request.dry_run || logical_dates.is_empty() {
-            let index = view.applied.index;
-            return Ok(Response::new(v1::BackfillReply { id: 0, logical_dates_ms, index }));
-        }
-        let command = Command::Backfill(BackfillRequest {
-            tenant: request.tenant,
-            job: request.job,
-            logical_dates,
-            max_parallel: request.max_parallel.max(1),
-            no_downstream: request.no_downstream,
-        });
-        match admitted.write(Some(key), command).await? {
-            (index, Reply::Backfilling { id }) => {
-                Ok(Response::new(v1::BackfillReply { id, logical_dates_ms, index }))
-            }
-            (_, other) => Err(unexpected(&other)),
-        }
-    }
-
-    async fn cancel_backfill(
-        &self,
-        request: Request<v1::CancelBackfillRequest>,
-    ) -> Result<Response<v1::CancelBackfillReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = parse_idempotency_key(&request.idempotency_key)?;
-        let command = Command::CancelBackfill { tenant: request.tenant, job: request.job, id: request.id };
-        let (index, _) = admitted.write(key, command).await?;
-        Ok(Response::new(v1::CancelBackfillReply { index }))
-    }
-
     async fn get(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
@@ -213,7 +168,7 @@ impl Jobs for Api {
         let clamp = |requested: u32, max: usize| usize::try_from(requested).unwrap_or(max).min(max);
         let mut job = render::job(&view.state, handle, clamp(request.runs, RUNS_MAX), request.with_spec);
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
-        job.backfills = render::backfills(&view.state, handle);
+        job.batches = render::latest_batches(&view.state, handle);
         job.next_ms = render::next_scheduled_times(&view.state, handle);
         let job = Some(job);
         Ok(Response::new(v1::GetJobReply { job, as_of_index: view.applied.index }))

@@ -1,28 +1,24 @@
-//! The `Lineage` service: datasets, their windows, and repairs.
+//! The `Lineage` service: datasets and their windows.
 
 mod events;
 pub(super) mod facts;
-
-use std::sync::Arc;
 
 use berth_proto::convert::status::from_rejection;
 use berth_proto::v1::lineage_server::Lineage;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
-use berth_state::lineage::{Graph, RepairPlan, Vertex, subject};
-use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, RepairAction, RepairRequest, WindowSelector};
+use berth_state::lineage::{Graph, Vertex, subject};
+use berth_types::command::reply::Rejection;
+use berth_types::command::{Command, WindowSelector};
 use berth_types::id::{DatasetHandle, IdPrefix};
-use berth_types::model::{PARALLEL_DEFAULT, Repair, Run, TenantScope};
+use berth_types::model::Run;
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::authorize::Authorized;
 use super::render::{self, can_see_dataset};
 use super::runs::list::{FoundRun, find_run_by_prefix};
-use super::{Api, allowed_tenants, error_status, failed, invalid, parse_idempotency_key, unexpected};
+use super::{Api, error_status, failed, parse_idempotency_key};
 use crate::auth::{Resource, Scope};
-use crate::raft_log::views::View;
 
 #[tonic::async_trait]
 impl Lineage for Api {
@@ -60,43 +56,6 @@ impl Lineage for Api {
         self.tracing.run(trace).await?
     }
 
-    async fn plan_repair(
-        &self,
-        request: Request<v1::PlanRepairRequest>,
-    ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
-        let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
-        let request = repair_request(
-            WindowSelector { tenant, job, text },
-            only_stale,
-            max_parallel,
-            allowed_tenants(&scope, &view.state)?,
-        );
-        let now = admitted.server.log.time().time;
-        let plan = move || {
-            let plan = RepairPlan::new(&view.state, &request, now).map_err(rejection_status)?;
-            let repair = Some(render::planned_repair(&view.state, &scope, &request, &plan));
-            Ok(Response::new(v1::RepairReply { repair, index: view.applied.index }))
-        };
-        self.tracing.run(plan).await?
-    }
-
-    async fn repair(&self, request: Request<v1::RepairRequest>) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = parse_idempotency_key(&request.idempotency_key)?
-            .ok_or_else(|| invalid("idempotency_key", "missing"))?;
-        let reach = allowed_tenants(admitted.caller_scope(), &admitted.read(false).await?.state)?;
-        let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
-        let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, reach);
-        match admitted.write(Some(key), Command::Repair(request)).await? {
-            (_, Reply::Repairing { id }) => {
-                self.repair_reply(&admitted, admitted.read(true).await?, id).await
-            }
-            (_, other) => Err(unexpected(&other)),
-        }
-    }
-
     async fn accept(&self, request: Request<v1::AcceptRequest>) -> Result<Response<v1::AcceptReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let windows = WindowSelector { tenant: request.tenant, job: request.job, text: request.window };
@@ -105,91 +64,6 @@ impl Lineage for Api {
             .await?;
         Ok(Response::new(v1::AcceptReply { index }))
     }
-
-    async fn list_repairs(
-        &self,
-        request: Request<v1::ListRepairsRequest>,
-    ) -> Result<Response<v1::ListRepairsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.scope().clone());
-        let list = move || {
-            let repairs = view.state.tables().repairs.iter().rev();
-            let repairs = repairs.filter(|(_, repair)| can_see_dataset(&scope, &view.state, repair.dataset));
-            let repairs =
-                repairs.map(|(id, repair)| render::repair_summary(&view.state, *id, repair)).collect();
-            Response::new(v1::ListRepairsReply { repairs, as_of_index: view.applied.index })
-        };
-        self.tracing.run(list).await
-    }
-
-    async fn get_repair(
-        &self,
-        request: Request<v1::GetRepairRequest>,
-    ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
-        self.repair_reply(&admitted, admitted.read(request.stale_ok).await?, request.id).await
-    }
-
-    async fn control_repair(
-        &self,
-        request: Request<v1::ControlRepairRequest>,
-    ) -> Result<Response<v1::RepairReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
-        let action = RepairAction::ALL.into_iter().find(|action| action.as_str() == request.action);
-        let action = action.ok_or_else(|| invalid("action", "must be `pause`, `resume` or `cancel`"))?;
-        let (view, id) = (admitted.read(false).await?, request.id);
-        // Pausing, resuming or cancelling affects runs in every tenant that the repair covers.
-        let repair = find_repair(&view.state, admitted.scope(), id)?;
-        let exceeds_scope = view.state.rebuilds(id).any(|(window, rebuild)| {
-            !rebuild.is_finished() && !can_see_dataset(admitted.scope(), &view.state, window.dataset)
-        });
-        if exceeds_scope {
-            let message =
-                format!("repair {id} includes jobs of tenants that you cannot access; contact {}", repair.by);
-            return Err(error_status(ErrorCode::Denied, message));
-        }
-        admitted
-            .write(parse_idempotency_key(&request.idempotency_key)?, Command::ControlRepair { id, action })
-            .await?;
-        self.repair_reply(&admitted, admitted.read(true).await?, id).await
-    }
-}
-
-impl Api {
-    async fn repair_reply(
-        &self,
-        admitted: &Authorized<'_>,
-        view: Arc<View>,
-        id: u64,
-    ) -> Result<Response<v1::RepairReply>, Status> {
-        let scope = admitted.caller_scope().clone();
-        let report = move || {
-            let repair = Some(render::repair(&view.state, &scope, id, find_repair(&view.state, &scope, id)?));
-            Ok(Response::new(v1::RepairReply { repair, index: view.applied.index }))
-        };
-        self.tracing.run(report).await?
-    }
-}
-
-fn repair_request(
-    windows: WindowSelector,
-    only_stale: bool,
-    max_parallel: u32,
-    reach: TenantScope,
-) -> RepairRequest {
-    let max_parallel = if max_parallel == 0 { PARALLEL_DEFAULT } else { max_parallel };
-    RepairRequest { windows, only_stale, max_parallel, scope: reach }
-}
-
-fn find_repair<'a>(state: &'a State, scope: &Scope, id: u64) -> Result<&'a Repair, Status> {
-    let repair =
-        state.tables().repairs.get(&id).filter(|repair| can_see_dataset(scope, state, repair.dataset));
-    repair.ok_or_else(|| {
-        error_status(
-            ErrorCode::UnknownRun,
-            format!("repair {id} not found; run `berth repair list` to list repairs"),
-        )
-    })
 }
 
 fn visible_datasets(state: &State, scope: &Scope) -> Vec<DatasetHandle> {
@@ -245,6 +119,6 @@ fn resolve_subject<'a>(
     }
 }
 
-fn rejection_status(rejection: Rejection) -> Status {
+pub(super) fn rejection_status(rejection: Rejection) -> Status {
     failed(&from_rejection(&rejection))
 }

@@ -1,11 +1,11 @@
 //! Pure functions that convert state records to messages of the public API.
 
+mod batch;
 mod cluster;
 mod event;
 mod explanation;
 mod job;
 mod lineage;
-mod repair;
 mod run;
 mod task;
 
@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use berth_state::State;
 use berth_types::resources::Resources;
 
+pub(super) use batch::{batch, batch_summary, latest_batches, planned_backfill, planned_repair};
 pub(super) use cluster::{instances, node, notification, pools, tenant, tenant_usage};
 pub(super) use event::run_event;
 pub(super) use explanation::{plan, why};
-pub(super) use job::{backfills, job, next_scheduled_times, outcomes};
+pub(super) use job::{job, next_scheduled_times, outcomes};
 pub(super) use lineage::{can_see_dataset, dataset, graph};
-pub(super) use repair::{planned_repair, repair, repair_summary};
 pub(super) use run::{found_run, run, run_with_steps, step, summary};
 pub(super) use task::task;
 

@@ -127,6 +127,7 @@ pub(super) fn node_of(event: &StateEvent) -> Option<NodeHandle> {
         | StateEvent::RunEnded { .. }
         | StateEvent::RunCompacted { .. }
         | StateEvent::RunRetried { .. }
+        | StateEvent::RunUpdated(_)
         | StateEvent::StepOpened(_)
         | StateEvent::StepEnded(_)
         | StateEvent::TaskReady(_)

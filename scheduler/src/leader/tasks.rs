@@ -40,7 +40,7 @@ macro_rules! leader_tasks {
     };
 }
 
-leader_tasks!(Adopt, Place, Fire, Advance, LoseNode, GiveUp, CheckHash);
+leader_tasks!(Adopt, Place, Fire, SetIntervals, Advance, LoseNode, GiveUp, CheckHash);
 
 /// The proposal state of a leader task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -196,6 +196,7 @@ impl LeaderTasks {
             // these leader tasks could duplicate or kill work.
             LeaderTask::Place
             | LeaderTask::Fire
+            | LeaderTask::SetIntervals
             | LeaderTask::Advance
             | LeaderTask::LoseNode
             | LeaderTask::GiveUp
@@ -205,6 +206,10 @@ impl LeaderTasks {
             }
             LeaderTask::Place => self.preempt(view, now).or_else(|| self.place(view, now)),
             LeaderTask::Fire => self.fire(view, now),
+            LeaderTask::SetIntervals => {
+                let intervals = due::intervals(&view.state, &mut self.plans);
+                (!intervals.is_empty()).then_some(Command::SetIntervals(intervals))
+            }
             // The state's time may be ahead of `now` if a previous leader's clock was. Timers that are due by
             // the state's time must still fire.
             LeaderTask::Advance => {

@@ -11,7 +11,7 @@ use berth_types::command::reply::Applied;
 use berth_types::command::{Origin, Submit};
 use berth_types::fixtures::{self, test_node, test_task};
 use berth_types::id::RequestId;
-use berth_types::job_spec::{JobSpec, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec};
+use berth_types::job_spec::{JobSpec, Missed, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec};
 use berth_types::model::{NodeFacts, NodeState};
 use berth_types::time::Timestamp;
 
@@ -372,8 +372,9 @@ fn report_gap_closes_session() {
 }
 
 /// Returns a command that submits a single-task job scheduled every second.
-fn every_second() -> Command {
-    let schedule = fixtures::every(Millis(1000), Overlap::AllowAll);
+fn every_second(missed: Missed) -> Command {
+    let mut schedule = fixtures::every(Millis(1000), Overlap::AllowAll);
+    schedule.catch_up.missed = missed;
     a_job("every", Some(schedule), Some(OnDisconnect::Replace), None)
 }
 
@@ -402,7 +403,7 @@ fn clock_skew_suspends_schedules_until_cleared() {
         key: None,
         actor: "ann".into(),
         origin: Origin::Client,
-        command: every_second(),
+        command: every_second(Missed::All),
         from: String::new(),
     };
     cluster.apply(request);
@@ -422,7 +423,7 @@ fn timers_use_state_time_when_leader_clock_is_behind() {
         key: Some(RequestId(key)),
         actor: "ann".into(),
         origin: Origin::Client,
-        command: every_second(),
+        command: every_second(Missed::Latest),
         from: String::new(),
     };
     cluster.apply(keyed(1));

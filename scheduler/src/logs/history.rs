@@ -134,6 +134,8 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         StateEvent::RunRetried { run, .. } => {
             HistoryLine::of_run(state, run)?.with_text(Kind::Event, "run retried")
         }
+        StateEvent::RunUpdated(run) => HistoryLine::of_run(state, run)?
+            .with_text(Kind::Event, "run switched to the job's latest version"),
         StateEvent::RunEnded { run, id } => {
             // The run may have been retried since.
             let reason =

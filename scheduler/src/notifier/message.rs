@@ -154,6 +154,7 @@ fn describe_skip(reason: SkipReason) -> &'static str {
         SkipReason::Upstream => "an upstream job did not succeed",
         SkipReason::Superseded => "the schedule was changed",
         SkipReason::Paused => "the job was paused",
+        SkipReason::AlreadySucceeded => "another run had already succeeded",
     }
 }
 

@@ -63,18 +63,16 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let count = [format!("{} runs", backfill.logical_dates.len())];
             as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count))
         }
-        Command::CancelBackfill { tenant, job, id } => {
-            as_work_event(audit_event(tenant, "cancel backfill", job, [format!("backfill {id}")]))
-        }
         Command::Repair(repair) => {
             let stale = repair.only_stale.then(|| "only stale windows".to_owned());
             windows_event("repair job", &repair.windows, stale)
         }
         Command::Accept(windows) => windows_event("accept windows of job", windows, None),
-        Command::ControlRepair { id, action: repair_action } => {
-            let dataset = state.dataset(state.tables().repairs.get(id)?.dataset);
-            let action = format!("{} repair", repair_action.as_str());
-            as_work_event(audit_event(&state.tenant(dataset.tenant).name, &action, &id.to_string(), []))
+        Command::ControlBatch { id, action } => {
+            let batch = state.tables().batches.get(id)?;
+            let action = format!("{} {}", action.as_str(), batch.work.as_str());
+            let tenant = &state.tenant(batch.tenant).name;
+            as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
         }
         Command::DrainNode { node, drain: Some(_) } => cluster_event("drain node", node),
         Command::DrainNode { node, drain: None } => cluster_event("undrain node", node),
@@ -149,6 +147,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Reserve(_)
         | Command::Report(_)
         | Command::Fire(_)
+        | Command::SetIntervals(_)
         | Command::Advance
         | Command::CheckHash { .. }
         | Command::AbandonAttempts { .. }
@@ -233,7 +232,7 @@ pub(crate) enum Object<'a> {
 /// Infers the kind of object from an event's action. Returns `None` for tenants, tokens and other kinds.
 pub(crate) fn object_of(audit_event: &AuditEvent) -> Option<Object<'_>> {
     match (audit_event.action.as_str(), audit_event.action.rsplit(' ').next()?) {
-        ("start run", _) | (_, "job" | "backfill") => Some(Object::Job),
+        ("start run", _) | (_, "job" | "backfill" | "repair") => Some(Object::Job),
         (_, "run" | "task" | "exec") => {
             Some(Object::Run { job: audit_event.diff.first()?.strip_prefix("job ")? })
         }
@@ -243,11 +242,16 @@ pub(crate) fn object_of(audit_event: &AuditEvent) -> Option<Object<'_>> {
 }
 
 fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
-    let Submit { tenant, job, spec, start, .. } = submit;
+    let Submit { tenant, job, spec, start, force, .. } = submit;
     let known = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));
-    let started = start.is_some().then(|| "starts a run".to_owned());
+    let forced = force.then(|| "forced".to_owned());
+    let started =
+        start.is_some().then(|| if *force { "starts a forced run" } else { "starts a run" }.to_owned());
     let Some(spec) = spec else {
-        return Some(AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, "start run", job, []) });
+        return Some(AuditEvent {
+            kind: AuditEventKind::Run,
+            ..audit_event(tenant, "start run", job, forced)
+        });
     };
     let Some(known) = known else {
         let kind = if start.is_some() { AuditEventKind::Run } else { AuditEventKind::Work };
@@ -258,7 +262,7 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     match (changes.is_empty(), start) {
         (true, None) => None,
         (true, Some(_)) => {
-            Some(AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, "start run", job, []) })
+            Some(AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, "start run", job, forced) })
         }
         (false, _) => {
             let lines: Vec<String> = changes.iter().map(berth_spec::Change::line).chain(started).collect();

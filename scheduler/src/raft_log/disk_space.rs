@@ -72,6 +72,7 @@ impl DiskSpace {
             | Command::DeleteTenant { .. }
             | Command::Report(_)
             | Command::Fire(_)
+            | Command::SetIntervals(_)
             | Command::Advance
             | Command::CheckHash { .. }
             | Command::AbandonAttempts { .. }
@@ -96,8 +97,7 @@ impl DiskSpace {
             | Command::RecordAudit(_)
             | Command::PauseJob { .. }
             | Command::DeleteJob { .. }
-            | Command::CancelBackfill { .. }
-            | Command::ControlRepair { .. }
+            | Command::ControlBatch { .. }
             | Command::RecordDeliveries(_)
             | Command::RetryNotifications(_)
             | Command::TestChannel { .. } => self < DiskSpace::Exhausted,

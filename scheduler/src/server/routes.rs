@@ -8,6 +8,7 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::AgentsServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
+use berth_proto::v1::batches_server::BatchesServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::jobs_server::JobsServer;
 use berth_proto::v1::join_server::JoinServer;
@@ -70,6 +71,7 @@ pub(super) fn routes(
         .add_service(reflection)
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
+        .add_service(BatchesServer::from_arc(Arc::clone(&api)))
         .add_service(LineageServer::from_arc(Arc::clone(&api)))
         .add_service(EventsServer::from_arc(Arc::clone(&api)))
         .add_service(TenantsServer::from_arc(Arc::clone(&api)))

@@ -129,6 +129,7 @@ impl Change<'_> {
             Command::Place(placements) => Ok(self.place_all(&placements)),
             Command::Report(report) => self.apply_report(report),
             Command::Fire(fires) => Ok(self.fire_all(fires)),
+            Command::SetIntervals(intervals) => Ok(self.set_intervals(intervals)),
             Command::Advance => Ok(self.advance()),
             // The caller of `apply` compares the hash. The command changes nothing.
             Command::CheckHash { .. } => Ok(Reply::Done),
@@ -143,9 +144,8 @@ impl Change<'_> {
             Command::SetStopAfter { seconds } => self.set_stop_after(seconds),
             Command::PauseJob { tenant, job, pause } => self.pause_job(&tenant, &job, pause),
             Command::Backfill(request) => self.backfill(request),
-            Command::CancelBackfill { tenant, job, id } => self.cancel_backfill(&tenant, &job, id),
             Command::Repair(request) => self.repair(&request),
-            Command::ControlRepair { id, action } => self.control_repair(id, action),
+            Command::ControlBatch { id, action } => self.control_batch(id, action),
             Command::Accept(windows) => self.accept(&windows),
             Command::Emit(emit) => self.emit_trigger_event(emit),
             Command::DeleteJob { tenant, job } => self.delete_job(&tenant, &job),

@@ -1,31 +1,24 @@
 //! Finds due work: scheduled times that need a decision, and other timers. The leader calls these functions
 //! with its own clock and calendar, and proposes the results. No other member computes scheduled times, so
 //! members may have different time zone data.
-//!
-//! ```text
-//!   cursor.last                          now - MISFIRE_GRACE      now
-//!       │ missed: catch-up policy applies     │ always runs         │
-//!       └─────────────────────────────────────┴─────────────────────┘
-//! ```
 
 mod decisions;
+mod intervals;
 #[cfg(test)]
 mod tests;
 
 use decisions::Evaluator;
+pub use intervals::intervals;
 
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Calendar, ScheduleOwner};
+use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
 use berth_types::model::{Job, Superseded, Timer};
 use berth_types::reason::SkipReason;
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::Timestamp;
 
 use crate::State;
 
-/// Grace period for late runs. A scheduled time that is overdue by no more than this always runs, regardless
-/// of the catch-up policy. Long enough to cover an election or a restart.
-pub const MISFIRE_GRACE: Millis = Millis::from_secs(300);
 /// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
 /// rest.
 pub const DECISIONS_MAX: usize = 100;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Events, PARAM_BYTES_MAX, POLLER_SUFFIX};
-use berth_types::model::{EventQueue, RunCause, TriggerEvent};
+use berth_types::model::{EventQueue, TriggerEvent};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -35,7 +35,7 @@ impl BlockReason {
             BlockReason::Stopped => "the job is stopped; run `berth job apply` to start it again",
             BlockReason::Paused => "the job is paused; run `berth job resume` to resume it",
             BlockReason::Busy => {
-                "earlier runs have not finished; raise `events.max_parallel` to allow more concurrent runs"
+                "earlier runs have not finished; raise `max_active_runs` to allow more concurrent runs"
             }
         }
     }
@@ -76,17 +76,11 @@ impl State {
     }
 
     pub fn event_queue_blocker(&self, handle: JobHandle) -> Option<BlockReason> {
-        let (job, limit) = (self.job(handle), self.events_of(handle)?.max_parallel as usize);
+        let job = self.job(handle);
         match (job.enabled, &job.pause) {
             (false, _) => Some(BlockReason::Stopped),
             (true, Some(_)) => Some(BlockReason::Paused),
-            (true, None) => {
-                // Runs that are waiting for inputs also count toward the concurrency limit.
-                let causes = self.index.active_runs_of(handle).map(|run| self.run(run).cause);
-                let mut own = causes
-                    .filter(|cause| !matches!(cause, RunCause::Backfill { .. } | RunCause::Repair { .. }));
-                own.nth(limit.saturating_sub(1)).map(|_| BlockReason::Busy)
-            }
+            (true, None) => self.is_busy(handle).then_some(BlockReason::Busy),
         }
     }
 

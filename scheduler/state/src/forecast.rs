@@ -75,6 +75,10 @@ pub fn plan_resume(before: &State, calendar: &mut dyn Calendar, now: Timestamp) 
     for _ in 0..ROUNDS_MAX {
         match due::fires(&after, calendar, now, usize::MAX) {
             fires if !fires.is_empty() => simulate(&mut after, Command::Fire(fires), now),
+            _ if !after.index.runs_without_interval.is_empty() => {
+                let intervals = due::intervals(&after, calendar);
+                simulate(&mut after, Command::SetIntervals(intervals), now)
+            }
             _ if due::advance_needed(&after, now) => simulate(&mut after, Command::Advance, now),
             _ => break,
         };
@@ -107,7 +111,7 @@ impl Forecast {
         }
         let cause = recovered.origin.as_ref().map(|origin| origin.cause);
         let backfill =
-            matches!(cause, Some(RunCause::Backfill { id }) if after.tables.backfills.get(&id).is_none());
+            matches!(cause, Some(RunCause::Backfill { id, .. }) if after.tables.batches.get(&id).is_none());
         if changed || backfill || !adopted {
             let diverged = self.diverged_jobs.entry((labels.tenant.clone(), labels.job.clone())).or_default();
             diverged.unknown = job.is_none();

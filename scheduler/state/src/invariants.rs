@@ -38,6 +38,7 @@ pub fn check(state: &State) -> Check {
     only_finished_runs_are_compacted(state)?;
     open_step_counts_match(state)?;
     steps_can_progress(state)?;
+    waiting_runs_are_held(state)?;
     lineage::data_waits_have_blockers(state)?;
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
@@ -194,6 +195,19 @@ fn open_step_counts_match(state: &State) -> Check {
     Ok(())
 }
 
+/// Checks that no wakeup was lost: once all work items are processed, whatever a run is parked for still holds it.
+fn waiting_runs_are_held(state: &State) -> Check {
+    for (handle, run) in state.tables.runs.iter().filter(|_| state.tables.work_items.is_empty()) {
+        let RunState::Waiting(wait) = run.state else { continue };
+        let is_held = match wait {
+            RunWait::Until(at) => state.tables.timers.get(&(at, Timer::Start(handle))).is_some(),
+            _ => state.holds(run).any(|hold| hold.wait() == wait) || state.job(run.job).stopping.is_some(),
+        };
+        ensure("a waiting run is held", is_held, || format!("{handle:?} {run:?}"))?;
+    }
+    Ok(())
+}
+
 /// Checks that no step is stuck. Every open step of an active run must be queued, or have a task that is live
 /// or in backoff. Every waiting step must have an unfinished upstream step. A step is exempt if a pending
 /// timer will requeue its failed tasks or end it because its run was cancelled.
@@ -209,17 +223,10 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => step.waits_for > 0,
-            (StepState::Waiting, RunState::Waiting(RunWait::Overlap)) => {
-                state.runs_in_progress(run.job).next().is_some()
-            }
-            (StepState::Waiting, RunState::Waiting(RunWait::Period { .. } | RunWait::Inputs)) => true,
-            (StepState::Waiting, RunState::Waiting(RunWait::Until(at))) => {
-                state.tables.timers.get(&(*at, Timer::Start(step.run))).is_some()
-            }
+            (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),
             (StepState::Succeeded | StepState::Failed | StepState::Skipped, _) => true,
-            (StepState::Open | StepState::Waiting, RunState::Ended { .. })
-            | (StepState::Open, RunState::Waiting(_)) => false,
+            (StepState::Open | StepState::Waiting, RunState::Ended { .. }) => false,
         };
         ensure("every step can make progress", ok, || format!("{handle:?} {step:?} of {run:?}"))?;
     }

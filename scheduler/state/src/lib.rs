@@ -7,7 +7,7 @@
 //!                           State (replicated tables + derived index)
 //!                             │
 //!                             v
-//!        queries: due, assignment, event_queue, lineage, metering, quota, forecast
+//!        queries: admission, due, outcomes, assignment, event_queue, lineage, metering, quota, forecast
 //! ```
 //!
 //! [`apply`] maps `(state, command)` to `(state, reply, events)`, and [`invariants`] lists what must hold afterwards.
@@ -20,12 +20,14 @@ pub mod table;
 pub mod apply;
 pub mod invariants;
 
+pub mod admission;
 pub mod assignment;
 pub mod due;
 pub mod forecast;
 pub mod event_queue;
 pub mod lineage;
 pub mod metering;
+pub mod outcomes;
 pub mod quota;
 
 pub mod injected_bugs;
@@ -33,6 +35,6 @@ pub mod injected_bugs;
 pub mod testing;
 
 pub use state::{
-    Account, Affinity, Balance, Details, History, Index, NodeAllocation, OUTCOMES_PER_JOB_MAX, Party,
-    QueueKey, QuotaTree, State, Tables, snapshot,
+    Account, Affinity, Balance, Details, History, Index, NodeAllocation, Party, QueueKey, QuotaTree, State,
+    Tables, snapshot,
 };

@@ -130,7 +130,7 @@ impl State {
             .map(|((_, id), rebuild)| (*id, *rebuild));
         all.filter(|(id, rebuild)| {
             !rebuild.state.is_finished()
-                && self.tables.repairs.get(id).is_some_and(|repair| repair.ended.is_none())
+                && self.tables.batches.get(id).is_some_and(|repair| repair.ended.is_none())
         })
     }
 
@@ -140,6 +140,12 @@ impl State {
             .rebuilds
             .range((id, state, Window::FIRST)..=(id, state, Window::LAST))
             .map(|key| key.2)
+    }
+
+    /// Returns the unfinished runs of a repair.
+    pub(crate) fn runs_of_repair(&self, id: u64) -> impl Iterator<Item = RunHandle> {
+        let windows = self.rebuilds_in(id, RebuildState::Running);
+        windows.filter_map(move |window| self.run_with_id(self.tables.rebuilds.get(&(window, id))?.run?))
     }
 
     pub(crate) fn rebuilds_of_dataset(

@@ -23,8 +23,8 @@ use berth_types::id::{
 };
 use berth_types::job_spec::{JobSpec, OnDisconnect, ProgramSpec, TaskSpec};
 use berth_types::model::{
-    Attempt, DEFAULT_TENANT, DoneTask, Job, Node, Outputs, RequestClass, Retention, Run, RunCause, RunState,
-    RunWait, SpecRecord, Step, Task, TaskState, Tenant, Token, UserIds,
+    Attempt, DEFAULT_TENANT, DoneTask, Job, Node, Outputs, RequestClass, Retention, Run, RunState,
+    SpecRecord, Step, Task, TaskState, Tenant, Token, UserIds,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
@@ -35,7 +35,6 @@ pub use history::{Details, History};
 pub(crate) use index::tenant_of;
 pub use index::{Index, NodeAllocation, QueueKey};
 pub(crate) use limits::Limits;
-pub use limits::OUTCOMES_PER_JOB_MAX;
 pub(crate) use links::Links;
 pub use quota_tree::{Account, Balance, Party, QuotaTree};
 pub use tables::Tables;
@@ -333,19 +332,6 @@ impl State {
 
     pub fn node_named(&self, name: &str) -> Option<NodeHandle> {
         self.index.nodes.get(name).copied()
-    }
-
-    /// Returns the job's runs that count toward its concurrency limit, oldest first. Backfill and repair runs
-    /// do not count.
-    pub fn runs_in_progress(&self, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
-        self.index.active_runs_of(job).filter(|run| {
-            let run = self.run(*run);
-            let waits = matches!(
-                run.state,
-                RunState::Waiting(RunWait::Overlap | RunWait::Period { .. } | RunWait::Inputs)
-            );
-            !waits && !matches!(run.cause, RunCause::Backfill { .. } | RunCause::Repair { .. })
-        })
     }
 
     /// Returns a run's result, even if only its summary remains, or `None` if the run is unfinished or

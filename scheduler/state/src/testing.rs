@@ -97,14 +97,18 @@ impl Cluster {
         panic!("timers are still due after 10,000 rounds: {:?}", self.state.tables().timers.iter().next());
     }
 
-    /// Runs or skips all due scheduled times, as the leader does.
+    /// Runs or skips all due scheduled times and computes missing intervals, as the leader does.
     pub fn fire_all(&mut self) {
         loop {
             let fires = due::fires(&self.state, &mut SimpleCalendar, self.now, usize::MAX);
-            if fires.is_empty() {
+            let intervals = due::intervals(&self.state, &mut SimpleCalendar);
+            if !fires.is_empty() {
+                self.execute(Command::Fire(fires));
+            } else if !intervals.is_empty() {
+                self.execute(Command::SetIntervals(intervals));
+            } else {
                 return;
             }
-            self.execute(Command::Fire(fires));
         }
     }
 

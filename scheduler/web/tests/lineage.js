@@ -77,7 +77,7 @@ describe("lineage", () => {
     await clickButton(page, "Repair…");
     await waitForText(page.getByRole("dialog"), "This rebuilds 3 windows");
     await checkPage(page, "dry-run");
-    assert.deepEqual((await cluster.rest("GET", "repairs")).items, []);
+    assert.deepEqual((await cluster.rest("GET", "batches")).items, []);
     await clickButton(page.getByRole("dialog"), "Repair");
     await waitForText(page, "1 running");
     await clickButton(page, "Pause");
@@ -89,9 +89,9 @@ describe("lineage", () => {
     cluster.open("clean");
     await clickButton(page, "Resume");
     await waitForText(page.getByRole("region", { name: "Report" }), "3 of 3 windows rebuilt");
-    await page.getByRole("link", { name: "Repairs" }).click();
-    await waitForText(page.getByRole("group", { name: "Repairs" }), "succeeded");
-    await checkPage(page, "repairs");
+    await page.getByRole("link", { name: "Batches" }).first().click();
+    await waitForText(page.getByRole("group", { name: "Batches" }), "succeeded");
+    await checkPage(page, "batches");
     const datasets = (await cluster.rest("GET", "datasets")).items;
     assert.deepEqual(
       datasets.flatMap((dataset) => dataset.stale_ranges),

@@ -170,10 +170,8 @@ describe("a cluster with three nodes", () => {
     await waitForText(page, "This starts 3 runs, from 2024-03-01 05:30:00");
     await checkPage(page, "backfill");
     await clickButton(page, "Backfill");
-    await until(
-      "the backfill",
-      async () => (await cluster.rest("GET", "jobs/billing/invoices")).backfills[0]?.succeeded === 3,
-    );
+    await waitForText(page.getByRole("region", { name: "Report" }), "3 of 3 dates succeeded");
+    await checkPage(page, "batch");
   });
 
   it("starts only one run when the user retries after a lost response", async () => {

@@ -49,8 +49,11 @@ export const amounts = (all) =>
 
 const CAUSES = { inputs: "new inputs" };
 
-/** Returns the label for a run's trigger. */
-export const runCause = ({ cause }) => CAUSES[cause] ?? cause;
+/** Returns the label for a run's trigger, such as "schedule" or "after (backfill)". */
+export function runCause({ cause, root_cause }) {
+  const root = CAUSES[root_cause] ?? root_cause;
+  return cause === "after" ? `after (${root})` : root;
+}
 
 export function stepState(step) {
   if (step.first_failure?.kind === "upstream_failed") return "upstream_failed";
@@ -71,7 +74,7 @@ const TONES = {
   good: ["succeeded", "ready", "delivered", "reachable", "live"],
   busy: ["running", "starting"],
   wait: ["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting"],
-  idle: ["cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
+  idle: ["pending", "cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
 };
 
 /** Returns the CSS class that sets a state's color and symbol. */

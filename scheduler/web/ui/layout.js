@@ -5,7 +5,7 @@ import { useCaller } from "./caller.js";
 import { Empty, ErrorMessage, Heading, State } from "./components/basics.js";
 import { CONNECTION_ERROR } from "./live/topics.js";
 import { useEvent, useLocation } from "./router.js";
-import { SECTIONS, pageAt, sectionAt } from "./sections.js";
+import { SECTIONS, pageAt } from "./sections.js";
 import { Shortcuts } from "./shortcuts.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./ui.js";
 
@@ -43,7 +43,7 @@ export function Layout() {
       <a class="brand" href="/"><img src="/ui/icon.svg" alt="" width="28" height="28" />Berth</a>
       <nav>
         ${sections.map(
-          ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === sectionAt(parts) && "page"}>
+          ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === (parts[0] ?? "") && "page"}>
           <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${icon} /></svg>${title}
         </a>`,
         )}

@@ -6,7 +6,7 @@ import { useLayoutEffect, useState } from "./ui.js";
 export const jobLink = (tenant, job) => path(["jobs", tenant, job]);
 export const runLink = (id, query) => path(["runs", id], query);
 export const traceLink = (q) => path(["lineage"], { q });
-export const repairLink = (id) => path(["repairs", id]);
+export const batchLink = (id) => path(["batches", id]);
 
 function currentRoute() {
   const parts = location.pathname.split("/").filter(Boolean);

@@ -2,14 +2,14 @@
 
 import { canViewCluster, hasRole } from "./caller.js";
 import { Audit } from "./pages/audit.js";
+import { Batch } from "./pages/batch.js";
+import { Batches } from "./pages/batches.js";
 import { Job } from "./pages/job.js";
 import { Jobs } from "./pages/jobs.js";
 import { Lineage } from "./pages/lineage.js";
 import { Nodes } from "./pages/nodes.js";
 import { Notifications } from "./pages/notifications.js";
 import { Overview } from "./pages/overview.js";
-import { Repair } from "./pages/repair.js";
-import { Repairs } from "./pages/repairs.js";
 import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
 import { Search } from "./pages/search.js";
@@ -22,6 +22,7 @@ export const SECTIONS = [
   { name: "", title: "Overview", key: "o", page: Overview, icon: "M3 14V8M8 14V2M13 14V5" },
   { name: "jobs", title: "Jobs", key: "j", page: Jobs, icon: "M2 4h12v10H2zM2 7h12M5 2v2M11 2v2" },
   { name: "runs", title: "Runs", key: "r", page: Runs, icon: "M4 2l10 6-10 6z" },
+  { name: "batches", title: "Batches", key: "b", page: Batches, icon: "M2 6h9v8H2zM5 6V3h9v8h-3" },
   { name: "lineage", title: "Lineage", key: "l", page: Lineage, icon: "M2 2h6v4H2zM8 10h6v4H8zM5 6v6h3" },
   { name: "search", title: "Search", key: "f", page: Search, icon: "M7 2a5 5 0 1 0 .1 0M11 11l3 3" },
   {
@@ -45,13 +46,10 @@ export const SECTIONS = [
   },
 ];
 
-/** Returns the section that a URL path belongs to. */
-export const sectionAt = ([name = ""]) => (name === "repairs" ? "lineage" : name);
-
 /** Returns the page component for a URL path, if any. */
 export function pageAt([name = "", ...rest]) {
   if (name === "jobs" && rest.length === 2) return Job;
   if (name === "runs" && rest.length === 1) return Run;
-  if (name === "repairs") return [Repairs, Repair][rest.length];
+  if (name === "batches" && rest.length === 1) return Batch;
   return rest.length ? null : SECTIONS.find((section) => section.name === name)?.page;
 }

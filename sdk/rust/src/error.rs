@@ -106,6 +106,8 @@ pub enum ObjectKind {
     Tenant,
     Job,
     Run,
+    /// A backfill or repair.
+    Batch,
     Node,
     Pool,
     /// A task, array index or attempt of a run.

@@ -1,7 +1,7 @@
 //! Submits, stops and reads jobs, and triggers them with events. The submodules cover specs, uploads,
-//! backfills and lineage.
+//! batches and lineage.
 
-pub(crate) mod backfill;
+pub(crate) mod batch;
 pub(crate) mod lineage;
 pub(crate) mod spec;
 pub(crate) mod upload;
@@ -48,6 +48,7 @@ pub struct Submit {
     params: Vec<(String, String)>,
     as_of_ms: Option<u64>,
     no_downstream: bool,
+    force: bool,
 }
 
 /// The result of a submission.
@@ -80,7 +81,7 @@ impl Submit {
         format!("{}/{}", self.tenant, self.job)
     }
 
-    /// Also starts a run.
+    /// Also starts a run. It waits while the job is at its limit of concurrent runs.
     #[must_use]
     pub fn start(mut self) -> Submit {
         self.start = true;
@@ -105,6 +106,14 @@ impl Submit {
     #[must_use]
     pub fn no_downstream(mut self) -> Submit {
         self.no_downstream = true;
+        self
+    }
+
+    /// Starts the run regardless of the job's `max_active_runs`, `overlap` policy and upstream jobs. The run
+    /// still waits for its data inputs.
+    #[must_use]
+    pub fn force(mut self) -> Submit {
+        self.force = true;
         self
     }
 
@@ -136,6 +145,7 @@ impl Client {
             params: submit.params.into_iter().collect(),
             as_of_ms: submit.as_of_ms,
             no_downstream: submit.no_downstream,
+            force: submit.force,
         };
         let reply = self.write(key, call!(JobsClient::submit, request)).await?;
         let run = (!reply.run.is_empty()).then_some(reply.run);

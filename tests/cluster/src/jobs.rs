@@ -6,6 +6,7 @@ mod notifications;
 mod remote;
 mod retries;
 mod run_dirs;
+mod scheduling;
 mod spec_fields;
 mod uploads;
 mod volumes;

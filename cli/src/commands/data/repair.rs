@@ -1,26 +1,19 @@
 //! `berth repair`
 
-use std::time::{Duration, Instant};
-
-use berth_client::api::{RepairView, TraceReply};
-use berth_client::{Client, IdempotencyKey, RepairAction};
+use berth_client::api::{BatchView, TraceReply};
+use berth_client::{Client, IdempotencyKey};
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
 use super::lineage::is_uri;
 use crate::args::completion;
-use crate::args::duration::DurationArg;
+use crate::commands::jobs::batch::StartArgs;
 use crate::commands::jobs::job::{JobArg, split_qualified};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::json;
-use crate::output::units;
 use crate::session::Session;
 use crate::session::contexts::{DEFAULT_TENANT, default_tenant};
-use crate::view::repair as view;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(
@@ -41,17 +34,11 @@ pub(crate) struct Repair {
     /// Rebuild only the job's own time windows that are stale
     #[arg(long)]
     stale: bool,
-    /// Show what would be rebuilt, with estimated cost and duration
-    #[arg(long, conflicts_with_all = ["wait", "key"])]
-    dry_run: bool,
     /// Maximum number of concurrent runs [default: 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_parallel: Option<u32>,
     #[command(flatten)]
-    follow: WaitArgs,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
-    #[arg(long = "idempotency-key", value_name = "KEY")]
-    key: Option<IdempotencyKey>,
+    start: StartArgs,
     /// Tenant of an unqualified job name
     #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
     tenant: String,
@@ -59,36 +46,6 @@ pub(crate) struct Repair {
 
 #[derive(Debug, Subcommand)]
 enum RepairCommand {
-    /// List repairs, newest first
-    List {
-        /// Only list this tenant's repairs
-        #[arg(long, env = "BERTH_TENANT")]
-        tenant: Option<String>,
-    },
-    /// Show a repair's progress, or its final report
-    Show {
-        /// Repair ID (see `berth repair list`)
-        id: u64,
-        #[command(flatten)]
-        follow: WaitArgs,
-    },
-    /// Pause a repair; active runs continue, but no new ones start
-    Pause {
-        /// Repair ID (see `berth repair list`)
-        id: u64,
-    },
-    /// Resume a repair and retry its failed time windows
-    Resume {
-        /// Repair ID (see `berth repair list`)
-        id: u64,
-        #[command(flatten)]
-        follow: WaitArgs,
-    },
-    /// Cancel a repair and its runs; stale time windows remain stale
-    Cancel {
-        /// Repair ID (see `berth repair list`)
-        id: u64,
-    },
     /// Mark missing and stale time windows as up to date, without running the job
     Accept {
         #[command(flatten)]
@@ -99,54 +56,21 @@ enum RepairCommand {
     },
 }
 
-#[derive(Debug, Default, Args)]
-struct WaitArgs {
-    /// Wait for the repair to finish; exits with code 20 if it fails or is cancelled
-    #[arg(long)]
-    wait: bool,
-    /// With --wait, exit with code 8 after this long; the repair continues
-    #[arg(long, requires = "wait", value_name = "DURATION")]
-    wait_timeout: Option<DurationArg>,
-}
-
 impl Repair {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let (repair, follow) = match self.command {
-            Some(RepairCommand::List { tenant }) => {
-                let repairs = client.repairs(&tenant.unwrap_or_default()).await?;
-                return session.output.data(
-                    || view::list(&repairs, units::now_ms()),
-                    || json!({ "repairs": json::render_all(&repairs) }),
-                );
-            }
-            Some(RepairCommand::Accept { job, window }) => {
-                let (tenant, job) = job.parts();
-                client.accept_windows(tenant, job, &window).await?;
-                let text = format!("{tenant}/{job} {window}: marked as materialized\n");
-                return session
-                    .output
-                    .data(|| text, || json!({ "tenant": tenant, "job": job, "accepted": window }));
-            }
-            Some(RepairCommand::Show { id, follow }) => (client.get_repair(id).await?, follow),
-            Some(RepairCommand::Pause { id }) => {
-                (client.control_repair(id, RepairAction::Pause).await?, WaitArgs::default())
-            }
-            Some(RepairCommand::Resume { id, follow }) => {
-                (client.control_repair(id, RepairAction::Resume).await?, follow)
-            }
-            Some(RepairCommand::Cancel { id }) => {
-                (client.control_repair(id, RepairAction::Cancel).await?, WaitArgs::default())
-            }
-            None => (self.start(&client).await?, self.follow),
-        };
-        let (repair, exit) =
-            if follow.wait { follow.wait_for(session, &client, repair).await? } else { (repair, Exit::Ok) };
-        session.output.data(|| view::show(&repair), || json::render(&repair))?;
-        Ok(exit)
+        if let Some(RepairCommand::Accept { job, window }) = &self.command {
+            let (tenant, job) = job.parts();
+            client.accept_windows(tenant, job, window).await?;
+            let text = format!("{tenant}/{job} {window}: marked as materialized\n");
+            let json = || json!({ "tenant": tenant, "job": job, "accepted": window });
+            return session.output.data(|| text, json);
+        }
+        let batch = self.start(&client).await?;
+        self.start.wait.report(session, &client, batch).await
     }
 
-    async fn start(&self, client: &Client) -> Result<RepairView, Failure> {
+    async fn start(&self, client: &Client) -> Result<BatchView, Failure> {
         let subject = self.job.as_deref().unwrap_or_default();
         let (tenant, job, window) = if is_uri(subject, self.window.as_deref())? {
             let found = subject_windows(&client.lineage("", subject, "").await?).ok_or_else(|| {
@@ -176,10 +100,10 @@ impl Repair {
             only_stale: self.stale,
             max_parallel: self.max_parallel.unwrap_or_default(),
         };
-        if self.dry_run {
+        if self.start.dry_run {
             return Ok(client.plan_repair(repair).await?);
         }
-        let key = self.key.unwrap_or_else(IdempotencyKey::random);
+        let key = self.start.key.unwrap_or_else(IdempotencyKey::random);
         client.repair(repair, key).await.map_err(|error| Failure::from(error).with_key(key))
     }
 }
@@ -197,43 +121,4 @@ fn subject_windows(trace: &TraceReply) -> Option<(String, String, String)> {
     }
     let text = if last == from { from.window.clone() } else { format!("{}..{}", from.window, last.window) };
     Some((first.tenant.clone(), first.job.clone(), text))
-}
-
-impl WaitArgs {
-    async fn wait_for(
-        &self,
-        session: &Session,
-        client: &Client,
-        mut repair: RepairView,
-    ) -> Result<(RepairView, Exit), Failure> {
-        let deadline = self.wait_timeout.map(|limit| Instant::now() + limit.get());
-        let mut last_line = String::new();
-        loop {
-            match repair.state.as_str() {
-                "succeeded" => return Ok((repair, Exit::Ok)),
-                "failed" | "cancelled" => return Ok((repair, Exit::RunFailed)),
-                _ if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
-                    session.output.info(&format!(
-                        "the repair continues; to keep waiting, run: berth repair show {} --wait",
-                        repair.id
-                    ));
-                    return Ok((repair, Exit::TimedOut));
-                }
-                _ => {}
-            }
-            let line = view::progress(&repair);
-            if line != last_line {
-                session.output.info(&line);
-                last_line = line;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            match client.get_repair(repair.id).await {
-                Ok(newer) => repair = newer,
-                // Keep waiting: the repair is committed to the Raft log and continues once a leader is
-                // elected.
-                Err(error) if error.is_retryable() => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
 }

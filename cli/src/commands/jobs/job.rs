@@ -61,7 +61,7 @@ pub(crate) enum Job {
     },
     /// Show the outcome of each scheduled time of a job
     History(control::History),
-    /// Run a job for past scheduled times
+    /// Run a job for past scheduled times, or a downstream job for those of its upstream jobs
     Backfill(backfill::Backfill),
     /// Pause a job's schedule; active runs continue
     Pause(control::Pause),

@@ -11,7 +11,7 @@ mod wait;
 pub(crate) use failures::failed_tasks;
 pub(crate) use list::parse_count;
 pub(crate) use named::{RunArg, RunArgs, find};
-pub(crate) use wait::{exit_code, print_result, wait};
+pub(crate) use wait::{exit_code, print_result, report_waiting, wait};
 
 use berth_client::api::{RunState, RunView};
 use berth_client::{Client, IdempotencyKey, RunRef, TaskFilter};
@@ -109,8 +109,11 @@ impl Run {
 
 /// Suggests `berth run retry` if the run failed and can be retried.
 pub(crate) fn suggest_retry(session: &Session, run: &RunView) {
-    let succeeded = run.reason.as_ref().is_none_or(|reason| labels::reason_kind(reason) == "succeeded");
-    if is_finished(run) && !succeeded && !run.compacted {
+    let has_failed_tasks = run
+        .reason
+        .as_ref()
+        .is_some_and(|reason| !matches!(labels::reason_kind(reason), "succeeded" | "skipped"));
+    if is_finished(run) && has_failed_tasks && !run.compacted {
         let (id, newer) = (labels::short_id(&run.id), run.newer_version);
         let current = if newer > 0 {
             format!("   (add --current to use version {newer} of the job)")

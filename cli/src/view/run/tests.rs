@@ -50,6 +50,24 @@ fn sample_run() -> RunView {
 }
 
 #[test]
+fn downstream_run_shows_its_root_cause() {
+    let run = RunView { cause: "after".into(), root_cause: "backfill".into(), ..RunView::default() };
+    assert_eq!(cause(&run), "after (backfill)");
+}
+
+#[test]
+fn wait_reason_ignores_dependencies_between_steps() {
+    let step = |kind: wait_reason::Kind| StepView {
+        wait: Some(WaitReason { kind: kind.into(), ..WaitReason::default() }),
+        ..StepView::default()
+    };
+    let steps = vec![step(wait_reason::Kind::Dependency), step(wait_reason::Kind::Paused)];
+    let waiting = RunView { state: RunState::Waiting.into(), steps, ..RunView::default() };
+    assert_eq!(wait_reason(&waiting).map(WaitReason::kind), Some(wait_reason::Kind::Paused));
+    assert_eq!(wait_reason(&RunView { state: RunState::Active.into(), ..waiting }), None);
+}
+
+#[test]
 fn shows_steps_and_wait_reasons() {
     insta::assert_snapshot!(show(&sample_run(), &[], NOW), @r"
     run      3kd9f2m7q0xw4vbn8zr5h1tjye

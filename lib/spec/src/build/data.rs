@@ -83,7 +83,6 @@ pub(crate) fn events(fields: &EventsFields) -> Option<Events> {
         quiet: fields.quiet.value()?.0,
         max_wait: fields.max_wait.value()?.0,
         max: u32::try_from(fields.max.value()?.0).ok()?,
-        max_parallel: u32::try_from(fields.max_parallel.value()?.0).ok()?,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Checks that a schedule's expressions are valid and that it fires at least once.
 
 use berth_calendar::{CompiledSchedule, Part, ScheduleDiagnostic, warnings};
-use berth_types::job_spec::{Missed, Overlap, PATTERNS_MAX, ScheduleOwner};
+use berth_types::job_spec::{Missed, PATTERNS_MAX, ScheduleOwner};
 
 use crate::build::schedule::PartialSchedule;
 use crate::code::{Code, Severity};
@@ -76,28 +76,16 @@ fn to_diagnostic(
     Diagnostic::new(error.code, span, error.message).maybe_help(error.help).at_path(path)
 }
 
-/// Warns about fields that have no effect under the selected overlap or catch-up policy.
+/// Warns about fields that have no effect under the selected catch-up policy.
 fn warn_ignored_fields(fields: &ScheduleFields, reader: &mut Reader<'_>) {
-    let mut warn = |span: Span, path: &str, message: &str, help: &str| {
-        let diagnostic = Diagnostic::new(Code::IllegalValue, span, message).help(help).at_path(path);
-        reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
-    };
-    if let Slot::Valid(max) = &fields.max_parallel
-        && max.value.0 != 1
-        && fields.overlap.value().is_some_and(|rule| rule.0 == Overlap::AllowAll)
+    if let Slot::Valid(rule) = &fields.catch_up
+        && rule.value.0.max.is_some()
+        && rule.value.0.missed != Missed::All
     {
-        let help = "use `overlap: buffer_all` to queue additional runs, or `overlap: skip` to skip them";
-        warn(max.span, &max.path, "`max_parallel` has no effect with `overlap: allow_all`", help);
-    }
-    if let Slot::Valid(rule) = &fields.catch_up {
-        let ignored = match rule.value.0.missed {
-            Missed::Skip => rule.value.0.window.map(|_| "window").or(rule.value.0.max.map(|_| "max")),
-            Missed::Latest => rule.value.0.max.map(|_| "max"),
-            Missed::All => None,
-        };
-        if let Some(field) = ignored {
-            let message = format!("`{field}` has no effect with `policy: {}`", rule.value.0.missed.as_str());
-            warn(rule.key, &rule.path, &message, "remove it, or set `policy: all`");
-        }
+        let message = format!("`max` has no effect with `policy: {}`", rule.value.0.missed.as_str());
+        let diagnostic = Diagnostic::new(Code::IllegalValue, rule.key, message)
+            .help("remove it, or set `policy: all`")
+            .at_path(&rule.path);
+        reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
     }
 }

@@ -67,7 +67,5 @@ object! {
         optional max_wait: DurationIn<0, { 7 * DAY }> = "5m", aka "timeout";
         /// Maximum number of events per run. A run starts as soon as this many are queued.
         optional max: IntIn<1, 1_000> = "100", aka "batch", aka "batch_size", aka "count";
-        /// Maximum number of unfinished runs. Events are queued while the job is at this limit.
-        optional max_parallel: IntIn<1, 1_000> = "1", aka "max_runs", aka "parallelism";
     }
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
-use crate::reader::object::{Field, Layout, Presence};
+use crate::fields::{EventsFields, JobFields, ScheduleFields};
+use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
 use crate::syntax::source::Span;
@@ -172,6 +173,8 @@ impl Reader<'_> {
                  value with `*name`"
                     .to_owned(),
             )
+        } else if is_run_limit_in_trigger(&entry.key, layout) {
+            Some("to limit concurrent runs, set `max_active_runs` at the top level of the job".to_owned())
         } else {
             suggested
                 .or_else(|| nearest(&entry.key, executors.iter().copied().filter(|_| is_executor)))
@@ -192,6 +195,12 @@ impl Reader<'_> {
             .help(format!("add `{example}`"));
         self.inside(field.name, |reader| reader.report(diagnostic));
     }
+}
+
+/// Returns true if `key` looks like a limit on concurrent runs, set on a trigger instead of the job.
+fn is_run_limit_in_trigger(key: &str, layout: &Layout) -> bool {
+    [ScheduleFields::LAYOUT.title, EventsFields::LAYOUT.title].contains(&layout.title)
+        && (key == "max_active_runs" || JobFields::LAYOUT.suggest(key) == Some("max_active_runs"))
 }
 
 /// Returns a hint if `key` is a valid field of a different map.

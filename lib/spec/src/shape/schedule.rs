@@ -146,8 +146,15 @@ pub(crate) struct AfterShape {
     pub(crate) jobs: Vec<Spanned<Name>>,
     /// How upstream runs are matched. `None` selects the default, which depends on whether the job has a
     /// schedule.
-    pub(crate) join: Option<JoinPolicy>,
+    join: Option<JoinPolicy>,
     pub(crate) on: UpstreamResult,
+    pub(crate) allow_gaps: bool,
+}
+
+impl AfterShape {
+    pub(crate) fn join_policy(&self, has_schedule: bool) -> JoinPolicy {
+        self.join.unwrap_or(if has_schedule { JoinPolicy::Window } else { JoinPolicy::SameRun })
+    }
 }
 
 impl Shape for AfterShape {
@@ -156,13 +163,15 @@ impl Shape for AfterShape {
             let fields = AfterFields::read(node, reader)?;
             let join = fields.join.value().map(|join| join.0);
             let on = fields.on.value()?.0;
+            let allow_gaps = fields.allow_gaps.value()?.0;
             let Slot::Valid(jobs) = fields.jobs else { return None };
-            AfterShape { jobs: jobs.value, join, on }
+            AfterShape { jobs: jobs.value, join, on, allow_gaps }
         } else {
             AfterShape {
                 jobs: reader.items(node, "a list of jobs")?,
                 join: None,
                 on: UpstreamResult::Succeeded,
+                allow_gaps: false,
             }
         };
         if shape.jobs.is_empty() {

@@ -49,13 +49,11 @@ fn output(Output { uri, readers, shared }: &Output) -> String {
     ])
 }
 
-fn events(Events { names, files, every, quiet, max_wait, max, max_parallel }: &Events) -> String {
+fn events(Events { names, files, every, quiet, max_wait, max }: &Events) -> String {
     optional_map([
         string_list("names", names),
         files.as_ref().map(|files| format!("files: {}", template(files))),
-        Some(format!(
-            "every: {every}, quiet: {quiet}, max_wait: {max_wait}, max: {max}, max_parallel: {max_parallel}"
-        )),
+        Some(format!("every: {every}, quiet: {quiet}, max_wait: {max_wait}, max: {max}")),
     ])
 }
 

@@ -107,6 +107,7 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         Change::between("kind", kind(before.kind), kind(after.kind)),
         Change::between("priority", before.priority.to_string(), after.priority.to_string()),
         Change::between("schedule", schedule(before.schedule.as_ref()), schedule(after.schedule.as_ref())),
+        Change::between("max_active_runs", max_active_runs(before), max_active_runs(after)),
         Change::between("notify", notify(before.notify.as_deref()), notify(after.notify.as_deref())),
         Change::between("deadline", deadline(before), deadline(after)),
         Change::between("timeout", duration(before.timeout), duration(after.timeout)),
@@ -173,6 +174,10 @@ fn schedule(schedule: Option<&Schedule>) -> String {
     fields.collect::<Vec<_>>().join(", ")
 }
 
+fn max_active_runs(job: &JobSpec) -> String {
+    job.max_active_runs.map_or_else(|| "none".to_owned(), |max| max.to_string())
+}
+
 fn notify(notify: Option<&[Notify]>) -> String {
     match notify {
         None => "tenant default".to_owned(),
@@ -195,7 +200,8 @@ fn upstream_jobs(job: &JobSpec) -> String {
             } else {
                 format!(", on {}", after.on.as_str())
             };
-            format!("{}, join {}{on}", after.jobs.join(", "), after.join.as_str())
+            let gaps = if after.allow_gaps { ", gaps allowed" } else { "" };
+            format!("{}, join {}{on}{gaps}", after.jobs.join(", "), after.join.as_str())
         },
     )
 }

@@ -9,7 +9,7 @@ const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
 /// Returns a schedule's fields as (spec key, YAML value) pairs, as written by [`super::to_yaml`]. Fields at
 /// their default are omitted, except `overlap`.
 pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
-    let Schedule { when, overlap, max_parallel, catch_up, jitter, count } = schedule;
+    let Schedule { when, overlap, catch_up, jitter, count } = schedule;
     let Recurrence { patterns: included, except, timezone, dst, not_before, not_after } = when;
     let is_quartz = included.iter().chain(except).any(|pattern| matches!(pattern, Pattern::Quartz(_)));
     let mut fields = patterns(included);
@@ -23,7 +23,6 @@ pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
         count.map(|count| ("count", count.to_string())),
         (*jitter != Millis(0)).then(|| ("jitter", jitter.to_string())),
         Some(("overlap", overlap.as_str().to_owned())),
-        (*max_parallel != 1).then(|| ("max_parallel", max_parallel.to_string())),
         (*catch_up != CatchUp::default()).then(|| ("catch_up", format_catch_up(catch_up))),
     ];
     fields.extend(others.into_iter().flatten());

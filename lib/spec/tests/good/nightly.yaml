@@ -14,6 +14,6 @@ schedule:
   count: 1000
   jitter: 5m
   overlap: buffer_one
-  max_parallel: 2
   catch_up: { policy: all, window: 7d }
+max_active_runs: 2
 tasks: [{ name: load, exec: { command: [x] } }]

@@ -1,4 +1,4 @@
-//! Command payloads for lineage and trigger events.
+//! Command payloads for batches, lineage and trigger events.
 
 use crate::encoding::canonical::canonical;
 use crate::model::TenantScope;
@@ -38,25 +38,25 @@ pub struct RepairRequest {
 canonical!(RepairRequest { 1: windows, 2: only_stale, 3: max_parallel, 4: scope });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RepairAction {
-    /// Stops creating runs. Active runs continue.
+pub enum BatchAction {
+    /// Stops starting runs. Active runs continue.
     Pause,
-    /// Resumes the repair and retries its failed windows.
+    /// Resumes the batch, and runs its failed dates or windows again.
     Resume,
-    /// Cancels the repair and its active runs. Stale windows remain stale.
+    /// Cancels the batch and its unfinished runs. Stale windows remain stale.
     Cancel,
 }
 
-canonical!(enum RepairAction { 1: Pause, 2: Resume, 3: Cancel });
+canonical!(enum BatchAction { 1: Pause, 2: Resume, 3: Cancel });
 
-impl RepairAction {
-    pub const ALL: [RepairAction; 3] = [RepairAction::Pause, RepairAction::Resume, RepairAction::Cancel];
+impl BatchAction {
+    pub const ALL: [BatchAction; 3] = [BatchAction::Pause, BatchAction::Resume, BatchAction::Cancel];
 
     pub fn as_str(self) -> &'static str {
         match self {
-            RepairAction::Pause => "pause",
-            RepairAction::Resume => "resume",
-            RepairAction::Cancel => "cancel",
+            BatchAction::Pause => "pause",
+            BatchAction::Resume => "resume",
+            BatchAction::Cancel => "cancel",
         }
     }
 }

@@ -87,6 +87,8 @@ pub enum StateEvent {
         run: RunHandle,
         id: RunId,
     },
+    /// A waiting run switched to the latest version of its job, which replaced its steps.
+    RunUpdated(RunHandle),
     /// A finished run was retried.
     RunRetried {
         run: RunHandle,

@@ -1,5 +1,6 @@
 use crate::encoding::canonical::canonical;
-use crate::id::JobHandle;
+use crate::id::{JobHandle, RunHandle};
+use crate::model::Interval;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -32,3 +33,14 @@ pub struct FireDecision {
 }
 
 canonical!(FireDecision { 1: logical_date, 2: skip, 3: count });
+
+/// The interval that the leader computed for a waiting run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunInterval {
+    pub run: RunHandle,
+    /// The job version that the interval is based on. The interval is ignored if the run has switched to another.
+    pub version: u64,
+    pub interval: Interval,
+}
+
+canonical!(RunInterval { 1: run, 2: version, 3: interval });

@@ -35,10 +35,8 @@ pub enum Reply {
     Fired { rejected: Vec<u32> },
     /// The command was not applied.
     Rejected(Rejection),
-    /// A backfill was started.
-    Backfilling { id: u64 },
-    /// A repair was started.
-    Repairing { id: u64 },
+    /// A backfill or repair was started.
+    BatchStarted { id: u64 },
     /// The trigger event was delivered. `jobs` lists the jobs that accepted it, and `duplicates` those that
     /// had already received it.
     Emitted { jobs: Vec<String>, duplicates: Vec<String> },
@@ -55,8 +53,7 @@ canonical!(enum Reply {
     6: Fired { 1: rejected },
     7: Rejected(refusal),
     30: Enqueued { 1: notification },
-    40: Backfilling { 1: id },
-    41: Repairing { 1: id },
+    40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },
 });
 
@@ -142,8 +139,8 @@ pub enum Rejection {
     /// Other jobs depend on this job.
     #[error("{0}; update or delete the downstream job first")]
     JobHasDownstream(String),
-    #[error("backfill {0} not found; list the job's backfills with `berth job show`")]
-    UnknownBackfill(u64),
+    #[error("batch {0} not found; run `berth batch list` to see backfills and repairs")]
+    UnknownBatch(u64),
     #[error("volume `{volume}` not found in tenant `{tenant}`")]
     UnknownVolume { tenant: String, volume: String },
     /// The object to delete is still in use.
@@ -183,7 +180,7 @@ canonical!(enum Rejection {
     32: FilesUnavailable { 1: run, 2: node, 3: from },
     33: SpecDiffers { 1: version, 2: what },
     34: DetailsExpired(id),
-    40: UnknownBackfill(id),
+    40: UnknownBatch(id),
     50: UnknownPool(name),
     60: UnknownVolume { 1: tenant, 2: volume },
     61: InUse(what),

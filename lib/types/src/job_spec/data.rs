@@ -238,11 +238,9 @@ pub struct Events {
     pub max_wait: Millis,
     /// The maximum batch size. A run also starts once this many events are queued.
     pub max: u32,
-    /// The maximum number of active runs.
-    pub max_parallel: u32,
 }
 
-canonical!(Events { 1: names, 2: files, 3: every, 4: quiet, 5: max_wait, 6: max, 7: max_parallel });
+canonical!(Events { 1: names, 2: files, 3: every, 4: quiet, 5: max_wait, 6: max });
 
 impl Events {
     /// Returns the implicit `events` parameter, for specs that do not declare it.
@@ -320,6 +318,7 @@ impl JobSpec {
             notify: self.notify.clone(),
             deadline: None,
             upload: None,
+            max_active_runs: None,
         })
     }
 

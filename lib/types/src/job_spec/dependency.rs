@@ -171,9 +171,11 @@ pub struct UpstreamJobs {
     pub jobs: Vec<String>,
     pub join: JoinPolicy,
     pub on: UpstreamResult,
+    /// With [`JoinPolicy::Window`], do not wait for upstream scheduled times that never got a run.
+    pub allow_gaps: bool,
 }
 
-canonical!(UpstreamJobs { 1: jobs, 2: join, 3: on });
+canonical!(UpstreamJobs { 1: jobs, 2: join, 3: on, 4: allow_gaps });
 
 /// The upstream result that triggers the job. The join policy applies only to `Succeeded`. With the other
 /// variants, every matching upstream run triggers the job.

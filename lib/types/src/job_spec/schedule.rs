@@ -13,26 +13,25 @@ pub const PATTERN_BYTES_MAX: usize = 1000;
 pub const CATCH_UP_LIMIT: u32 = 10_000;
 /// The default for [`CatchUp::max`].
 pub const CATCH_UP_MAX: u32 = 100;
-/// The default for [`CatchUp::window`].
+/// The default for [`CatchUp::window`] with [`Missed::All`].
 pub const CATCH_UP_WINDOW: Millis = Millis::from_secs(86_400);
+/// The default for [`CatchUp::window`] with [`Missed::Skip`]. It is long enough to cover an election or a restart.
+pub const MISFIRE_GRACE: Millis = Millis::from_secs(300);
 
 /// A job's schedule and its policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     pub when: Recurrence,
     pub overlap: Overlap,
-    /// The maximum number of active runs, at least 1. Once it is reached, [`Schedule::overlap`] decides what
-    /// happens to new runs.
-    pub max_parallel: u32,
     pub catch_up: CatchUp,
-    /// The maximum start delay. The actual delay is a deterministic function of the job and the scheduled
-    /// time.
+    /// The maximum start delay. Each job gets a fixed fraction of it, or of the time until its next
+    /// scheduled time if that is shorter.
     pub jitter: Millis,
     /// Ends the schedule after this many scheduled times, including skipped ones.
     pub count: Option<u32>,
 }
 
-canonical!(Schedule { 2: overlap, 3: when, 4: max_parallel, 5: catch_up, 6: jitter, 7: count });
+canonical!(Schedule { 2: overlap, 3: when, 5: catch_up, 6: jitter, 7: count });
 
 /// The scheduled times of a job, as written in the spec. The leader evaluates it with a [`Calendar`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +91,8 @@ pub enum Dst {
 
 canonical!(enum Dst { 0: Vixie, 1: Literal });
 
-/// The policy for a scheduled time that is due while the job is at its limit of active runs.
+/// The policy for a scheduled time that is due while earlier runs are in progress. Backfills and repairs do not
+/// count, and the policy applies from the first run, or from `max_active_runs` runs if that is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
     /// Skip the scheduled time and record the skip.
@@ -116,8 +116,8 @@ pub const BUFFERED_MAX: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CatchUp {
     pub missed: Missed,
-    /// The maximum age of a missed time; older ones are skipped. `None` means [`CATCH_UP_WINDOW`] for
-    /// [`Missed::All`], and no limit for [`Missed::Latest`].
+    /// How late a scheduled time may be and still run. `None` means [`CATCH_UP_WINDOW`] for [`Missed::All`],
+    /// [`MISFIRE_GRACE`] for [`Missed::Skip`], and no limit for [`Missed::Latest`].
     pub window: Option<Millis>,
     /// The maximum number of missed times to run, keeping the newest. `None` means [`CATCH_UP_MAX`].
     pub max: Option<u32>,
@@ -128,10 +128,10 @@ canonical!(CatchUp { 1: missed, 2: window, 3: max });
 /// Which missed times to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Missed {
-    /// Run only the latest missed time, and skip even that one if a regular run is due now.
+    /// Run only the newest of the due times.
     #[default]
     Latest,
-    /// Skip all missed times.
+    /// Skip missed times. The newest due time still runs if it is only slightly late.
     Skip,
     /// Run all missed times, oldest first.
     All,
@@ -142,14 +142,7 @@ canonical!(enum Missed { 0: Latest, 1: Skip, 2: All });
 impl Schedule {
     /// Creates a schedule with defaults for all other fields.
     pub fn new(when: Recurrence, overlap: Overlap) -> Schedule {
-        Schedule {
-            when,
-            overlap,
-            max_parallel: 1,
-            catch_up: CatchUp::default(),
-            jitter: Millis(0),
-            count: None,
-        }
+        Schedule { when, overlap, catch_up: CatchUp::default(), jitter: Millis(0), count: None }
     }
 }
 

@@ -81,10 +81,9 @@ pub struct Counters {
     pub task: u64,
     pub attempt: u64,
     pub node: u32,
-    pub backfill: u64,
+    /// The ID of the latest batch. IDs start at 1.
+    pub batch: u64,
     pub notification: u64,
-    /// The ID of the latest repair. IDs start at 1.
-    pub repair: u64,
     /// The offset of the next run's UID within the configured UID range.
     pub user: u32,
 }
@@ -100,9 +99,8 @@ canonical!(Counters {
     8: task,
     9: attempt,
     10: node,
-    11: backfill,
+    11: batch,
     30: notification,
-    40: repair,
     60: user,
 });
 

@@ -1,4 +1,4 @@
-//! Job records: registered specs, schedule cursors, backfills, event queues and uploaded directories.
+//! Job records: registered specs, schedule cursors, the outcome of each logical date, event queues and uploaded directories.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,9 +37,20 @@ pub struct Job {
     pub pause: Option<Arc<Pause>>,
     /// Whether the job was deleted. Its record remains until its last run expires.
     pub deleted: bool,
-    /// The job's current streak of failed runs, or `None` if the last run succeeded. Cancelled runs are
-    /// ignored. The streak is behind a pointer because most jobs have none.
+    /// The job's current streak of failed runs, or `None` if the run for `health_date` succeeded. Cancelled
+    /// runs are ignored. The streak is behind a pointer because most jobs have none.
     pub failing: Option<Arc<FailureStreak>>,
+    /// The newest logical date for which a run has succeeded or failed. Runs for older dates do not affect
+    /// `failing`.
+    pub health_date: Timestamp,
+    pub created: Timestamp,
+    /// The schedules that the job had before its current one, oldest first. Only the last few are retained.
+    pub past_schedules: Vec<PastSchedule>,
+    /// The number of scheduled times that remained when the job was paused or stopped. `None` if there is no
+    /// limit, or if the count starts over.
+    pub suspended_count: Option<u32>,
+    /// The newest logical date whose outcome was evicted. The job's history is complete only after it.
+    pub evicted_until: Option<Timestamp>,
 }
 
 canonical!(Job {
@@ -55,7 +66,12 @@ canonical!(Job {
     10: superseded,
     11: pause,
     12: deleted,
+    13: created,
+    14: past_schedules,
+    15: suspended_count,
+    16: evicted_until,
     30: failing,
+    31: health_date,
 });
 
 impl Job {
@@ -81,11 +97,19 @@ pub struct Pause {
     pub since: Timestamp,
     /// When the schedule resumes automatically.
     pub until: Option<Timestamp>,
-    /// The number of scheduled times that remained when the schedule was paused, or `None` if unlimited.
-    pub remaining: Option<u32>,
 }
 
-canonical!(Pause { 1: by, 2: note, 3: since, 4: until, 5: remaining });
+canonical!(Pause { 1: by, 2: note, 3: since, 4: until });
+
+/// A schedule that was in effect from the end of the previous one, or from the job's creation, until `until`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PastSchedule {
+    /// `None` if the job had no schedule.
+    pub when: Option<Recurrence>,
+    pub until: Timestamp,
+}
+
+canonical!(PastSchedule { 1: when, 2: until });
 
 /// The progress of cancelling a stopped job's runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,7 +156,7 @@ pub struct Superseded {
 
 canonical!(Superseded { 1: generation, 2: when, 3: last, 4: until });
 
-/// The outcome of one scheduled time: either a run was created or the time was skipped.
+/// What happened for one logical date of a job: either it has a run, whatever started it, or it was skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outcome {
     pub kind: OutcomeKind,
@@ -153,7 +177,7 @@ impl Outcome {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutcomeKind {
-    /// The run that was created for the scheduled time.
+    /// The last run that started or succeeded for the logical date, or else one that is waiting to start.
     Run(RunId),
     Skipped(SkipReason),
 }
@@ -232,42 +256,18 @@ fn dependents_of(spec: &JobSpec) -> Vec<Vec<u16>> {
     dependents
 }
 
-/// A series of runs for past logical dates, with bounded concurrency.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backfill {
-    pub job: JobHandle,
-    /// The user who started the backfill.
-    pub by: String,
-    pub created: Timestamp,
-    /// The logical dates to run, in the order in which their runs start.
-    pub logical_dates: Arc<Vec<Timestamp>>,
-    /// The number of logical dates that have a run or no longer need one.
-    pub started: u32,
-    /// The number of active runs.
-    pub active: u32,
-    pub succeeded: u32,
-    pub failed: u32,
-    /// The maximum number of concurrently active runs.
-    pub max_parallel: u32,
-    /// When the last run finished, or when a cancellation completed.
-    pub ended: Option<Timestamp>,
-    /// Do not trigger downstream jobs.
-    pub no_downstream: bool,
+/// The unused upstream successes of a job with `join: latest`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LatestJoin {
+    /// A bitmask of the upstream jobs that have succeeded, by position in `after`.
+    pub succeeded: u64,
+    /// The newest logical date among those successes.
+    pub logical_date: Timestamp,
+    /// The time zone of the run for `logical_date`.
+    pub timezone: Option<Arc<String>>,
 }
 
-canonical!(Backfill {
-    1: job,
-    2: by,
-    3: created,
-    4: logical_dates,
-    5: started,
-    6: active,
-    7: succeeded,
-    8: failed,
-    9: max_parallel,
-    10: ended,
-    11: no_downstream,
-});
+canonical!(LatestJoin { 1: succeeded, 2: logical_date, 3: timezone });
 
 pub const TRIGGER_EVENT_ID_BYTES_MAX: usize = 200;
 pub const TRIGGER_EVENT_DATA_BYTES_MAX: usize = 4096;

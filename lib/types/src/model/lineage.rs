@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Range;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{DatasetHandle, JobHandle, RunId, TenantHandle};
+use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, TenantHandle};
 use crate::time::window::Size;
 use crate::time::{Millis, Timestamp};
 
@@ -221,8 +221,9 @@ pub enum StaleCause {
 
 canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed });
 
-/// Follow-up work after a dataset window changes. Items are processed in variant order, so all downstream
-/// windows are marked as stale before any run is created.
+/// Follow-up work after a run, a job or a dataset window changes. Items are processed in variant order, so all
+/// downstream windows are marked as stale before any run starts, and waiting runs start before new ones are
+/// requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkItem {
     /// Creates a run for a job's due trigger events. This variant comes first so that other tenants' work
@@ -236,8 +237,12 @@ pub enum WorkItem {
     Wake { window: Window, starts: bool },
     /// Resumes the runs and repairs that are waiting to materialize the window.
     Check(Window),
-    /// Creates a repair's next runs up to its concurrency limit, or finishes the repair.
-    Repair(u64),
+    /// Decides again whether a waiting run may start.
+    Admit(RunHandle),
+    /// Starts the next of a job's queued runs, if the job's concurrency limits allow it.
+    Dispatch(JobHandle),
+    /// Requests a batch's next run, or finishes the batch.
+    Batch(u64),
     /// Creates a run for the window if its job is configured to do so.
     Start(Window),
     /// Starts a run for the first time window in a dataset's queue.
@@ -248,38 +253,12 @@ canonical!(enum WorkItem {
     1: MarkReaders(window),
     2: Wake { 1: window, 2: starts },
     3: Check(window),
-    4: Repair(id),
+    4: Batch(id),
     5: Start(window),
     6: EventQueue(job),
-    7: StartQueued(stage),
-});
-
-/// A rebuild of a range of a dataset's time windows and of everything downstream of them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Repair {
-    pub dataset: DatasetHandle,
-    /// The number of the first time window to rebuild.
-    pub from: u32,
-    /// The end of the range of window numbers, exclusive.
-    pub until: u32,
-    pub by: String,
-    pub scope: TenantScope,
-    pub max_parallel: u32,
-    pub state: RepairState,
-    pub created: Timestamp,
-    pub ended: Option<Timestamp>,
-}
-
-canonical!(Repair {
-    1: dataset,
-    2: from,
-    3: until,
-    4: by,
-    5: scope,
-    6: max_parallel,
-    7: state,
-    8: created,
-    9: ended
+    7: StartQueued(dataset),
+    8: Admit(run),
+    9: Dispatch(job),
 });
 
 /// The tenants whose jobs a user may run: one tenant's subtree, or all tenants if `None`.
@@ -287,34 +266,6 @@ canonical!(Repair {
 pub struct TenantScope(pub Option<TenantHandle>);
 
 canonical!(TenantScope(_));
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RepairState {
-    Running,
-    /// All remaining time windows are blocked by something outside the repair.
-    Waiting,
-    Paused,
-    /// Some runs failed and nothing else can run. The repair resumes once the time windows of the failed runs
-    /// are materialized.
-    Failed,
-    Succeeded,
-    Cancelled,
-}
-
-canonical!(enum RepairState { 1: Running, 2: Waiting, 3: Paused, 4: Failed, 5: Succeeded, 6: Cancelled });
-
-impl RepairState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            RepairState::Running => "running",
-            RepairState::Waiting => "waiting",
-            RepairState::Paused => "paused",
-            RepairState::Failed => "failed",
-            RepairState::Succeeded => "succeeded",
-            RepairState::Cancelled => "cancelled",
-        }
-    }
-}
 
 /// The progress of one time window within a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

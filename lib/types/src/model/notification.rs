@@ -138,8 +138,6 @@ pub struct FailureStreak {
     pub first: RunId,
     /// The number of failed runs.
     pub runs: u32,
-    /// The creation time of the newest failed run. The success of an older run does not count as a recovery.
-    pub newest: Timestamp,
 }
 
-canonical!(FailureStreak { 1: since, 2: first, 3: runs, 4: newest });
+canonical!(FailureStreak { 1: since, 2: first, 3: runs });

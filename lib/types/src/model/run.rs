@@ -22,6 +22,8 @@ pub struct Run {
     pub cause: RunCause,
     /// The scheduled time, or the time of the request for a manual run.
     pub logical_date: Timestamp,
+    /// The IANA time zone in which the logical date is formatted, or `None` for UTC.
+    pub timezone: Option<Arc<String>>,
     pub created: Timestamp,
     /// The first of the run's consecutive step handles, one per task in the spec.
     pub first_step: StepHandle,
@@ -54,6 +56,14 @@ pub struct Run {
     pub target: Option<Arc<TargetWindow>>,
     /// The UID of the run's tasks and files. `None` if no UID was left in the configured range.
     pub user: Option<u32>,
+    /// The run was started with `--force`, so it does not wait for upstream jobs. Until it is retried, it also
+    /// ignores the job's concurrency limits.
+    pub forced: bool,
+    /// The run was submitted together with its spec. Other runs switch to the job's latest version while they
+    /// wait to start.
+    pub pinned: bool,
+    /// What a run with `join: window` depends on. `None` until the leader has computed it.
+    pub interval: Option<Arc<Interval>>,
 }
 
 canonical!(Run {
@@ -78,9 +88,32 @@ canonical!(Run {
     19: no_downstream,
     20: retries,
     21: retry_pending,
+    22: timezone,
+    23: forced,
+    24: pinned,
+    25: interval,
     40: target,
     60: user,
 });
+
+/// The scheduled times of a run's upstream jobs between the previous scheduled time of its own job and its
+/// logical date.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interval {
+    /// The start of the interval, exclusive.
+    pub from: Timestamp,
+    /// The scheduled times of each upstream job, by position in `after`. Cleared when the run starts.
+    pub times: Vec<Vec<Timestamp>>,
+    /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, so that they cannot be checked.
+    pub overflowed: bool,
+}
+
+canonical!(Interval { 1: from, 2: times, 3: overflowed });
+
+impl Interval {
+    /// The maximum number of scheduled times in an interval, summed over all upstream jobs.
+    pub const TIMES_MAX: usize = 10_000;
+}
 
 /// The trigger that created a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,10 +124,12 @@ pub enum RunCause {
     Schedule {
         generation: u64,
     },
-    /// The upstream jobs succeeded.
-    After,
+    /// An upstream run finished. The run inherits that run's root cause.
+    After(RootCause),
+    /// `id` identifies the batch, and `round` distinguishes repeated runs for the same logical date.
     Backfill {
         id: u64,
+        round: u32,
     },
     /// The inputs of the run's time window were materialized or rebuilt. `at` is unique across runs.
     Inputs {
@@ -113,12 +148,70 @@ pub enum RunCause {
 canonical!(enum RunCause {
     1: Manual(key),
     2: Schedule { 1: generation },
-    3: After,
-    4: Backfill { 1: id },
+    3: After(root),
+    4: Backfill { 1: id, 2: round },
     40: Inputs { 1: at },
     41: Repair { 1: id, 2: at },
     42: TriggerEvents { 1: at },
 });
+
+impl RunCause {
+    pub fn root(self) -> RootCause {
+        match self {
+            RunCause::Manual(_) => RootCause::Manual,
+            RunCause::Schedule { .. } => RootCause::Schedule,
+            RunCause::After(root) => root,
+            RunCause::Backfill { .. } => RootCause::Backfill,
+            RunCause::Inputs { .. } => RootCause::Inputs,
+            RunCause::Repair { .. } => RootCause::Repair,
+            RunCause::TriggerEvents { .. } => RootCause::TriggerEvents,
+        }
+    }
+
+    /// Returns the ID of the batch that requested the run directly.
+    pub fn batch(self) -> Option<u64> {
+        match self {
+            RunCause::Backfill { id, .. } | RunCause::Repair { id, .. } => Some(id),
+            RunCause::Manual(_)
+            | RunCause::Schedule { .. }
+            | RunCause::After(_)
+            | RunCause::Inputs { .. }
+            | RunCause::TriggerEvents { .. } => None,
+        }
+    }
+}
+
+/// What started the first run in a chain of upstream and downstream runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RootCause {
+    Manual,
+    Schedule,
+    Backfill,
+    Inputs,
+    Repair,
+    TriggerEvents,
+}
+
+canonical!(enum RootCause { 1: Manual, 2: Schedule, 3: Backfill, 4: Inputs, 5: Repair, 6: TriggerEvents });
+
+impl RootCause {
+    /// Returns true for backfills and repairs. Their runs yield to all others, and have no deadline.
+    pub fn is_batch(self) -> bool {
+        matches!(self, RootCause::Backfill | RootCause::Repair)
+    }
+
+    /// Returns the name used in CLI output and JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RootCause::Manual => "manual",
+            RootCause::Schedule => "schedule",
+            RootCause::Backfill => "backfill",
+            RootCause::Inputs => "inputs",
+            RootCause::Repair => "repair",
+            RootCause::TriggerEvents => "events",
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunState {
@@ -134,27 +227,31 @@ pub enum RunState {
         reason: EndReason,
         at: Timestamp,
     },
-    /// The run has not started yet, so none of its steps can run.
+    /// The run has not been admitted since it was created or retried, so none of its steps can run.
     Waiting(RunWait),
 }
 
 canonical!(enum RunState { 1: Active, 2: Cancelling { 1: by, 2: timed_out }, 3: Ended { 1: reason, 2: at }, 4: Waiting(wait) });
 
-/// The condition that a run is waiting for before it starts.
+/// The kind of change after which a waiting run is considered for admission again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunWait {
-    /// Earlier runs of the job must finish.
-    Overlap,
-    /// The run starts at this time.
+    /// Other runs of the job must finish, because it is at a concurrency limit.
+    Queued,
+    /// The run's jitter delay ends at this time.
     Until(Timestamp),
-    /// All upstream runs between `from` and this run's logical date must succeed.
-    Period { from: Timestamp },
+    /// The leader must compute the run's [`Interval`].
+    Interval,
+    /// Upstream runs must succeed, or another run for the same logical date must finish.
+    Runs,
+    /// The run's job or batch must be resumed.
+    Paused,
     /// The inputs of the run's time window must be up to date, and no other run may be writing those inputs
     /// or the window itself.
     Inputs,
 }
 
-canonical!(enum RunWait { 1: Overlap, 2: Until(instant), 3: Period { 1: from }, 40: Inputs });
+canonical!(enum RunWait { 1: Queued, 2: Until(time), 3: Interval, 4: Runs, 5: Paused, 40: Inputs });
 
 /// The location of a run directory or volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -230,14 +327,25 @@ impl Run {
     /// Returns the rank of the run's tasks in the tenant's queue, given the job's `priority`. Lower ranks are
     /// placed first, and backfills and repairs come last.
     pub fn queue_rank(&self, priority: u8) -> u8 {
-        match self.cause {
-            RunCause::Backfill { .. } | RunCause::Repair { .. } => u8::MAX,
-            RunCause::Manual(_)
-            | RunCause::Schedule { .. }
-            | RunCause::After
-            | RunCause::Inputs { .. }
-            | RunCause::TriggerEvents { .. } => u8::MAX - 1 - priority,
-        }
+        if self.cause.root().is_batch() { u8::MAX } else { u8::MAX - 1 - priority }
+    }
+
+    /// Returns the root cause that downstream runs inherit. A retry is a user's action, whatever started the run
+    /// originally.
+    pub fn root_cause(&self) -> RootCause {
+        let root = self.cause.root();
+        if self.retries.is_some() && !root.is_batch() { RootCause::Manual } else { root }
+    }
+
+    /// Returns true if the run ignores its job's concurrency limits.
+    pub fn is_forced_start(&self) -> bool {
+        self.forced && self.retries.is_none()
+    }
+
+    /// Returns true if the logical date is merely the time at which the run was requested.
+    pub fn is_ad_hoc(&self) -> bool {
+        matches!(self.cause, RunCause::Manual(_) | RunCause::TriggerEvents { .. })
+            && self.logical_date == self.created
     }
 
     /// Returns the handle of the step for the task at this position in the spec.
@@ -266,9 +374,11 @@ pub struct RunRetries {
     pub needs_dir: bool,
     /// Whether downstream runs are retried after this one.
     pub downstream: bool,
+    /// Whether the retry of an upstream run caused the latest retry, rather than a request for this run.
+    pub automatic: bool,
 }
 
-canonical!(RunRetries { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream });
+canonical!(RunRetries { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream, 7: automatic });
 
 /// A manual override of a step's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -346,6 +456,7 @@ pub struct RunOrigin {
     pub step_size: u32,
     /// The number of times the run had been retried.
     pub retries: u32,
+    pub timezone: Option<Arc<String>>,
 }
 
 canonical!(RunOrigin {
@@ -356,5 +467,6 @@ canonical!(RunOrigin {
     5: no_downstream,
     6: upstream,
     7: step_size,
-    8: retries
+    8: retries,
+    9: timezone
 });

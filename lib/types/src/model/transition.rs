@@ -52,16 +52,16 @@ pub const ATTEMPT_TRANSITIONS: &[(AttemptPhase, AttemptPhase)] = &[
     (AttemptPhase::Stopping, AttemptPhase::Ended),
 ];
 
-/// The valid run transitions. A run starts as `Waiting` or `Active`.
+/// The valid run transitions. A run starts as `Waiting`.
 pub const RUN_TRANSITIONS: &[(RunPhase, RunPhase)] = &[
-    (RunPhase::Waiting, RunPhase::Waiting), // unblocked, but now queued behind earlier runs
+    (RunPhase::Waiting, RunPhase::Waiting), // it now waits for something else
     (RunPhase::Waiting, RunPhase::Active),
     (RunPhase::Waiting, RunPhase::Cancelling),
-    (RunPhase::Waiting, RunPhase::Ended), // cancelled before it started
+    (RunPhase::Waiting, RunPhase::Ended), // skipped or cancelled before it started
     (RunPhase::Active, RunPhase::Cancelling),
     (RunPhase::Active, RunPhase::Ended),
     (RunPhase::Cancelling, RunPhase::Ended),
-    (RunPhase::Ended, RunPhase::Active), // retried manually
+    (RunPhase::Ended, RunPhase::Waiting), // retried
 ];
 
 /// A state whose changes are checked against a transition table.

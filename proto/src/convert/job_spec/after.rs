@@ -22,11 +22,16 @@ pub(super) fn from_proto(after: v1::After) -> Result<UpstreamJobs, Error> {
     let join = JoinPolicy::from_proto(after.join, "join")?;
     let on =
         parse_keyword(&after.on, &UpstreamResult::ALL, UpstreamResult::as_str, "on")?.unwrap_or_default();
-    Ok(UpstreamJobs { jobs, join, on })
+    Ok(UpstreamJobs { jobs, join, on, allow_gaps: after.allow_gaps })
 }
 
 pub(super) fn to_proto(after: &UpstreamJobs) -> v1::After {
-    v1::After { jobs: after.jobs.clone(), join: after.join.to_proto(), on: on_to_proto(after.on) }
+    v1::After {
+        jobs: after.jobs.clone(),
+        join: after.join.to_proto(),
+        on: on_to_proto(after.on),
+        allow_gaps: after.allow_gaps,
+    }
 }
 
 /// Returns the keyword for `on`, or an empty string for the default.

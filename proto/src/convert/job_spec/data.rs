@@ -44,7 +44,6 @@ pub(super) fn to_proto(data: &Data) -> v1::Data {
 
 pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
     check_range(rule.max.into(), 1, 1_000, "max")?;
-    check_range(rule.max_parallel.into(), 1, 1_000, "max_parallel")?;
     Ok(Events {
         names: rule.names,
         files: (!rule.files.is_empty()).then(|| parse_template(&rule.files, "files")).transpose()?,
@@ -52,7 +51,6 @@ pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
         quiet: parse_duration(rule.quiet_ms, 0, "quiet_ms")?,
         max_wait: parse_duration(rule.max_wait_ms, 0, "max_wait_ms")?,
         max: rule.max,
-        max_parallel: rule.max_parallel,
     })
 }
 
@@ -64,6 +62,5 @@ pub(super) fn events_to_proto(events: &Events) -> v1::EventRule {
         quiet_ms: events.quiet.0,
         max_wait_ms: events.max_wait.0,
         max: events.max,
-        max_parallel: events.max_parallel,
     }
 }

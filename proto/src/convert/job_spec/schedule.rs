@@ -22,11 +22,9 @@ const ZONE_BYTES_MAX: usize = 100;
 pub fn from_proto(schedule: v1::Schedule) -> Result<Schedule, Error> {
     let when = when(required(schedule.when, "when")?).map_err(|error| error.in_field("when"))?;
     let overlap = Overlap::from_proto(schedule.overlap, "overlap")?;
-    check_range(u64::from(schedule.max_parallel), 1, u64::from(u32::MAX), "max_parallel")?;
     Ok(Schedule {
         when,
         overlap,
-        max_parallel: schedule.max_parallel,
         catch_up: catch_up(required(schedule.catch_up, "catch_up")?)
             .map_err(|error| error.in_field("catch_up"))?,
         jitter: Millis(check_range(schedule.jitter_ms, 0, DURATION_MS_MAX, "jitter_ms")?),
@@ -93,7 +91,6 @@ pub fn to_proto(schedule: &Schedule) -> v1::Schedule {
             not_before_ms: not_before.map(|at| at.0),
             not_after_ms: not_after.map(|at| at.0),
         }),
-        max_parallel: schedule.max_parallel,
         catch_up: Some(v1::CatchUp {
             missed: schedule.catch_up.missed.to_proto(),
             window_ms: schedule.catch_up.window.map(|duration| duration.0),

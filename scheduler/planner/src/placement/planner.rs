@@ -72,6 +72,7 @@ impl Planner {
                 // demand nor capacity.
                 StateEvent::RunCreated { .. }
                 | StateEvent::RunRetried { .. }
+                | StateEvent::RunUpdated(_)
                 | StateEvent::TenantApplied(_)
                 | StateEvent::JobApplied { .. }
                 | StateEvent::JobStopped(_)

@@ -19,6 +19,7 @@ pub(in crate::api) fn run_event(
         StateEvent::RunCancelling(run) => (Kind::RunCancelling, Subject::Run(run)),
         StateEvent::RunEnded { run, id } => (Kind::RunEnded, Subject::RunOrSummary(run, id)),
         StateEvent::RunRetried { run, .. } => (Kind::RunRetried, Subject::Run(run)),
+        StateEvent::RunUpdated(run) => (Kind::RunUpdated, Subject::Run(run)),
         StateEvent::RunCompacted { id, .. } => (Kind::RunCompacted, Subject::Summary(id)),
         StateEvent::StepOpened(step) => (Kind::StepOpened, Subject::Step(step)),
         StateEvent::StepEnded(step) => (Kind::StepEnded, Subject::Step(step)),
@@ -73,9 +74,9 @@ impl Subject {
         match *self {
             Subject::Run(handle) | Subject::RunOrSummary(handle, _) if tables.runs.get(handle).is_some() => {
                 let view = match kind {
-                    run_event::Kind::RunCreated | run_event::Kind::RunRetried => {
-                        run_with_steps(state, handle)
-                    }
+                    run_event::Kind::RunCreated
+                    | run_event::Kind::RunRetried
+                    | run_event::Kind::RunUpdated => run_with_steps(state, handle),
                     _ => run(state, handle),
                 };
                 Some((state.run(handle).id, run_event::Now::RunView(view)))

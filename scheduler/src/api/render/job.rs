@@ -12,8 +12,6 @@ use super::found_run;
 use crate::api::runs::list::{self, Cursor, RunFilter};
 use crate::auth::Scope;
 
-/// Maximum number of backfills returned with a job.
-const BACKFILLS_SHOWN: usize = 5;
 /// Number of upcoming scheduled times returned with a job.
 const NEXT_SHOWN: usize = 5;
 
@@ -29,6 +27,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         kind: spec.kind.to_proto(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(job_spec::schedule_to_proto),
+        max_active_runs: spec.max_active_runs,
         schedule_text: describe_triggers(state, handle),
         next_fire_ms: job.next_fire().map(|next| next.0),
         updated_ms: job.updated.0,
@@ -62,25 +61,6 @@ pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> 
     let next = |after| plan.next_after(after).map(|next| next.at);
     let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
     std::iter::successors(next(cursor.last), |at| next(*at)).take(left).map(|at| at.0).collect()
-}
-
-/// The latest backfills of a job, newest first.
-pub(in crate::api) fn backfills(state: &State, job: JobHandle) -> Vec<v1::BackfillView> {
-    let of_job = state.tables().backfills.iter().rev().filter(|(_, backfill)| backfill.job == job);
-    of_job
-        .take(BACKFILLS_SHOWN)
-        .map(|(id, backfill)| v1::BackfillView {
-            id: *id,
-            by: backfill.by.clone(),
-            created_ms: backfill.created.0,
-            ended_ms: backfill.ended.map(|at| at.0),
-            total: u32::try_from(backfill.logical_dates.len()).unwrap_or(u32::MAX),
-            started: backfill.started,
-            active: backfill.active,
-            succeeded: backfill.succeeded,
-            failed: backfill.failed,
-        })
-        .collect()
 }
 
 fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> {

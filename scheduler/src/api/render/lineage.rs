@@ -8,6 +8,7 @@ use berth_types::id::DatasetHandle;
 use berth_types::model::{DatasetInput, Materialization};
 use berth_types::time::window::{format, ranges};
 
+use crate::api::can_see_tenant;
 use crate::auth::Scope;
 
 const RANGES_MAX: usize = 200;
@@ -17,9 +18,7 @@ const URIS_MAX: usize = 24;
 const URI_BYTES_MAX: usize = 1 << 20;
 
 pub(in crate::api) fn can_see_dataset(scope: &Scope, state: &State, dataset: DatasetHandle) -> bool {
-    // Exclude deleted tenants, because a new tenant may reuse the name of a deleted one.
-    let tenant = state.tenant(state.dataset(dataset).tenant);
-    *scope == Scope::Everything || (!tenant.deleted && scope.includes(&tenant.name))
+    can_see_tenant(scope, state, state.dataset(dataset).tenant)
 }
 
 pub(in crate::api) fn dataset(state: &State, handle: DatasetHandle) -> v1::DatasetView {

@@ -5,7 +5,7 @@ use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult};
 use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, SkipReason};
 
 use super::task::disconnection;
 use crate::api::runs::list::FoundRun;
@@ -36,6 +36,8 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         reason: end.map(reason::to_proto),
         cancelled_by,
         cause: cause(run.cause).to_owned(),
+        root_cause: run.cause.root().as_str().to_owned(),
+        timezone: run.timezone.as_deref().cloned().unwrap_or_default(),
         logical_date_ms: run.logical_date.0,
         created_ms: run.created.0,
         ended_ms,
@@ -71,6 +73,9 @@ pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::Ru
 fn blocked_jobs(state: &State, handle: RunHandle) -> Vec<String> {
     let run = state.run(handle);
     match &run.state {
+        RunState::Ended { reason: EndReason::Skipped(SkipReason::AlreadySucceeded), .. } => {
+            return Vec::new();
+        }
         RunState::Ended { reason, .. } if !reason.is_success() && !run.no_downstream => {}
         RunState::Ended { .. } | RunState::Active | RunState::Cancelling { .. } | RunState::Waiting(_) => {
             return Vec::new();
@@ -105,6 +110,7 @@ pub(in crate::api) fn found_run(state: &State, found: FoundRun) -> v1::RunView {
 /// Renders the summary of a compacted run.
 pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) -> v1::RunView {
     let job = state.job(summary.job);
+    let was_skipped = matches!(summary.reason, EndReason::Skipped(_));
     with_status(v1::RunView {
         id: id.to_string(),
         tenant: state.tenant(job.tenant).name.clone(),
@@ -113,12 +119,13 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         state: v1::RunState::Ended.into(),
         reason: Some(reason::to_proto(&summary.reason)),
         cause: cause(summary.cause).to_owned(),
+        root_cause: summary.cause.root().as_str().to_owned(),
         logical_date_ms: summary.logical_date.0,
         created_ms: summary.created.0,
         ended_ms: Some(summary.ended.0),
         tasks: summary.tasks,
         tasks_succeeded: summary.succeeded,
-        tasks_failed: summary.tasks - summary.succeeded,
+        tasks_failed: if was_skipped { 0 } else { summary.tasks - summary.succeeded },
         compacted: true,
         ..Default::default()
     })
@@ -139,6 +146,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         StepState::Skipped => v1::StepState::Skipped,
         StepState::Failed => match step.first_failure {
             Some(EndReason::Cancelled(_)) => v1::StepState::Cancelled,
+            Some(EndReason::Skipped(_)) => v1::StepState::Skipped,
             _ => v1::StepState::Failed,
         },
     };
@@ -184,13 +192,5 @@ fn known_size(step: &Step, count: &Count) -> Option<u32> {
 }
 
 fn cause(cause: RunCause) -> &'static str {
-    match cause {
-        RunCause::Manual(_) => "manual",
-        RunCause::Schedule { .. } => "schedule",
-        RunCause::After => "after",
-        RunCause::Backfill { .. } => "backfill",
-        RunCause::Inputs { .. } => "inputs",
-        RunCause::Repair { .. } => "repair",
-        RunCause::TriggerEvents { .. } => "events",
-    }
+    if matches!(cause, RunCause::After(_)) { "after" } else { cause.root().as_str() }
 }

@@ -175,6 +175,8 @@ fn status_of_result(reason: &EndReason) -> RunStatus {
         RunStatus::Succeeded
     } else if matches!(reason, EndReason::Cancelled(_)) {
         RunStatus::Cancelled
+    } else if matches!(reason, EndReason::Skipped(_)) {
+        RunStatus::Skipped
     } else {
         RunStatus::Failed
     }

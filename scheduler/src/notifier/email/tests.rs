@@ -87,7 +87,7 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
         event: NotificationEvent::Failed {
             run,
             reason,
-            failing: Arc::new(FailureStreak { since: at, first: run, runs: 1, newest: at }),
+            failing: Arc::new(FailureStreak { since: at, first: run, runs: 1 }),
         },
         created: at,
         attempts: 0,

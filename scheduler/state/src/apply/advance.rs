@@ -56,11 +56,7 @@ impl Change<'_> {
                     self.stop_attempts_on(node);
                 }
             }
-            Timer::Start(run) => {
-                if self.state.tables.runs.get(run).is_some() {
-                    self.start_run(run);
-                }
-            }
+            Timer::Start(run) => self.end_jitter(run),
             Timer::Resume(job) => self.end_pause(job),
             Timer::ClearUnhealthy(node) => self.end_cooldown(node),
             Timer::StopJob(job) => self.continue_stopping(job),

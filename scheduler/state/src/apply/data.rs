@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use berth_types::id::{DatasetHandle, RunHandle};
 use berth_types::model::{
-    Materialization, Run, RunCause, RunState, RunWait, Stale, StaleCause, Timer, Window, WorkItem,
+    Materialization, Run, RunState, RunWait, Stale, StaleCause, Timer, Window, WorkItem,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -31,8 +31,10 @@ impl Change<'_> {
             let must_wait = match work_item {
                 WorkItem::EventQueue(_) | WorkItem::MarkReaders(_) => false,
                 // After a restore, wait until the attempts reported by agents show which runs already exist.
-                WorkItem::Wake { .. } | WorkItem::Check(_) => self.state.is_frozen(),
-                WorkItem::Repair(_) | WorkItem::Start(_) | WorkItem::StartQueued(_) => {
+                WorkItem::Wake { .. } | WorkItem::Check(_) | WorkItem::Admit(_) | WorkItem::Dispatch(_) => {
+                    self.state.is_frozen()
+                }
+                WorkItem::Batch(_) | WorkItem::Start(_) | WorkItem::StartQueued(_) => {
                     self.state.is_frozen() || self.check_run_limits().is_err()
                 }
             };
@@ -48,7 +50,9 @@ impl Change<'_> {
                 WorkItem::MarkReaders(window) => self.mark_readers(window),
                 WorkItem::Wake { window, starts } => self.wake_readers(window, starts),
                 WorkItem::Check(window) => self.check_window(window),
-                WorkItem::Repair(id) => self.advance_repair(id),
+                WorkItem::Admit(run) => self.readmit(run),
+                WorkItem::Dispatch(job) => self.dispatch_queue(job),
+                WorkItem::Batch(id) => self.advance_batch(id),
                 WorkItem::Start(window) => self.start_window(window),
                 WorkItem::StartQueued(dataset) => self.start_queued(dataset),
                 WorkItem::EventQueue(job) => self.start_event_run(job),
@@ -129,6 +133,12 @@ impl Change<'_> {
             }
         }
         work_items.into_iter().for_each(|work_item| self.enqueue_work(work_item));
+        if let Some(job) = self.state.dataset(input.dataset).job {
+            // These are the logical dates whose runs materialize the window.
+            let Range { start, end } =
+                self.state.grid(input.dataset).range_of(&(input.number + 1..input.number + 3));
+            self.wake_downstream(job, start..=end);
+        }
     }
 
     /// Returns a `Check` work item for each time window in the range that has a pending run or repair.
@@ -142,7 +152,7 @@ impl Change<'_> {
 
     /// Charges the traversal of `edges` lineage edges to the work budget, to bound the time spent on one log
     /// entry.
-    fn spend_on_edges(&mut self, edges: usize) {
+    pub(super) fn spend_on_edges(&mut self, edges: usize) {
         self.spend_saturating(edges / EDGES_PER_TRANSITION);
     }
 
@@ -152,10 +162,13 @@ impl Change<'_> {
         );
     }
 
-    /// Returns the ID of the repair that supersedes this run. Repairs use the latest job version, so a run of
-    /// an older version must not start on a time window that is being repaired.
+    /// Returns the ID of the repair that supersedes this run. Repairs use the latest job version, so a new run
+    /// of an older version must not start on a time window that is being repaired.
     pub(super) fn superseding_repair(&self, run: &Run) -> Option<u64> {
-        let target = run.target.as_ref().filter(|_| run.version != self.state.job(run.job).version)?;
+        let target = run
+            .target
+            .as_ref()
+            .filter(|_| run.retries.is_none() && run.version != self.state.job(run.job).version)?;
         self.state.rebuilds_of(target.window).next().map(|(id, _)| id)
     }
 
@@ -163,19 +176,8 @@ impl Change<'_> {
         self.spend_on_inputs(window);
         let runs: Vec<RunHandle> = self.state.runs_for(window).collect();
         for handle in runs {
-            let run = self.state.run(handle);
-            if self.state.writer_of(window).is_some() {
-                break;
-            }
-            if run.state != RunState::Waiting(RunWait::Inputs) || self.state.blocker_of_run(run).is_some() {
-                continue;
-            }
-            match (self.superseding_repair(run), run.cause) {
-                (Some(id), _) => {
-                    self.cancel_run(handle, &format!("repair {id}, which uses the latest job version"))
-                }
-                (None, RunCause::Schedule { .. }) => self.start_or_queue_run(run.job, handle),
-                (None, _) => self.start_run(handle),
+            if self.state.run(handle).state == RunState::Waiting(RunWait::Inputs) {
+                self.admit(handle);
             }
         }
         self.check_rebuilds(window);

@@ -12,16 +12,19 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::{self, JobSpec, Schedule, TEXT_BYTES_MAX, Values};
-use berth_types::model::{Job, RunCause, RunState, Stopping, Timer};
+use berth_types::model::{Job, PastSchedule, RunCause, Stopping, Timer};
+use berth_types::time::Timestamp;
 
 use super::Change;
-use super::run::NewRun;
+use super::run::RunRequest;
 use crate::quota::Quota;
 
 const JOBS_MAX: u64 = 1_000_000;
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
 const SUPERSEDED_MAX: usize = 64;
+/// Maximum number of past schedules retained per job, to tell downstream jobs which times were scheduled.
+const PAST_SCHEDULES_MAX: usize = 8;
 
 impl Change<'_> {
     pub(super) fn submit(&mut self, submit: Submit) -> Result<Reply, Rejection> {
@@ -36,7 +39,7 @@ impl Change<'_> {
         if spec.data.is_some() || spec.events.is_some() { self.atomically(register) } else { register(self) }
     }
 
-    pub(super) fn register_and_start(&mut self, submit: Submit) -> Result<Reply, Rejection> {
+    pub(super) fn register_and_start(&mut self, mut submit: Submit) -> Result<Reply, Rejection> {
         let tenant = self.state.resolve_tenant(&submit.tenant)?;
         if let Some(spec) = &submit.spec {
             if spec.tenant != submit.tenant || spec.name != submit.job {
@@ -64,7 +67,7 @@ impl Change<'_> {
             return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
         }
         if submit.start.is_some() {
-            self.check_run_limits()?;
+            existing.map_or_else(|| self.check_run_limits(), |job| self.check_room_for_run(job))?;
             let registered = || existing.map(|job| self.state.spec(self.state.job(job).spec));
             let spec = submit
                 .spec
@@ -85,24 +88,24 @@ impl Change<'_> {
                 (self.state.job(job).version, Arc::clone(self.state.spec(self.state.job(job).spec)));
             self.state.tables.previous_specs.insert((job, version), spec);
         }
-        let (job, changed) = match (existing, submit.spec) {
+        let pinned = submit.spec.is_some();
+        let (job, changed) = match (existing, submit.spec.take()) {
             (None, Some(spec)) => (self.add_job(tenant, &spec)?, true),
             (Some(job), Some(spec)) => (job, self.update_job(job, &spec)),
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
         };
         if changed || submit.facts.is_some() {
-            self.declare_data(job, submit.facts.unwrap_or_default())?;
+            self.declare_data(job, submit.facts.take().unwrap_or_default())?;
         }
         if let Some(upload) = upload {
             self.use_upload(&upload, job);
         }
         let logical_date = submit.as_of.unwrap_or(self.now);
         let run = submit.start.map(|key| {
-            let cause = RunCause::Manual(key);
-            let new = NewRun::automatic(cause, logical_date);
-            let request = NewRun { params: submit.params, no_downstream: submit.no_downstream, ..new };
-            self.create_run(job, request, RunState::Active)
+            let Submit { params, no_downstream, force: forced, .. } = submit;
+            let request = RunRequest::new(RunCause::Manual(key), logical_date);
+            self.request_run(job, RunRequest { params, no_downstream, forced, pinned, ..request })
         });
         Ok(Reply::Submitted { job, version: self.state.job(job).version, changed, run })
     }
@@ -150,6 +153,7 @@ impl Change<'_> {
         }
         if self.state.job(handle).stopping.as_deref() != left.as_ref() {
             self.state.tables.jobs.update(handle, |job| job.stopping = left.map(Arc::new));
+            self.fill_free_slots(handle);
         }
     }
 
@@ -198,11 +202,16 @@ impl Change<'_> {
             pause: None,
             deleted: false,
             failing: None,
+            health_date: Timestamp(0),
+            created: self.now,
+            past_schedules: Vec::new(),
+            suspended_count: None,
+            evicted_until: None,
         };
         self.state.tables.jobs.insert(handle, record);
         self.state.index.jobs.insert((tenant, spec.name.clone()), handle);
         self.state.index.add_dependencies(tenant, handle, spec.after.as_ref());
-        self.begin_schedule(handle, spec.schedule.as_ref(), None, self.now);
+        self.begin_schedule(handle, spec.schedule.as_ref(), self.now);
         self.emit(StateEvent::JobApplied { job: handle, version: 1 });
         Ok(handle)
     }
@@ -222,7 +231,7 @@ impl Change<'_> {
         self.state.index.remove_dependencies(tenant, handle, old_after.as_ref());
         self.state.index.add_dependencies(tenant, handle, spec.after.as_ref());
         if old_after != spec.after {
-            self.clear_joins(handle);
+            self.state.tables.joins.remove(&handle);
         }
         let after = if same_spec { before } else { self.replace_spec(before, spec) };
         let now = self.now;
@@ -233,23 +242,39 @@ impl Change<'_> {
             job.updated = now;
             job.version
         });
-        if !was_enabled || old_schedule != spec.schedule {
-            let count = |schedule: &Option<Schedule>| schedule.as_ref().and_then(|schedule| schedule.count);
-            let left = self.state.job(handle).cursor.and_then(|cursor| cursor.remaining);
-            let left = left.filter(|_| count(&old_schedule) == count(&spec.schedule));
-            self.end_schedule(handle, old_schedule.as_ref());
-            match self.state.job(handle).pause {
-                None => self.begin_schedule(handle, spec.schedule.as_ref(), left, self.now),
-                Some(_) => self.state.tables.jobs.update(handle, |job| {
-                    // The new schedule starts when the pause ends.
-                    Arc::make_mut(job.pause.as_mut().expect("the job is paused")).remaining = None;
-                }),
-            }
-            self.start_queued_runs(handle);
-        }
-        self.start_complete_intervals(handle);
+        self.replace_schedule(handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
+        self.wake_job(handle);
         self.emit(StateEvent::JobApplied { job: handle, version });
         true
+    }
+
+    /// Restarts a job's schedule if the job was stopped, or if its scheduled times have changed. A change of
+    /// policies alone leaves the cursor where it is.
+    fn replace_schedule(
+        &mut self,
+        handle: JobHandle,
+        old: Option<&Schedule>,
+        new: Option<&Schedule>,
+        was_enabled: bool,
+    ) {
+        let [old_when, new_when] = [old, new].map(|schedule| schedule.map(|schedule| &schedule.when));
+        let same_count = old.and_then(|old| old.count) == new.and_then(|new| new.count);
+        if was_enabled && same_count && old_when == new_when {
+            return;
+        }
+        self.end_schedule(handle, old);
+        let until = self.now;
+        self.state.tables.jobs.update(handle, |job| {
+            job.suspended_count = job.suspended_count.filter(|_| same_count);
+            if old_when != new_when {
+                job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
+                job.past_schedules.drain(..job.past_schedules.len().saturating_sub(PAST_SCHEDULES_MAX));
+            }
+        });
+        // The schedule of a paused job begins when the pause ends.
+        if self.state.job(handle).pause.is_none() {
+            self.begin_schedule(handle, new, self.now);
+        }
     }
 
     fn replace_spec(&mut self, before: SpecHandle, spec: &Arc<JobSpec>) -> SpecHandle {

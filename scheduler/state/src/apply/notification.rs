@@ -5,7 +5,7 @@
 //!
 //! Failure and recovery notifications are edge-triggered: only the first failure after a success and the
 //! first success after a failure are reported. Other successes are sent only to channels that subscribe to
-//! them.
+//! them. A job's health follows its newest logical date, so rerunning an older date does not change it.
 //!
 //! Deadlines:
 //! ```text
@@ -20,7 +20,7 @@ use berth_types::command::{Delivery, DeliveryResult};
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
 use berth_types::job_spec::Retry;
 use berth_types::model::{
-    FailureStreak, Notification, NotificationEvent, NotificationState, OutcomeKind, Run, RunCause, RunState,
+    FailureStreak, Notification, NotificationEvent, NotificationState, OutcomeKind, RootCause, Run, RunState,
     Timer,
 };
 use berth_types::reason::{EndReason, SkipReason};
@@ -35,38 +35,44 @@ impl Change<'_> {
     pub(super) fn notify_run_ended(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let RunState::Ended { reason, at } = &run.state else { return };
-        if let RunCause::Backfill { .. } | RunCause::Repair { .. } = run.cause {
-            // Backfill and repair runs send no notification. They cover past dates, and the user who
-            // requested them monitors their progress.
+        // Neither indicates whether the job works.
+        if let EndReason::Cancelled(_) | EndReason::Skipped(_) = reason {
             return;
         }
-        let (job, id, created, reason, at) = (run.job, run.id, run.created, reason.clone(), *at);
-        let event = match (reason, self.state.job(job).failing.clone()) {
-            // Cancellation is intentional and does not indicate whether the job works.
-            (EndReason::Cancelled(_), _) => return,
-            (EndReason::Succeeded, None) => NotificationEvent::Succeeded { run: id },
-            (EndReason::Succeeded, Some(failing)) if created < failing.newest => {
-                NotificationEvent::Succeeded { run: id }
-            }
-            (EndReason::Succeeded, Some(failing)) => {
-                self.state.tables.jobs.update(job, |job| job.failing = None);
-                NotificationEvent::Recovered { run: id, failing }
-            }
-            // A retried run was already counted when it first failed.
-            (_, Some(_)) if run.retries.is_some() => return,
-            (_, Some(mut failing)) => {
-                let streak = Arc::make_mut(&mut failing);
-                streak.runs = streak.runs.saturating_add(1);
-                streak.newest = streak.newest.max(created);
-                self.state.tables.jobs.update(job, |job| job.failing = Some(failing));
-                return;
-            }
-            (reason, None) => {
-                let failing = Arc::new(FailureStreak { since: at, first: id, runs: 1, newest: created });
-                self.state.tables.jobs.update(job, |job| job.failing = Some(Arc::clone(&failing)));
-                NotificationEvent::Failed { run: id, reason, failing }
-            }
+        let (job, id, reason, at, root) = (run.job, run.id, reason.clone(), *at, run.root_cause());
+        // Runs for the same time window count as the same date, and a future date counts as the present.
+        let date = match &run.target {
+            Some(target) => self.state.grid(target.window.dataset).range(target.window.number).end,
+            None => run.logical_date,
         };
+        let (date, is_retry) = (date.min(run.created), run.retries.is_some());
+        let record = self.state.job(job);
+        let is_newest = date >= record.health_date;
+        let new_streak = || Arc::new(FailureStreak { since: at, first: id, runs: 1 });
+        let (failing, event) = match (reason, record.failing.clone()) {
+            (EndReason::Succeeded, Some(failing)) if is_newest => {
+                (None, Some(NotificationEvent::Recovered { run: id, failing }))
+            }
+            (EndReason::Succeeded, failing) => {
+                (failing, (!root.is_batch()).then_some(NotificationEvent::Succeeded { run: id }))
+            }
+            // The user who started a batch, or reran an older date, is watching the result.
+            _ if root.is_batch() || (root == RootCause::Manual && !is_newest) => return,
+            // A retried run was already counted when it first failed.
+            (_, Some(failing)) => {
+                let runs = failing.runs.saturating_add((!is_retry).into());
+                (Some(Arc::new(FailureStreak { runs, ..FailureStreak::clone(&failing) })), None)
+            }
+            // An automatic run that fails after a newer one has succeeded is reported, but the job stays healthy.
+            (reason, None) => (
+                is_newest.then(new_streak),
+                Some(NotificationEvent::Failed { run: id, reason, failing: new_streak() }),
+            ),
+        };
+        self.state.tables.jobs.update(job, |job| {
+            (job.failing, job.health_date) = (failing, job.health_date.max(date));
+        });
+        let Some(event) = event else { return };
         self.notify(job, &event);
     }
 
@@ -176,15 +182,15 @@ impl Change<'_> {
 }
 
 impl State {
-    /// Returns the time by which a run should succeed, or `None` if the job has no deadline or the run
-    /// belongs to a backfill or repair.
+    /// Returns the time by which a run should succeed, or `None` if the job has no deadline or a backfill
+    /// or repair caused the run.
     fn deadline_of(&self, run: &Run) -> Option<Timestamp> {
         let deadline = self.spec(run.spec).deadline?;
-        let from = match run.cause {
-            RunCause::Schedule { .. } | RunCause::After => run.logical_date,
+        let from = match run.cause.root() {
+            RootCause::Schedule => run.logical_date,
             // Measure from the creation time, because the logical date of these runs may be far in the past.
-            RunCause::Manual(_) | RunCause::Inputs { .. } | RunCause::TriggerEvents { .. } => run.created,
-            RunCause::Backfill { .. } | RunCause::Repair { .. } => return None,
+            RootCause::Manual | RootCause::Inputs | RootCause::TriggerEvents => run.created,
+            RootCause::Backfill | RootCause::Repair => return None,
         };
         Some(from + deadline.after)
     }
@@ -211,7 +217,8 @@ fn is_missed(kind: OutcomeKind) -> bool {
             SkipReason::Overlap | SkipReason::CatchUp | SkipReason::Full | SkipReason::Upstream,
         ) => true,
         // These skips result from a user's action.
-        OutcomeKind::Skipped(SkipReason::Paused | SkipReason::Superseded) | OutcomeKind::Run(_) => false,
+        OutcomeKind::Skipped(SkipReason::Paused | SkipReason::Superseded | SkipReason::AlreadySucceeded)
+        | OutcomeKind::Run(_) => false,
     }
 }
 

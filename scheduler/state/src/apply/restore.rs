@@ -197,7 +197,9 @@ impl Change<'_> {
         if recovered.is_cancelled() {
             self.record_latest(cancel_key(&recovered), handle);
         }
-        if let Some(origin) = recovered.origin.as_ref().filter(|origin| origin.cause == RunCause::After) {
+        if let Some(origin) =
+            recovered.origin.as_ref().filter(|origin| matches!(origin.cause, RunCause::After(_)))
+        {
             self.record_latest(
                 downstream_key(&labels.tenant, &labels.job, Some(origin.logical_date)),
                 handle,

@@ -6,9 +6,9 @@
 use berth_types::command::RetentionUpdate;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::{JobHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::model::{DoneTask, Outcome, OutcomeKind, Retention, RunState, RunSummary, Step, Timer};
-use berth_types::time::{Millis, Timestamp};
+use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::model::{DoneTask, Retention, RunState, RunSummary, Step, Timer};
+use berth_types::time::Millis;
 
 use super::Change;
 use crate::state::{DETAILS_RETENTION_MIN, RunEnd};
@@ -186,33 +186,6 @@ impl Change<'_> {
             self.state.index.summaries_by_age.remove(&(summary.created, id));
             self.disarm(summary.ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
             self.purge_deleted_job(summary.job);
-        }
-    }
-
-    /// Records the outcome of a scheduled time, evicting the job's oldest outcome if it has too many.
-    pub(super) fn record_outcome(&mut self, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
-        let outcomes = &mut self.state.tables.outcomes;
-        let count = self.state.index.outcomes_of_job.entry(job).or_default();
-        *count += usize::from(outcomes.insert((job, logical_date), outcome).is_none());
-        if *count > self.state.limits.outcomes_per_job {
-            let of_job = (job, Timestamp(0))..=(job, Timestamp::MAX);
-            let oldest = outcomes.range(of_job).next().map(|(key, _)| *key);
-            outcomes.remove(&oldest.expect("the job has outcomes"));
-            *count -= 1;
-        }
-    }
-
-    /// Records a run's result in the outcome of its scheduled time.
-    pub(super) fn record_outcome_result(
-        &mut self,
-        job: JobHandle,
-        at: Timestamp,
-        id: RunId,
-        succeeded: bool,
-    ) {
-        let existing = self.state.tables.outcomes.get(&(job, at)).copied();
-        if let Some(outcome) = existing.filter(|outcome| outcome.kind == OutcomeKind::Run(id)) {
-            self.state.tables.outcomes.insert((job, at), Outcome { succeeded, ..outcome });
         }
     }
 

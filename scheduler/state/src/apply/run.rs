@@ -1,9 +1,10 @@
-//! The run lifecycle: creation with a deterministic ID, start, `CancelRun` and completion. The submodules handle steps,
-//! queueing, timeouts, user IDs and manual retries.
+//! The run lifecycle: requests, `CancelRun` and completion. The submodules handle admission, outcomes, steps,
+//! timeouts, user IDs and manual retries.
 //!
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 
-mod queue;
+mod admit;
+mod outcome;
 mod retry;
 mod step;
 mod timeout;
@@ -15,30 +16,50 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use berth_types::job_spec::{UpstreamResult, Values};
-use berth_types::model::transition::Phased;
+use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, Timer};
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use super::Change;
 use crate::State;
+use crate::admission::WAITING_MAX;
 
-/// Parameters for creating a run.
-pub(super) struct NewRun {
+pub(super) use admit::ALL_DATES;
+
+/// A request for a run. Every cause submits one to [`Change::request_run`].
+pub(super) struct RunRequest {
     pub(super) cause: RunCause,
     pub(super) logical_date: Timestamp,
+    /// The time zone of the upstream run, if the run inherits it. The inner `None` is UTC.
+    pub(super) timezone: Option<Option<Arc<String>>>,
     pub(super) params: Values,
     /// The upstream run that triggered this one.
     pub(super) upstream: Option<RunHandle>,
     /// True if the run must not trigger downstream jobs.
     pub(super) no_downstream: bool,
+    /// See [`Run::forced`].
+    pub(super) forced: bool,
+    /// See [`Run::pinned`].
+    pub(super) pinned: bool,
+    /// The end of the run's jitter delay, if it has one.
+    pub(super) not_before: Option<Timestamp>,
 }
 
-impl NewRun {
-    /// Returns an automatically triggered run with default parameter values.
-    pub(super) fn automatic(cause: RunCause, logical_date: Timestamp) -> NewRun {
-        NewRun { cause, logical_date, params: Values::new(), upstream: None, no_downstream: false }
+impl RunRequest {
+    /// Returns a request with default parameter values and no options.
+    pub(super) fn new(cause: RunCause, logical_date: Timestamp) -> RunRequest {
+        RunRequest {
+            cause,
+            logical_date,
+            timezone: None,
+            params: Values::new(),
+            upstream: None,
+            no_downstream: false,
+            forced: false,
+            pinned: false,
+            not_before: None,
+        }
     }
 }
 
@@ -55,50 +76,55 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Creates a run of a job's current version in the initial `state`, and returns its ID. Does nothing if a
+    /// Like [`Change::check_run_limits`], but also checks the job's limit of waiting runs.
+    pub(super) fn check_room_for_run(&self, job: JobHandle) -> Result<(), Rejection> {
+        if self.state.has_too_many_waiting(job) {
+            return Err(Rejection::Full { what: "waiting runs per job".into(), limit: WAITING_MAX as u64 });
+        }
+        self.check_run_limits()
+    }
+
+    /// Creates a run of a job's current version, submits it to admission, and returns its ID. Does nothing if a
     /// run or summary with that ID already exists.
-    pub(super) fn create_run(&mut self, job: JobHandle, new: NewRun, state: RunState) -> RunId {
-        let after = self.state.spec(self.state.job(job).spec).after.as_ref();
-        // With `on: succeeded`, there is one run per logical date. Other `on` settings create one run per
-        // upstream result.
-        let triggering_run =
-            new.upstream.filter(|_| after.is_some_and(|after| after.on != UpstreamResult::Succeeded));
-        let id = match triggering_run {
-            Some(earlier) => self.downstream_run_id(job, earlier),
-            None => run_id(self.state, job, new.cause, new.logical_date),
-        };
+    pub(super) fn request_run(&mut self, job: JobHandle, request: RunRequest) -> RunId {
         let record = self.state.job(job);
-        self.create_run_with_id(id, job, record.spec, record.version, new, state);
+        // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result.
+        let after = self.state.spec(record.spec).after.as_ref();
+        let is_per_result = after
+            .is_some_and(|after| after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest);
+        let id = match request.upstream.filter(|_| is_per_result) {
+            Some(upstream) => self.downstream_run_id(job, upstream),
+            None => run_id(self.state, job, request.cause, request.logical_date),
+        };
+        if let Some(handle) = self.create_run(id, job, record.spec, record.version, request) {
+            self.admit(handle);
+            if let RunState::Waiting(_) = self.state.run(handle).state {
+                self.record_waiting_run(handle);
+            }
+        }
         id
     }
 
-    pub(super) fn create_run_with_id(
+    /// Creates a waiting run, which the caller must admit or start. Returns `None` if the ID is taken.
+    pub(super) fn create_run(
         &mut self,
         id: RunId,
         job: JobHandle,
         spec: SpecHandle,
         version: u64,
-        new: NewRun,
-        state: RunState,
-    ) {
+        request: RunRequest,
+    ) -> Option<RunHandle> {
         if self.state.has_run(id) {
-            return;
+            return None;
         }
-        let NewRun { cause, logical_date, params, upstream, no_downstream } = new;
+        let RunRequest { cause, logical_date, params, upstream, no_downstream, forced, pinned, .. } = request;
         self.state.retain_spec(spec);
         let tasks = Arc::clone(self.state.spec(spec));
-        let steps = u16::try_from(tasks.tasks.len()).expect("a spec has at most 5,000 tasks");
-
-        self.spend_saturating(usize::from(steps));
         let target = self.target_window_for(job, &tasks, logical_date);
-        let is_blocked =
-            state == RunState::Active && target.is_some_and(|target| self.blocker(target).is_some());
-        let state = if is_blocked { RunState::Waiting(RunWait::Inputs) } else { state };
         let user = self.allocate_user_id();
-        let next = &mut self.state.tables.header.next;
-        let (handle, first_step) = (RunHandle(next.run), StepHandle(next.step));
-        next.run += 1;
-        next.step += u64::from(steps);
+        let handle = RunHandle(self.state.tables.header.next.run);
+        self.state.tables.header.next.run += 1;
+        let (first_step, steps) = self.create_steps(handle, &tasks);
         let run = Run {
             id,
             job,
@@ -106,11 +132,12 @@ impl Change<'_> {
             version,
             cause,
             logical_date,
+            timezone: self.state.timezone_of(job, request.timezone),
             created: self.now,
             first_step,
             steps,
             steps_open: steps,
-            state: state.clone(),
+            state: RunState::Waiting(request.not_before.map_or(RunWait::Queued, RunWait::Until)),
             compacting: false,
             files: None,
             output_bytes: 0,
@@ -123,27 +150,31 @@ impl Change<'_> {
             retry_pending: false,
             target: target.map(Arc::new),
             user,
+            forced,
+            pinned,
+            interval: None,
         };
         self.state.index.add_run(handle, &run);
         self.state.index.active_runs.insert((job, handle));
         self.state.index.links.runs.extend(target.map(|target| (target.window, handle)));
         self.state.tables.runs.insert(handle, run);
         self.emit(StateEvent::RunCreated { run: handle, id });
-        for (position, task) in (0u16..).zip(&tasks.tasks) {
-            let waits_for = u16::try_from(task.after.len()).expect("a spec has at most 5,000 tasks");
-            let step = Step::new(handle, position, waits_for);
-            self.state.tables.steps.insert(StepHandle(first_step.0 + u64::from(position)), step);
-        }
         self.arm_queue_timeout(handle);
         self.arm_deadline(handle);
-        match state {
-            RunState::Waiting(wait) => self.register_wait(job, handle, wait),
-            RunState::Active | RunState::Cancelling { .. } | RunState::Ended { .. } => {
-                self.arm_run_timeout(handle);
-                self.begin_window(handle);
-                self.open_first_steps(handle);
-            }
+        Some(handle)
+    }
+
+    /// Creates a step for each task of a spec. Returns the first handle and the number of steps.
+    fn create_steps(&mut self, run: RunHandle, spec: &JobSpec) -> (StepHandle, u16) {
+        let count = |tasks: usize| u16::try_from(tasks).expect("a spec has at most 5,000 tasks");
+        let first = self.state.tables.header.next.step;
+        self.state.tables.header.next.step += spec.tasks.len() as u64;
+        self.spend_saturating(spec.tasks.len());
+        for (position, task) in (0u16..).zip(&spec.tasks) {
+            let step = Step::new(run, position, count(task.after.len()));
+            self.state.tables.steps.insert(StepHandle(first + u64::from(position)), step);
         }
+        (StepHandle(first), count(spec.tasks.len()))
     }
 
     /// Derives the ID of a run triggered by an upstream run's result. The ID depends on the upstream run's
@@ -172,15 +203,11 @@ impl Change<'_> {
     /// Cancels a run. If `timed_out` is set, the run counts as failed.
     pub(super) fn terminate_run(&mut self, handle: RunHandle, by: &str, timed_out: bool) {
         match self.state.run(handle).state {
-            RunState::Active => {}
-            RunState::Waiting(wait) => self.clear_wait(handle, wait),
+            RunState::Active | RunState::Waiting(_) => {}
             RunState::Cancelling { .. } | RunState::Ended { .. } => return,
         }
         let by = by.to_owned();
-        self.state
-            .tables
-            .runs
-            .update(handle, |run| run.state.transition_to(RunState::Cancelling { by, timed_out }));
+        self.set_run_state(handle, RunState::Cancelling { by, timed_out });
         self.emit(StateEvent::RunCancelling(handle));
         for step in self.state.run(handle).step_handles() {
             self.state.index.requeue(&self.state.tables, step);
@@ -245,16 +272,14 @@ impl Change<'_> {
     /// Finishes a run after all of its steps have finished.
     pub(super) fn end_run(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
-        let (job, id, logical_date, cause, files) =
-            (run.job, run.id, run.logical_date, run.cause, run.files.clone());
+        let (job, id, logical_date, files) = (run.job, run.id, run.logical_date, run.files.clone());
         let failure = run.step_handles().find_map(|step| self.state.step(step).first_failure.clone());
         let reason = match failure {
             None => EndReason::Succeeded,
             Some(failure) => run.state.cancel_reason().unwrap_or(failure),
         };
         let at = self.now;
-        let state = RunState::Ended { reason: reason.clone(), at };
-        self.state.tables.runs.update(handle, |run| run.state.transition_to(state));
+        self.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
         self.state.index.active_runs.remove(&(job, handle));
         self.disarm_timeouts(handle);
         if let Some(FileLocation::Node(node)) = files {
@@ -264,14 +289,22 @@ impl Change<'_> {
         self.disarm_deadline(handle);
         self.notify_run_ended(handle);
         self.end_window(handle, reason.is_success());
-        self.record_outcome_result(job, logical_date, id, reason.is_success());
-        self.start_queued_runs(job);
-        self.enqueue_polled_files(handle);
-        self.recheck_event_queue(job);
-        self.trigger_downstream(handle, &reason);
-        if let RunCause::Backfill { id } = cause {
-            self.backfill_run_ended(id, reason.is_success());
+        match reason {
+            EndReason::Succeeded => self.record_run(handle, true),
+            EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
+            EndReason::Skipped(reason)
+                if self.is_outcome(handle)
+                    || self.state.tables.outcomes.get(&(job, logical_date)).is_none() =>
+            {
+                self.record_skip(job, logical_date, reason, 1);
+            }
+            _ => {}
         }
+        self.wake_runs(job, logical_date..=logical_date);
+        self.enqueue_polled_files(handle);
+        self.fill_free_slots(job);
+        self.trigger_downstream(handle, &reason);
+        self.track_backfill_run(handle);
         self.retain_run(handle);
         if self.state.tables.runs.get(handle).is_some_and(|run| run.retry_pending) {
             self.retry_downstream(id);
@@ -293,15 +326,17 @@ pub(super) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_dat
         RunCause::Manual(key) => hash.update(b"manual").update(&key.0.to_le_bytes()),
         RunCause::Schedule { .. } => hash.update(b"schedule").update(&logical_date.0.to_le_bytes()),
         // Include the handle, because the job may reuse the name of a deleted job.
-        RunCause::After => {
+        RunCause::After(_) => {
             hash.update(b"after").update(&job.0.to_le_bytes()).update(&logical_date.0.to_le_bytes())
         }
         RunCause::Inputs { at } | RunCause::Repair { at, .. } | RunCause::TriggerEvents { at } => {
             hash.update(b"data").update(&at.0.to_le_bytes())
         }
-        RunCause::Backfill { id } => {
-            hash.update(b"backfill").update(&id.to_le_bytes()).update(&logical_date.0.to_le_bytes())
-        }
+        RunCause::Backfill { id, round } => hash
+            .update(b"backfill")
+            .update(&id.to_le_bytes())
+            .update(&round.to_le_bytes())
+            .update(&logical_date.0.to_le_bytes()),
     };
     let digest: [u8; 16] = hash.finalize().as_bytes()[..16].try_into().expect("16 of 32 bytes");
     RunId(u128::from_le_bytes(digest))

@@ -1,6 +1,7 @@
-//! Automatic run creation: by a schedule, a backfill, the end of an upstream run, or an external event.
+//! Automatic run requests: from a schedule, a batch, the end of an upstream run, or an external event.
 
 pub mod backfill;
+mod batch;
 mod downstream;
 mod event_queue;
 mod schedule;

@@ -107,6 +107,7 @@ impl<'a> LaunchContext<'a> {
             upstream: upstream_run,
             step_size: self.step.size,
             retries: self.run.times_retried(),
+            timezone: self.run.timezone.clone(),
         }
     }
 

@@ -67,49 +67,36 @@ impl Evaluator<'_> {
         cursor: Cursor,
         max: usize,
     ) -> (Vec<FireDecision>, Option<Timestamp>) {
-        let now = self.now;
-        let rule = schedule.catch_up;
-        let (late_max, window) = match rule.missed {
-            Missed::Skip => (0, None),
+        let (now, rule) = (self.now, schedule.catch_up);
+        let (runs_max, window) = match rule.missed {
+            Missed::Skip => (1, rule.window.or(Some(MISFIRE_GRACE))),
             Missed::Latest => (1, rule.window),
-            Missed::All => {
-                (rule.max.unwrap_or(CATCH_UP_MAX) as usize, Some(rule.window.unwrap_or(CATCH_UP_WINDOW)))
-            }
+            Missed::All => (rule.max.unwrap_or(CATCH_UP_MAX) as usize, rule.window.or(Some(CATCH_UP_WINDOW))),
         };
         let oldest = window.map_or(Timestamp(0), |window| now - window);
         // A schedule with a maximum run count stops firing once it reaches that count.
         let mut remaining = cursor.remaining.map_or(usize::MAX, |left| left as usize);
-        // The due times fall into three groups, oldest first: missed times that are skipped, missed times
-        // that run late, and times that run on schedule.
-        let (mut skipped, mut late, mut on_time) = (None, VecDeque::new(), Vec::new());
+        // The newest due times run, and all older ones are skipped.
+        let (mut skipped, mut runs) = (None, VecDeque::new());
         let mut next = match cursor.next {
             Some(next) if next > cursor.last => Some(next),
             _ => self.next(&schedule.when, owner, cursor.last),
         };
         while let Some(at) = next.filter(|at| *at <= now && remaining > 0) {
-            if at + MISFIRE_GRACE >= now {
-                if on_time.len() >= max {
-                    break;
-                }
-                on_time.push(at);
-            } else if self.left == 0 && skipped.is_some() {
-                // The evaluation budget is exhausted. Some times in `late` may still have to be skipped, so
-                // leave them to the next command.
-                next = late.pop_front().or(next);
-                late.clear();
+            if self.left == 0 && skipped.is_some() {
+                // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
+                // them to the next command.
+                next = runs.pop_front().or(next);
+                runs.clear();
                 break;
-            } else {
-                late.push_back(at);
-                while late.len() > late_max || late.front().is_some_and(|at| *at < oldest) {
-                    let Some(at) = late.pop_front() else { break };
-                    add(&mut skipped, at);
-                }
+            }
+            runs.push_back(at);
+            while runs.len() > runs_max || runs.front().is_some_and(|at| *at < oldest) {
+                let Some(at) = runs.pop_front() else { break };
+                add(&mut skipped, at);
             }
             remaining -= 1;
             next = self.next(&schedule.when, owner, at);
-        }
-        if rule.missed == Missed::Latest && !on_time.is_empty() {
-            late.drain(..).for_each(|at| add(&mut skipped, at));
         }
         if remaining == 0 {
             next = None;
@@ -120,8 +107,7 @@ impl Evaluator<'_> {
             count,
         });
         let run = |logical_date| FireDecision { logical_date, skip: None, count: 1 };
-        let mut decisions: Vec<FireDecision> =
-            skip.into_iter().chain(late.into_iter().chain(on_time).map(run)).collect();
+        let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs.into_iter().map(run)).collect();
         if let Some(rest) = decisions.get(max) {
             next = Some(rest.logical_date);
             decisions.truncate(max);

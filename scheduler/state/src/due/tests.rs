@@ -1,6 +1,7 @@
 use berth_types::fixtures::{self, SimpleCalendar};
 use berth_types::job_spec::{CatchUp, Missed, Overlap, Pattern, Recurrence, Schedule};
 use berth_types::model::Cursor;
+use berth_types::time::Millis;
 use proptest::prelude::*;
 
 use super::*;
@@ -41,12 +42,21 @@ fn long_gap_runs_latest_missed_time_and_skips_rest() {
 }
 
 #[test]
-fn time_within_grace_period_is_not_missed() {
-    let now = 2 * HOUR + MISFIRE_GRACE.0;
-    assert_eq!(every(MINUTE, 2 * HOUR - MINUTE, now).iter().filter(|(_, run, _)| *run).count(), 6);
-    assert_eq!(every(HOUR, HOUR, now), [(2 * HOUR, true, 1)]);
-    let sole = every(HOUR, HOUR, now + HOUR + 1);
-    assert_eq!(sole, [(2 * HOUR, false, 1), (3 * HOUR, true, 1)]);
+fn catch_up_policy_holds_after_a_short_outage() {
+    // Six times were missed, the last of them two seconds ago.
+    let runs = |missed, window: Option<u64>| {
+        let catch_up = CatchUp { missed, window: window.map(Millis), max: None };
+        let (decisions, _) = decide(&Schedule { catch_up, ..interval_schedule(4000) }, 0, 26_000, 100);
+        let runs = decisions.iter().filter(|decision| decision.skip.is_none());
+        runs.map(|run| run.logical_date.0 / 1000).collect::<Vec<_>>()
+    };
+    assert_eq!(runs(Missed::Latest, None), [24]);
+    assert_eq!(runs(Missed::Skip, None), [24]);
+    assert_eq!(runs(Missed::All, None), [4, 8, 12, 16, 20, 24]);
+    assert_eq!(runs(Missed::All, Some(7000)), [20, 24]);
+    for missed in [Missed::Latest, Missed::Skip, Missed::All] {
+        assert_eq!(runs(missed, Some(1000)), [], "{missed:?}");
+    }
 }
 
 #[test]
@@ -133,7 +143,7 @@ proptest! {
                 prop_assert_eq!(decision.logical_date.0 % interval, 0);
                 prop_assert_eq!(u64::from(decision.count), decision.logical_date.0 / interval - at / interval);
                 match decision.skip {
-                    Some(_) => prop_assert!(decision.logical_date + MISFIRE_GRACE < Timestamp(now)),
+                    Some(_) => prop_assert!(ran.is_empty(), "only the oldest times are skipped"),
                     None => ran.push(decision.logical_date.0),
                 }
                 cursor.last = decision.logical_date;

@@ -1,6 +1,6 @@
 //! Invariants for data lineage: the time windows of datasets, and repairs.
 
-use berth_types::model::{RebuildState, RunState, RunWait, Timer};
+use berth_types::model::{RebuildState, Timer};
 
 use super::{Check, ensure};
 use crate::State;
@@ -11,12 +11,7 @@ pub(super) fn data_waits_have_blockers(state: &State) -> Check {
         let armed = state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::WorkItems);
         return ensure(RULE, armed, || "pending work items have no timer".into());
     }
-    for (_, handle) in &state.index.links.runs {
-        let run = state.run(*handle);
-        let waits = run.state == RunState::Waiting(RunWait::Inputs);
-        ensure(RULE, !waits || state.blocker_of_run(run).is_some(), || format!("{run:?}"))?;
-    }
-    for (id, _) in state.tables.repairs.iter().filter(|(_, repair)| repair.ended.is_none()) {
+    for (id, _) in state.tables.batches.iter().filter(|(_, batch)| batch.ended.is_none()) {
         for window in state.rebuilds_in(*id, RebuildState::Waiting) {
             ensure(RULE, state.blocker_of_new_run(window).is_some(), || {
                 format!("{window:?} in repair {id}")

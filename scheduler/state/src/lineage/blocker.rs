@@ -106,9 +106,14 @@ impl State {
 
     fn blocker_at(&self, input: Window, read: &DatasetInput) -> Option<Blocker> {
         let is_needed = || !read.optional || self.rebuilds_of(input).next().is_some();
-        self.busy(input)
-            .or_else(|| self.is_stale(input).then_some(Blocker::Stale(input)))
-            .or_else(|| (!self.is_materialized(input) && is_needed()).then_some(Blocker::Missing(input)))
+        self.window_blocker(input).filter(|blocker| *blocker != Blocker::Missing(input) || is_needed())
+    }
+
+    /// Returns the reason a window cannot be read yet. Dependencies through `inputs` and `after` both use this.
+    pub(crate) fn window_blocker(&self, window: Window) -> Option<Blocker> {
+        self.busy(window)
+            .or_else(|| self.is_stale(window).then_some(Blocker::Stale(window)))
+            .or_else(|| (!self.is_materialized(window)).then_some(Blocker::Missing(window)))
     }
 
     fn busy(&self, window: Window) -> Option<Blocker> {

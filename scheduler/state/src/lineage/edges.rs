@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use berth_types::id::DatasetHandle;
 use berth_types::job_spec::address::directory;
-use berth_types::model::{DatasetInput, Run, TargetWindow, Window};
+use berth_types::model::{DatasetInput, Run, RunState, TargetWindow, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -146,7 +146,8 @@ impl State {
 
     /// Returns the run that is currently materializing a time window, if any.
     pub(crate) fn writer_of(&self, window: Window) -> Option<(&Run, &TargetWindow)> {
-        let mut runs = self.runs_for(window).map(|run| self.run(run));
+        let runs = self.runs_for(window).map(|run| self.run(run));
+        let mut runs = runs.filter(|run| !matches!(run.state, RunState::Waiting(_)));
         runs.find_map(|run| Some((run, run.target.as_deref().filter(|target| target.started.is_some())?)))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_types::id::{DatasetHandle, RunId};
 use berth_types::job_spec::ProgramSpec;
-use berth_types::model::{RebuildState, Window};
+use berth_types::model::{RebuildState, RunState, Window};
 use berth_types::time::Millis;
 
 use crate::State;
@@ -62,7 +62,7 @@ impl Tally {
         let first = |filter| self.in_state(filter).take(EXAMINED_MAX);
         let failed = first(RebuildState::Failed).find_map(|window| {
             Some(format!(
-                "run {} failed; fix the job, then run `berth repair resume {}`",
+                "run {} failed; fix the job, then run `berth batch resume {}`",
                 run_of(window)?,
                 id?
             ))
@@ -81,12 +81,18 @@ impl Tally {
                 "waiting for a condition or an external input; run `berth run show {run}` for details"
             ))
         };
+        let held = || {
+            let runs = first(RebuildState::Running).filter_map(|window| state.run_with_id(run_of(window)?));
+            let mut runs = runs.map(|run| state.run(run));
+            let run = runs.next().filter(|run| matches!(run.state, RunState::Waiting(_)))?;
+            Some(format!("waiting: {}", state.run_wait_reason(run)?))
+        };
         let waits = || {
             let blocker = first(RebuildState::Waiting)
                 .find_map(|window| state.blocker_excluding(window, &is_in_repair))?;
             Some(format!("waiting: {}", blocker.describe(state)))
         };
-        failed.or_else(left).or_else(external).or_else(waits)
+        failed.or_else(left).or_else(external).or_else(held).or_else(waits)
     }
 
     fn in_state(&self, filter: RebuildState) -> impl Iterator<Item = Window> {

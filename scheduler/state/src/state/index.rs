@@ -1,3 +1,4 @@
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::id::{
@@ -48,12 +49,18 @@ pub struct Index {
     pub compacting_runs: OrdSet<(JobHandle, RunHandle)>,
     /// Unfinished runs, by job.
     pub active_runs: OrdSet<(JobHandle, RunHandle)>,
-    /// Runs that are queued behind earlier runs of their job.
-    pub queued_runs: OrdSet<(JobHandle, RunHandle)>,
+    /// Unfinished runs that have been admitted, by job and logical date.
+    running_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
+    /// Unfinished runs that have not been admitted, by job and logical date.
+    waiting_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
+    /// Runs that wait only for a concurrency limit, by job, whether a batch caused them, and logical date.
+    queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
+    /// Waiting runs whose interval the leader has yet to compute.
+    pub(crate) runs_without_interval: OrdSet<RunHandle>,
     /// Active runs with a node-local run directory, by node.
     pub runs_on_node: OrdSet<(NodeHandle, RunHandle)>,
-    /// Number of recorded schedule outcomes (run or skipped) per job.
-    pub outcomes_of_job: OrdMap<JobHandle, usize>,
+    /// Number of recorded outcomes, by job and whether their date precedes the job's retained history.
+    pub(crate) outcomes_of_job: OrdMap<(JobHandle, bool), usize>,
     /// Summaries of compacted runs, by job and run creation time.
     pub summaries_of_job: OrdSet<(JobHandle, Timestamp, RunId)>,
     /// Steps with tasks awaiting placement, in each tenant's priority order.
@@ -136,12 +143,11 @@ impl Index {
                 index.active_runs.insert((run.job, handle));
                 index.bind_run(handle, run);
             }
-            if run.state == RunState::Waiting(RunWait::Overlap) {
-                index.queued_runs.insert((run.job, handle));
-            }
+            index.track_run(handle, run);
         }
-        for ((job, _), _) in tables.outcomes.iter() {
-            *index.outcomes_of_job.entry(*job).or_default() += 1;
+        for (&(job, date), _) in tables.outcomes.iter() {
+            let is_old = Some(date) <= tables.jobs.get(job).and_then(|job| job.evicted_until);
+            *index.outcomes_of_job.entry((job, is_old)).or_default() += 1;
         }
         for (id, summary) in tables.summaries.iter() {
             index.summaries_of_job.insert((summary.job, summary.created, *id));
@@ -204,6 +210,34 @@ impl Index {
         self.runs.insert(run.id, handle);
         self.runs_of_job.insert((run.job, run.created, handle));
         self.user_ids.extend(run.user);
+    }
+
+    /// Adds a run to the indexes that depend on its state.
+    pub(crate) fn track_run(&mut self, handle: RunHandle, run: &Run) {
+        let key = (run.job, run.logical_date, handle);
+        match run.state {
+            RunState::Active | RunState::Cancelling { .. } => drop(self.running_runs.insert(key)),
+            RunState::Waiting(wait) => {
+                self.waiting_runs.insert(key);
+                self.queued_runs.extend((wait == RunWait::Queued).then(|| queued_key(handle, run)));
+                self.runs_without_interval.extend((wait == RunWait::Interval).then_some(handle));
+            }
+            RunState::Ended { .. } => {}
+        }
+    }
+
+    /// Reverses [`Index::track_run`]. Call this before the run's state changes.
+    pub(crate) fn untrack_run(&mut self, handle: RunHandle, run: &Run) {
+        let key = (run.job, run.logical_date, handle);
+        match run.state {
+            RunState::Active | RunState::Cancelling { .. } => drop(self.running_runs.remove(&key)),
+            RunState::Waiting(_) => {
+                self.waiting_runs.remove(&key);
+                self.queued_runs.remove(&queued_key(handle, run));
+                self.runs_without_interval.remove(&handle);
+            }
+            RunState::Ended { .. } => {}
+        }
     }
 
     /// Releases the UID of a deleted run.
@@ -363,9 +397,46 @@ impl Index {
         }
     }
 
-    /// Returns the runs that are queued behind other runs of the job, oldest first.
-    pub fn queued_runs_of(&self, job: JobHandle) -> impl DoubleEndedIterator<Item = RunHandle> + '_ {
-        self.queued_runs.range((job, RunHandle(0))..=(job, RunHandle(u64::MAX))).map(|(_, run)| *run)
+    /// Returns one of a job's two queues, oldest logical date first: the runs that batches caused, or the others.
+    pub(crate) fn queued_runs_of(
+        &self,
+        job: JobHandle,
+        is_batch: bool,
+    ) -> impl Iterator<Item = RunHandle> + '_ {
+        let all = (job, is_batch, Timestamp(0), RunHandle(0))
+            ..=(job, is_batch, Timestamp::MAX, RunHandle(u64::MAX));
+        self.queued_runs.range(all).map(|(.., run)| *run)
+    }
+
+    pub(crate) fn has_queued_runs(&self, job: JobHandle) -> bool {
+        self.queued_runs.get_next(&(job, false, Timestamp(0), RunHandle(0))).is_some_and(|key| key.0 == job)
+    }
+
+    pub(crate) fn is_queued(&self, handle: RunHandle, run: &Run) -> bool {
+        self.queued_runs.contains(&queued_key(handle, run))
+    }
+
+    /// Returns the job's waiting runs with these logical dates, oldest first.
+    pub(crate) fn waiting_runs_of(
+        &self,
+        job: JobHandle,
+        dates: RangeInclusive<Timestamp>,
+    ) -> impl Iterator<Item = RunHandle> + '_ {
+        runs_between(&self.waiting_runs, job, dates)
+    }
+
+    /// Returns the job's runs in progress, oldest logical date first.
+    pub fn running_runs_of(&self, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
+        runs_between(&self.running_runs, job, Timestamp(0)..=Timestamp::MAX)
+    }
+
+    /// Returns the job's runs in progress for one logical date.
+    pub(crate) fn running_runs_on(
+        &self,
+        job: JobHandle,
+        date: Timestamp,
+    ) -> impl Iterator<Item = RunHandle> + '_ {
+        runs_between(&self.running_runs, job, date..=date)
     }
 
     /// Returns the job's unfinished runs, oldest first.
@@ -406,6 +477,19 @@ impl Index {
         let run = tables.runs.get(step.run).expect("a step's run exists");
         step.ready() > 0 && run.state == RunState::Active
     }
+}
+
+fn runs_between(
+    runs: &OrdSet<(JobHandle, Timestamp, RunHandle)>,
+    job: JobHandle,
+    dates: RangeInclusive<Timestamp>,
+) -> impl Iterator<Item = RunHandle> + '_ {
+    let (first, last) = dates.into_inner();
+    runs.range((job, first, RunHandle(0))..=(job, last, RunHandle(u64::MAX))).map(|(.., run)| *run)
+}
+
+fn queued_key(handle: RunHandle, run: &Run) -> (JobHandle, bool, Timestamp, RunHandle) {
+    (run.job, run.cause.root().is_batch(), run.logical_date, handle)
 }
 
 pub(super) fn queue_key(tables: &Tables, handle: StepHandle, step: &Step) -> QueueKey {

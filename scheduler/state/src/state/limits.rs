@@ -1,5 +1,6 @@
 use berth_types::command::TRANSITIONS_MAX;
 use berth_types::job_spec::COUNT_MAX;
+use berth_types::model::Interval;
 
 /// Limits of the state machine, identical on all members. Only tests override them, so that they can reach a
 /// limit quickly.
@@ -17,9 +18,10 @@ pub(crate) struct Limits {
     pub(crate) summaries_per_job: usize,
     /// Maximum number of run summaries across all jobs.
     pub(crate) summaries: usize,
-    /// Maximum number of schedule outcomes (records of whether a scheduled time ran or was skipped) kept per
-    /// job.
+    /// Maximum number of logical dates per job whose outcome is retained.
     pub(crate) outcomes_per_job: usize,
+    /// The same limit for a job that has downstream jobs, which depend on its outcomes.
+    pub(crate) outcomes_per_upstream_job: usize,
     /// Maximum number of cached replies to requests with an idempotency key.
     pub(crate) requests: usize,
     /// Maximum number of distinct resource names. They are never freed.
@@ -42,10 +44,6 @@ pub(crate) struct Limits {
     pub(crate) trigger_events: u64,
 }
 
-/// Maximum number of schedule outcomes retained per job. This covers one day of a schedule that fires every
-/// minute.
-pub const OUTCOMES_PER_JOB_MAX: usize = 1_500;
-
 impl Limits {
     pub(crate) const PRODUCTION: Limits = Limits {
         transitions: TRANSITIONS_MAX,
@@ -54,7 +52,9 @@ impl Limits {
         records: 10_000_000,
         summaries_per_job: 100,
         summaries: 1_000_000,
-        outcomes_per_job: OUTCOMES_PER_JOB_MAX,
+        // This covers one day of a schedule that fires every minute.
+        outcomes_per_job: 1_500,
+        outcomes_per_upstream_job: 2 * Interval::TIMES_MAX,
         requests: 1_000_000,
         resources: 10_000,
         classes: 200_000,

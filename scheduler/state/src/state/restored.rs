@@ -10,7 +10,7 @@ use super::{State, Tables};
 /// Number of attempt handles reserved for each cluster epoch. Epochs are timestamps in seconds, so this
 /// allows about a million attempts per second.
 const ATTEMPTS_PER_EPOCH: u64 = 1 << 20;
-/// Number of tenant and backfill IDs to skip after a restore, so that IDs allocated after the backup was
+/// Number of tenant and batch IDs to skip after a restore, so that IDs allocated after the backup was
 /// taken are not reused.
 const SMALL_ID_GAP: u32 = 10_000;
 /// Number of job IDs to skip after a restore, so that IDs allocated after the backup was taken are not
@@ -38,7 +38,7 @@ impl State {
         };
         next.attempt = (next.attempt + ATTEMPTS_PER_EPOCH).max(epoch * ATTEMPTS_PER_EPOCH);
         next.tenant += SMALL_ID_GAP;
-        next.backfill += u64::from(SMALL_ID_GAP);
+        next.batch += u64::from(SMALL_ID_GAP);
         next.job += JOB_ID_GAP;
         next.user = next.user.wrapping_add(users / UID_GAP_DIVISOR) % users;
         let lost_until = AttemptHandle(next.attempt);

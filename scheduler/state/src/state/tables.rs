@@ -10,11 +10,11 @@ use berth_types::id::{
 use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
-    Attempt, AuditRecord, Backfill, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
-    Materialization, Node, Notification, Outcome, Outputs, Pool, Preemption, Progress, PublishedPort,
-    Rebuild, RemovedNode, Repair, RequestClass, RequestRecord, Reservation, Run, RunSummary, STOP_AFTER_S,
-    Secret, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent, Upload, Usage,
-    Volume, Window, WorkItem,
+    Attempt, AuditRecord, Batch, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
+    LatestJoin, Materialization, Node, Notification, Outcome, Outputs, Pool, Preemption, Progress,
+    PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
+    STOP_AFTER_S, Secret, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent,
+    Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::window::Offset;
@@ -121,7 +121,7 @@ tables! {
     /// Specs referenced by a job or run.
     5: specs: HotTable<SpecHandle, SpecRecord>,
     6: jobs: HotTable<JobHandle, Job>,
-    /// Whether each scheduled time ran or was skipped, by job and time.
+    /// Whether each logical date ran or was skipped, by job and date.
     7: outcomes: ColdTable<(JobHandle, Timestamp), Outcome>,
     /// Runs that have not been compacted.
     8: runs: HotTable<RunHandle, Run>,
@@ -142,8 +142,7 @@ tables! {
     17: usages: ColdTable<AttemptHandle, Usage>,
     /// Deny list of agents that an operator has removed, by journal ID.
     18: removed: ColdTable<JournalId, RemovedNode>,
-    /// Bitmask of the upstream jobs that have succeeded, per job and logical date.
-    19: joins: ColdTable<(JobHandle, Timestamp), u64>,
+    19: joins: ColdTable<JobHandle, LatestJoin>,
     20: reservations: ColdTable<StepHandle, Reservation>,
     /// Attempts that were preempted for another tenant.
     21: preemptions: ColdTable<AttemptHandle, Preemption>,
@@ -151,7 +150,8 @@ tables! {
     22: tenant_days: ColdTable<(u64, TenantHandle), TenantDay>,
     /// The outbox: pending and recently delivered notifications.
     30: notifications: ColdTable<NotificationHandle, Arc<Notification>>,
-    40: backfills: ColdTable<u64, Backfill>,
+    /// Backfills and repairs, by ID.
+    40: batches: ColdTable<u64, Batch>,
     /// Compact records for the array tasks of finished runs. These tasks are no longer in `tasks`.
     50: done_tasks: HotTable<TaskHandle, DoneTask>,
     /// Persistent tenant directories that outlive runs, by name.
@@ -194,7 +194,6 @@ tables! {
     124: materializations: ColdTable<(DatasetHandle, u32), Arc<Vec<Materialization>>>,
     125: stale: ColdTable<Window, Stale>,
     126: work_items: ColdTable<WorkItem, ()>,
-    127: repairs: ColdTable<u64, Repair>,
     128: rebuilds: ColdTable<(Window, u64), Rebuild>,
     /// Time windows that are waiting until their job can start another run.
     129: queued_windows: ColdTable<Window, ()>,

@@ -9,7 +9,7 @@ use berth_types::fixtures::{berlin, test_job, test_task, timestamp};
 use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, Input, JobSpec, Notify, Output, Uri};
-use berth_types::model::{RepairState, RunState, TenantScope, Window};
+use berth_types::model::{BatchState, RunState, TenantScope, Window};
 use berth_types::reason::EndReason;
 use berth_types::time::window::Size;
 
@@ -108,7 +108,7 @@ impl Lake {
 
     pub fn repair(&mut self, request: RepairRequest) -> u64 {
         match self.cluster.execute(Command::Repair(request)) {
-            Reply::Repairing { id } => id,
+            Reply::BatchStarted { id } => id,
             other => panic!("{other:?}"),
         }
     }
@@ -134,8 +134,8 @@ impl Lake {
         }
     }
 
-    pub fn state_of(&self, repair: u64) -> RepairState {
-        self.cluster.state.tables.repairs.get(&repair).unwrap().state
+    pub fn state_of(&self, repair: u64) -> BatchState {
+        self.cluster.state.tables.batches.get(&repair).unwrap().state
     }
 
     pub fn active(&self) -> Vec<RunHandle> {

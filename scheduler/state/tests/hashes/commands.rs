@@ -3,16 +3,16 @@ use std::sync::Arc;
 use berth_types::command::{
     AttemptReport, AttemptUpdate, BackfillRequest, Command, Delivery, DeliveryResult, DrainRequest, Fire,
     FireDecision, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun,
-    Submit, TenantSpec,
+    RunInterval, Submit, TenantSpec,
 };
 use berth_types::id::{
-    AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, TaskHandle,
+    AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RunHandle, TaskHandle,
 };
 use berth_types::model::UserIds;
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::records::{KEY, RUN_ID, a_usage, facts};
+use crate::records::{KEY, RUN_ID, a_usage, an_interval, facts};
 use crate::{Hashes, specs};
 
 pub(crate) fn add(hashes: &mut Hashes) {
@@ -44,9 +44,17 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 logical_dates: vec![Timestamp(1)],
                 max_parallel: 2,
                 no_downstream: false,
+                rerun: true,
             }),
         ),
-        ("cancel-backfill", Command::CancelBackfill { tenant: tenant.clone(), job: job.clone(), id: 3 }),
+        (
+            "set-intervals",
+            Command::SetIntervals(vec![RunInterval {
+                run: RunHandle(1),
+                version: 2,
+                interval: an_interval(),
+            }]),
+        ),
         ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),
         ("stop-job", Command::StopJob { tenant, job }),
         ("cancel-run", Command::CancelRun { run: RUN_ID }),

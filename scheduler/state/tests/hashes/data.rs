@@ -1,16 +1,17 @@
-//! Hash examples for data lineage, repairs and trigger events.
+//! Hash examples for data lineage, batches and trigger events.
 
 use std::sync::Arc;
 
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, Emit, RepairAction, RepairRequest, ResolvedData, WindowSelector};
-use berth_types::id::{DatasetHandle, JobHandle, RunId, TenantHandle};
+use berth_types::command::{BatchAction, Command, Emit, RepairRequest, ResolvedData, WindowSelector};
+use berth_types::id::{DatasetHandle, JobHandle, RunHandle, RunId, TenantHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{ConditionKind, Data, Events, Input, NotificationTrigger, Output, Uri};
 use berth_types::model::{
-    Cost, DataVersion, Dataset, DatasetEvent, DatasetInput, DatasetOutput, DatasetRevision, EventQueue,
-    Materialization, NotificationEvent, Rebuild, RebuildState, Repair, RepairState, RunCause, RunWait, Stale,
-    StaleCause, TargetWindow, TenantScope, Timer, TriggerEvent, Window, WorkItem,
+    Backfill, Batch, BatchState, BatchWork, Cost, DataVersion, Dataset, DatasetEvent, DatasetInput,
+    DatasetOutput, DatasetRevision, DateState, EventQueue, Materialization, NotificationEvent, Rebuild,
+    RebuildState, Repair, RunCause, RunWait, Stale, StaleCause, TargetWindow, TenantScope, Timer,
+    TriggerEvent, Window, WorkItem,
 };
 use berth_types::time::window::Size;
 use berth_types::time::{Millis, Timestamp};
@@ -24,7 +25,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     specs(hashes);
     commands(hashes);
     windows(hashes);
-    repairs(hashes);
+    batches(hashes);
     let (at, job) = (Timestamp(1), JobHandle(1));
     hashes.add("inbox", &EventQueue { first: 1, first_waiting: 2, next: 3, due: Some(at) });
     hashes.add(
@@ -44,10 +45,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
             WorkItem::MarkReaders(WINDOW),
             wake,
             WorkItem::Check(WINDOW),
-            WorkItem::Repair(1),
+            WorkItem::Batch(1),
             WorkItem::Start(WINDOW),
             WorkItem::EventQueue(job),
             WorkItem::StartQueued(WINDOW.dataset),
+            WorkItem::Admit(RunHandle(1)),
+            WorkItem::Dispatch(job),
         ],
     );
 }
@@ -68,15 +71,7 @@ fn specs(hashes: &mut Hashes) {
     let (names, files) = (vec!["n".into()], Some(template));
     hashes.add(
         "events",
-        &Events {
-            names,
-            files,
-            every: Millis(1),
-            quiet: Millis(2),
-            max_wait: Millis(3),
-            max: 4,
-            max_parallel: 5,
-        },
+        &Events { names, files, every: Millis(1), quiet: Millis(2), max_wait: Millis(3), max: 4 },
     );
     hashes.add("new-files", &ConditionKind::New);
 }
@@ -88,7 +83,7 @@ fn commands(hashes: &mut Hashes) {
         "repair-request",
         &Command::Repair(RepairRequest { windows, only_stale: true, max_parallel: 2, scope: SCOPE }),
     );
-    hashes.add_all("steer", &RepairAction::ALL.map(|action| Command::ControlRepair { id: 1, action }));
+    hashes.add_all("steer", &BatchAction::ALL.map(|action| Command::ControlBatch { id: 1, action }));
     hashes.add(
         "emit",
         &Command::Emit(Emit { tenant: "t".into(), name: "n".into(), id: "i".into(), data: "d".into() }),
@@ -100,7 +95,7 @@ fn commands(hashes: &mut Hashes) {
     hashes.add_all(
         "data-reply",
         &[
-            Reply::Repairing { id: 1 },
+            Reply::BatchStarted { id: 1 },
             Reply::Emitted { jobs: vec!["a".into()], duplicates: vec!["b".into()] },
         ],
     );
@@ -168,21 +163,24 @@ fn windows(hashes: &mut Hashes) {
     );
 }
 
-fn repairs(hashes: &mut Hashes) {
-    use RepairState::{Cancelled, Failed, Paused, Running, Succeeded, Waiting};
-    let (dataset, created, ended) = (WINDOW.dataset, Timestamp(5), Some(Timestamp(6)));
-    let repair = |state| Repair {
-        dataset,
-        from: 2,
-        until: 3,
+fn batches(hashes: &mut Hashes) {
+    use BatchState::{Cancelled, Failed, Paused, Running, Succeeded, Waiting};
+    let repair = |state| Batch {
+        tenant: TenantHandle(1),
+        job: "orders".into(),
         by: "ann".into(),
-        scope: SCOPE,
-        max_parallel: 4,
+        created: Timestamp(5),
+        ended: Some(Timestamp(6)),
         state,
-        created,
-        ended,
+        max_parallel: 4,
+        work: BatchWork::Repair(Repair { dataset: WINDOW.dataset, from: 2, until: 3, scope: SCOPE }),
     };
     hashes.add_all("repair", &[Running, Waiting, Paused, Failed, Succeeded, Cancelled].map(repair));
+    let dates =
+        [DateState::Pending, DateState::Running, DateState::Succeeded, DateState::Skipped, DateState::Failed];
+    let dates = Arc::new((1..).map(Timestamp).zip(dates).collect());
+    let backfill = Backfill { job: JobHandle(1), dates, round: 2, rerun: true, no_downstream: true };
+    hashes.add("backfill-batch", &BatchWork::Backfill(backfill));
     let states = [
         RebuildState::Waiting,
         RebuildState::Ready,

@@ -35,7 +35,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
 }
 
 fn failing() -> FailureStreak {
-    FailureStreak { since: Timestamp(1), first: RUN_ID, runs: 2, newest: Timestamp(0) }
+    FailureStreak { since: Timestamp(1), first: RUN_ID, runs: 2 }
 }
 
 fn events() -> [NotificationEvent; 6] {

@@ -9,11 +9,11 @@ use berth_types::id::{
 };
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
-    Attempt, AttemptState, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header, Isolation, Job,
-    MaintenanceWindow, Node, NodeFacts, NodeState, Outcome, OutcomeKind, Outputs, Pause, Previous,
-    PreviousTasks, RemovedNode, RequestClass, RequestRecord, Retention, Run, RunCause, RunRetries, RunState,
-    RunSummary, SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, Timer,
-    Unhealthy, Usage,
+    Attempt, AttemptState, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header, Interval,
+    Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome, OutcomeKind, Outputs,
+    PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass, RequestRecord, Retention,
+    RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait, SpecRecord, Step, StepRetries,
+    StepState, Stopping, Task, TaskState, Tenant, Timer, Unhealthy, Usage,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::resources::Resources;
@@ -46,10 +46,25 @@ fn add_work(hashes: &mut Hashes) {
         &[
             RunCause::Manual(KEY),
             RunCause::Schedule { generation: 3 },
-            RunCause::After,
-            RunCause::Backfill { id: 4 },
+            RunCause::After(RootCause::Backfill),
+            RunCause::Backfill { id: 4, round: 5 },
         ],
     );
+    hashes.add_all(
+        "root-cause",
+        &[
+            RootCause::Manual,
+            RootCause::Schedule,
+            RootCause::Backfill,
+            RootCause::Inputs,
+            RootCause::Repair,
+            RootCause::TriggerEvents,
+        ],
+    );
+    let until = RunWait::Until(Timestamp(1));
+    hashes.add_all("run-wait", &[RunWait::Queued, until, RunWait::Interval, RunWait::Runs, RunWait::Paused]);
+    let timezone = Some(Arc::new("Europe/Berlin".into()));
+    hashes.add("latest-join", &LatestJoin { succeeded: 1, logical_date: Timestamp(2), timezone });
     let ended = RunState::Ended { reason: EndReason::TimedOut, at: Timestamp(9) };
     hashes.add_all(
         "run-state",
@@ -111,6 +126,7 @@ fn add_reasons(hashes: &mut Hashes) {
         SkipReason::Superseded,
         SkipReason::Upstream,
         SkipReason::Paused,
+        SkipReason::AlreadySucceeded,
     ];
     hashes.add_all("skipped", &skipped);
     let reasons = [
@@ -173,7 +189,7 @@ fn add_replies(hashes: &mut Hashes) {
         Rejection::NodeRemoved("n1".into()),
         Rejection::JobBusy { job: "acme/orders".into(), runs: 2 },
         Rejection::JobHasDownstream("who".into()),
-        Rejection::UnknownBackfill(7),
+        Rejection::UnknownBatch(7),
         Rejection::UnknownVolume { tenant: "acme".into(), volume: "data".into() },
         Rejection::InUse("what".into()),
         Rejection::UnknownToken("ann".into()),
@@ -239,10 +255,14 @@ pub(crate) fn a_job() -> Job {
             note: "why".into(),
             since: Timestamp(8),
             until: Some(Timestamp(9)),
-            remaining: Some(10),
         })),
         deleted: true,
         failing: None,
+        health_date: Timestamp(10),
+        created: Timestamp(11),
+        past_schedules: vec![PastSchedule { when: None, until: Timestamp(12) }],
+        suspended_count: Some(13),
+        evicted_until: Some(Timestamp(14)),
     }
 }
 
@@ -279,7 +299,15 @@ fn a_run() -> Run {
         retry_pending: false,
         target: None,
         user: None,
+        timezone: Some(Arc::new("Europe/Berlin".into())),
+        forced: true,
+        pinned: true,
+        interval: Some(Arc::new(an_interval())),
     }
+}
+
+pub(crate) fn an_interval() -> Interval {
+    Interval { from: Timestamp(1), times: vec![vec![Timestamp(2)]], overflowed: true }
 }
 
 fn a_summary() -> RunSummary {
@@ -329,6 +357,7 @@ fn run_retries() -> RunRetries {
         new_dirs: 3,
         needs_dir: true,
         downstream: false,
+        automatic: true,
     }
 }
 
@@ -464,9 +493,8 @@ fn a_header() -> Header {
         task: 8,
         attempt: 9,
         node: 10,
-        backfill: 11,
+        batch: 11,
         notification: 0,
-        repair: 0,
         user: 0,
     };
     let maintenance =

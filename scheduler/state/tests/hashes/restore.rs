@@ -2,7 +2,7 @@
 
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RunId};
-use berth_types::model::{Labels, RecoveryState, Restore, RestorePhase, RunCause, RunOrigin};
+use berth_types::model::{Labels, RecoveryState, Restore, RestorePhase, RootCause, RunCause, RunOrigin};
 use berth_types::time::Timestamp;
 
 use crate::Hashes;
@@ -20,7 +20,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add_all("node-traces", &[RecoveryState::Adopted, RecoveryState::Missing, RecoveryState::Received]);
     let params = [("day".to_owned(), "monday".to_owned())].into();
     let origin = RunOrigin {
-        cause: RunCause::After,
+        cause: RunCause::After(RootCause::Schedule),
         logical_date: Timestamp(4),
         version: 5,
         params,
@@ -28,6 +28,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         upstream: Some(RunId(6)),
         step_size: 7,
         retries: 1,
+        timezone: Some(String::from("Europe/Berlin").into()),
     };
     let recovered = RecoveredAttempt {
         attempt: AttemptHandle(8),

@@ -89,6 +89,7 @@ pub(crate) fn a_job() -> JobSpec {
             jobs: vec!["import".into()],
             join: JoinPolicy::Latest,
             on: UpstreamResult::Succeeded,
+            allow_gaps: true,
         }),
         timeout: None,
         queue_timeout: None,
@@ -97,6 +98,7 @@ pub(crate) fn a_job() -> JobSpec {
         notify: None,
         deadline: None,
         upload: None,
+        max_active_runs: Some(2),
     }
 }
 
@@ -130,7 +132,6 @@ fn a_schedule() -> Schedule {
             not_after: Some(Timestamp(7)),
         },
         overlap: Overlap::AllowAll,
-        max_parallel: 2,
         catch_up: CatchUp { missed: Missed::All, window: Some(Millis(8)), max: Some(9) },
         jitter: Millis(10),
         count: Some(11),

@@ -215,8 +215,8 @@ async fn a_stalled_body_times_out_and_is_not_read_before_authentication() {
 async fn path_parameters_are_percent_decoded_once() {
     let fixture = Fixture::new().await;
     for (line, status) in [
-        ("GET /v1/repairs/%31", FORWARDED),
-        ("GET /v1/repairs/%2531", 400),
+        ("GET /v1/batches/%31", FORWARDED),
+        ("GET /v1/batches/%2531", 400),
         ("GET /v1/nodes/a%2Fb", FORWARDED),
         ("GET /v1/nodes/%FF", FORWARDED),
         ("GET /v1/%6Eodes", 404),
@@ -259,7 +259,7 @@ async fn live_topics_are_streamed_until_sign_out() {
     let fixture = Fixture::new().await;
     fixture.error(fixture.signed_in("GET /v1/runs"), "").await;
     assert!(!fixture.connection.is_authenticated(), "a failed request must not authenticate the connection");
-    let topics = json!({ "topics": { "a": "/v1/repairs/%31", "b": "/v1/run", "c": "/v1/runs/1z/cancel" } });
+    let topics = json!({ "topics": { "a": "/v1/batches/%31", "b": "/v1/run", "c": "/v1/runs/1z/cancel" } });
     let response = fixture.send(fixture.signed_in("POST /v1/live"), topics.to_string()).await;
     assert_eq!(header(&response, "content-type"), "application/x-ndjson");
     assert_eq!(header(&response, "x-accel-buffering"), "no");

@@ -13,7 +13,7 @@ const { chromium } = require("playwright-core");
 const axe = require("axe-core");
 
 export const SECTIONS = [
-  ...["", "jobs", "runs", "lineage", "search"],
+  ...["", "jobs", "runs", "batches", "lineage", "search"],
   ...["nodes", "tenants", "notifications", "audit", "servers"],
 ];
 

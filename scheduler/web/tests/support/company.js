@@ -42,7 +42,7 @@ export async function setUpCompany(cluster) {
   ]) {
     for (let ago = days; ago > 0; ago--) {
       const spec = { schedule: { cron }, tasks: [fake("main", { exit_code: Number(ago % 17 === 0) })] };
-      await cluster.submit(job, spec, { start: true, as_of_ms: Date.now() - ago * DAY_MS });
+      await cluster.submit(job, spec, { start: true, force: true, as_of_ms: Date.now() - ago * DAY_MS });
     }
   }
   return { waiting, failed: await cluster.waitForRun(await cluster.submit("analytics/orders", orders(cluster))) };

@@ -30,8 +30,9 @@ function days() {
 function Day({ name, runs, selected, isPartial }) {
   if (!runs && isPartial) return html`<span class="not-loaded" title="${name}: not loaded" />`;
   if (!runs) return html`<span title=${name} />`;
-  // Only the newest run per logical date counts, so a backfill can turn a day green.
-  const tones = [...Map.groupBy(runs, (run) => run.logical_date_ms).values()].map(([newest]) => tone(newest.status));
+  // Only the newest run per logical date counts, so a backfill can turn a day green. A skipped run changed nothing.
+  const newest = (ofDate) => ofDate.find((run) => run.status !== "skipped") ?? ofDate[0];
+  const tones = [...Map.groupBy(runs, (run) => run.logical_date_ms).values()].map((all) => tone(newest(all).status));
   const failed = tones.filter((value) => value === "bad").length;
   const label = `${name}: ${isPartial ? "at least " : ""}${plural(runs.length, "run")}, ${failed} still failing`;
   return html`<a class=${WORST_FIRST.find((value) => tones.includes(value))} title=${label} aria-label=${label}

@@ -36,8 +36,17 @@ export function RunStrip({ runs }) {
   </span>`;
 }
 
+const STATE_FILTERS = {
+  "": "All",
+  running: "Running",
+  waiting: "Waiting",
+  failed: "Failed",
+  succeeded: "Succeeded",
+  skipped: "Skipped",
+};
+
 export const StateFilter = ({ value }) => html`<${SegmentedControl} name="state" value=${value}
-  choices=${{ "": "All", running: "Running", waiting: "Waiting", failed: "Failed", succeeded: "Succeeded" }} />`;
+  choices=${STATE_FILTERS} />`;
 
 export const RUN_COLUMNS = [
   { name: "Run", width: "8rem", cell: (run) => html`<${RunId} id=${run.id} />` },

@@ -9,7 +9,8 @@ import { day, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { withQuery } from "../router.js";
 import { html } from "../ui.js";
-import { Backfill, BackfillNote, Pause, Start } from "./job/actions.js";
+import { OpenBatches } from "./batch/jobs.js";
+import { Backfill, Pause, Start } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
 import { Versions } from "./job/versions.js";
 
@@ -41,7 +42,7 @@ function Details({ job, parts, query }) {
   return html`
     <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? pause && "paused" : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
-      ${schedule && html`<${Backfill} job=${job} /><${Pause} job=${job} />`}
+      ${(schedule || withSpec.data?.spec.after) && html`<${Backfill} job=${job} /><${Pause} job=${job} />`}
       ${withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
     ${
@@ -51,9 +52,7 @@ function Details({ job, parts, query }) {
         <bdi>${pause.note}</bdi>
       </p>`
     }
-    ${job.backfills
-      .filter((backfill) => !backfill.ended_ms)
-      .map((backfill) => html`<${BackfillNote} key=${backfill.id} job=${job} backfill=${backfill} />`)}
+    <${OpenBatches} batches=${job.batches} />
     <div class="columns wide-first">
       <${Card} title="Calendar"><${Calendar} history=${history} selected=${query.day} /><//>
       <${Card} title="Upcoming runs" tools=${html`<span class="dim">${job.schedule_text}</span>`}>

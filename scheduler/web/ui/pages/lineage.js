@@ -1,11 +1,11 @@
-import { api, now, path } from "../api.js";
+import { api, now } from "../api.js";
 import { useCaller } from "../caller.js";
 import { Card, Heading, Loaded } from "../components/basics.js";
 import { TenantFilter } from "../components/filters.js";
-import { number, plural } from "../format.js";
 import { useLive } from "../live/hooks.js";
-import { navigate, repairLink, withQuery } from "../router.js";
+import { navigate, withQuery } from "../router.js";
 import { html, useLayoutEffect, useState } from "../ui.js";
+import { OpenBatches } from "./batch/jobs.js";
 import {
   PRESETS,
   centeredRange,
@@ -21,7 +21,6 @@ import { Lanes } from "./lineage/lanes.js";
 import { jobOf } from "./lineage/merge.js";
 import { Trace } from "./lineage/trace.js";
 
-const REPAIRS_SHOWN = 3;
 const EXAMPLE = `# in the producer job
 outputs: az://lake/raw/{window:%Y/%m/%d/%H}/
 
@@ -49,7 +48,6 @@ export function Lineage({ query }) {
   return html`
     <${Heading} title="Lineage">
       <${TenantFilter} value=${query.tenant} />
-      <a class="button" href=${path(["repairs"], { tenant: query.tenant })}>Repairs</a>
     <//>
     <${Loaded} from=${datasets}>${renderDatasets}<//>`;
 }
@@ -128,14 +126,6 @@ const Legend = () => html`<p class="footer lane-legend dim">
 </p>`;
 
 function OpenRepairs({ tenant }) {
-  const { data } = useLive(api(["repairs"], { tenant }));
-  const open = data?.items.filter((repair) => !repair.ended_ms) ?? [];
-  const statusText = ({ state }) => (state === "failed" ? "has failed" : `is ${state}`);
-  return open.slice(0, REPAIRS_SHOWN).map(
-    (repair) => html`<p class="note line ${{ running: "busy", failed: "bad" }[repair.state] ?? "wait"}">
-      <span><b>The repair of ${jobOf(repair)} ${repair.window} ${statusText(repair)}:</b>
-        ${` ${number(repair.rebuilt)} of ${plural(repair.windows, "window")} rebuilt.`}</span>
-      <a href=${repairLink(repair.id)}>Show repair ${repair.id}</a>
-    </p>`,
-  );
+  const { data } = useLive(api(["batches"], { tenant, kind: "repair" }));
+  return html`<${OpenBatches} batches=${data?.items} />`;
 }

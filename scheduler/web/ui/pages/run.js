@@ -40,10 +40,11 @@ const properties = (run) => ({
   Trigger: runCause(run),
   Window: run.window,
   "Logical date": run.logical_date_ms !== run.created_ms && timestamp(run.logical_date_ms),
+  "Time zone": run.timezone,
   Version: run.newer_version ? `${run.version} (latest is ${run.newer_version})` : run.version,
   "Upstream run": run.upstream_run && html`<${RunId} id=${run.upstream_run} />`,
   Retried: run.retries && `${plural(run.retries.count, "time")}, last by ${run.retries.by}`,
-  Result: run.status === "cancelled" && run.reason.text,
+  Result: ["cancelled", "skipped"].includes(run.status) && run.reason.text,
   Parameters: Object.entries(run.params)
     .map((pair) => pair.join("="))
     .join(", "),
@@ -57,7 +58,7 @@ function Actions({ run }) {
       <p>This stops all running tasks. You can retry the run later.</p>
     <//>`;
   }
-  if (run.compacted || run.reason?.kind === "succeeded") return null;
+  if (run.compacted || ["succeeded", "skipped"].includes(run.reason?.kind)) return null;
   return html`
     ${
       run.newer_version &&

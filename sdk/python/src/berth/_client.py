@@ -20,6 +20,7 @@ from ._views import Applied, Run, Task
 from .v1 import jobs_pb2, runs_pb2, tokens_pb2
 from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
+from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED
 
 _WriteRequest = jobs_pb2.SubmitRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest
 
@@ -73,16 +74,21 @@ class AsyncClient:
         params: Mapping[str, object] | None = None,
         *,
         as_of: datetime | None = None,
+        force: bool = False,
         idempotency_key: str | None = None,
     ) -> str:
         """Starts a run with the logical date `as_of` (default: now), and returns its ID.
 
         `job` is either a spec, which is also registered, or the name of a registered job (`NAME` or
         `TENANT/NAME`). Parameters set to `None` are omitted.
+
+        The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
+        until its upstream jobs have succeeded. With `force`, it waits only for its data inputs.
         """
         formatted = {name: as_text(value) for name, value in (params or {}).items() if value is not None}
         request = await self._prepare_submit(job)
         request.start = True
+        request.force = force
         request.params.update(formatted)
         if as_of:
             request.as_of_ms = round(as_of.timestamp() * 1000)
@@ -91,13 +97,15 @@ class AsyncClient:
     async def wait(self, run: Run | str, *, timeout: float | None = None, check: bool = True) -> Run:
         """Waits for a run to finish. With `check`, raises `RunFailed` unless it succeeded.
 
+        A run that was skipped because its logical date had already succeeded raises nothing.
         Raises `TimeoutError` after `timeout` seconds, without cancelling the run.
         """
         try:
             finished = await asyncio.wait_for(_runs.wait(self._pool, _id(run)), timeout)
         except TimeoutError:
             raise TimeoutError(f"run {_id(run)} is still active after {timeout} s") from None
-        if check and finished.status != "succeeded":
+        is_redundant = finished.view.reason.skip == SKIP_REASON_ALREADY_SUCCEEDED
+        if check and finished.status != "succeeded" and not is_redundant:
             raise RunFailed(finished)
         return finished
 
@@ -106,6 +114,7 @@ class AsyncClient:
         job: Spec | Job | str,
         params: Mapping[str, object] | None = None,
         *,
+        force: bool = False,
         idempotency_key: str | None = None,
     ) -> Run:
         """Starts a run and waits for it to succeed. Combines `start` and `wait`.
@@ -113,7 +122,7 @@ class AsyncClient:
         Once the run has started, raises only `RunFailed` or `OutcomeUnknown`.
         """
         key = idempotency_key or secrets.token_hex(16)
-        run = await self.start(job, params, idempotency_key=key)
+        run = await self.start(job, params, force=force, idempotency_key=key)
         try:
             return await self.wait(run)
         except RunFailed:

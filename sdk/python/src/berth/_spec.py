@@ -23,6 +23,7 @@ class JobFields(TypedDict, total=False):
     tenant: str
     priority: int
     schedule: Table
+    max_active_runs: int
     notify: str | Table | Sequence[str | Table]
     timeout: Duration
     queue_timeout: Duration

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Literal, Self
 
 from .v1 import runs_pb2 as runs
-from .v1.types_pb2 import EndReason
+from .v1.types_pb2 import EndReason, SkipReason
 
 Status = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped"]
 
@@ -86,6 +86,8 @@ def format_reason(reason: EndReason) -> str:
         return f"failed(exit code {reason.number})"
     if reason.kind == EndReason.KIND_FAILED_SIGNAL:
         return f"failed(signal {reason.number})"
+    if reason.kind == EndReason.KIND_SKIPPED and reason.skip in SkipReason.values():
+        return f"skipped({SkipReason.Name(reason.skip).removeprefix('SKIP_REASON_').lower()})"
     # A newer release may add kinds.
     name = next((name for name, kind in EndReason.Kind.items() if kind == reason.kind), "failed")
     return name.removeprefix("KIND_").lower() + (f"({reason.text})" if reason.text else "")

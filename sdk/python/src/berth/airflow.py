@@ -20,7 +20,8 @@ class BerthOperator(BaseOperator):
 
     The connection `conn_id` has the servers as its host and a token as its password. Without it, the
     operator finds the cluster in the same way as the CLI. Returns the outputs by task and key, and pushes
-    the run ID as the XCom `run`.
+    the run ID as the XCom `run`. With `force`, the run ignores the job's concurrency limits and upstream
+    jobs.
     """
 
     template_fields = ("job", "job_params")
@@ -31,10 +32,12 @@ class BerthOperator(BaseOperator):
         job: Spec | Job | str,
         job_params: Mapping[str, object] | None = None,
         conn_id: str | None = None,
+        force: bool = False,
         **kwargs: Any,
     ) -> None:
         super().__init__(**kwargs)
         self.job, self.job_params, self.conn_id = job, job_params, conn_id
+        self.force = force
         self._active: tuple[Client, Callable[[], str]] | None = None
         """The client, and a function that returns the ID of the possibly active run."""
 
@@ -71,7 +74,11 @@ class BerthOperator(BaseOperator):
     def _start(self, client: Client, context: Context) -> str:
         """If the response is lost, `on_kill` finds the run by repeating the request with the same key."""
         key, as_of = secrets.token_hex(16), context.get("logical_date")
-        run = cache(lambda: client.start(self.job, self.job_params, as_of=as_of, idempotency_key=key))
+        run = cache(
+            lambda: client.start(
+                self.job, self.job_params, as_of=as_of, force=self.force, idempotency_key=key
+            )
+        )
         self._active = client, run
         try:
             return run()

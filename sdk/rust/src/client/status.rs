@@ -96,6 +96,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownTenant => not_found(ObjectKind::Tenant, rejection),
         ErrorCode::UnknownJob => not_found(ObjectKind::Job, rejection),
         ErrorCode::UnknownRun => not_found(ObjectKind::Run, rejection),
+        ErrorCode::UnknownBatch => not_found(ObjectKind::Batch, rejection),
         ErrorCode::UnknownPool => not_found(ObjectKind::Pool, rejection),
         ErrorCode::UnknownNode => not_found(ObjectKind::Node, rejection),
         ErrorCode::UnknownTask => not_found(ObjectKind::Task, rejection),

@@ -166,17 +166,6 @@ impl Jobs for Script {
         unimplemented!()
     }
 
-    async fn backfill(&self, _: Request<BackfillRequest>) -> Result<Response<BackfillReply>, Status> {
-        unimplemented!()
-    }
-
-    async fn cancel_backfill(
-        &self,
-        _: Request<CancelBackfillRequest>,
-    ) -> Result<Response<CancelBackfillReply>, Status> {
-        unimplemented!()
-    }
-
     async fn delete(&self, _: Request<DeleteJobRequest>) -> Result<Response<DeleteJobReply>, Status> {
         unimplemented!()
     }

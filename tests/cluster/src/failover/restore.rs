@@ -7,8 +7,7 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::JobSpec;
-use berth_types::fixtures;
-use berth_types::job_spec::{Overlap, VolumeMount};
+use berth_types::job_spec::VolumeMount;
 use berth_types::time::Millis;
 use serde_json::Value;
 
@@ -47,9 +46,8 @@ fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
         let agents = vec![hosts.agent("a", Some(&join_token))?, hosts.agent("b", Some(&join_token))?];
         hosts.wait_for_nodes(1, &["a", "b"]).await?;
         let mut fixture = Fixture { servers, agents, hosts, host: 1 };
-        fixture.spec("tick", 1, "true", |spec| {
-            spec.schedule = Some(fixtures::every(Millis(2000), Overlap::AllowAll))
-        })?;
+        fixture
+            .spec("tick", 1, "true", |spec| spec.schedule = Some(specs::every_without_gaps(Millis(2000))))?;
         fixture.run_ok("job apply tick.yaml", &[])?;
         let result = test(&mut fixture).await;
         result.inspect_err(|_| fixture.servers.iter().chain(&fixture.agents).for_each(Daemon::print_log_tail))

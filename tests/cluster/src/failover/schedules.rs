@@ -8,8 +8,6 @@ use std::time::Duration;
 use crate::size;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, EndReason, RunFilter, Submit};
-use berth_types::fixtures;
-use berth_types::job_spec::Overlap;
 use berth_types::time::Millis;
 
 use crate::harness::cluster::with_cluster;
@@ -33,7 +31,7 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
         let script = format!("echo $BERTH_JOB $BERTH_LOGICAL_DATE >> {}", run_log.display());
         for job in 0..JOBS {
             let mut spec = specs::shell(&name(job), 1, "10m", &script)?;
-            spec.schedule = Some(fixtures::every(interval(job), Overlap::AllowAll));
+            spec.schedule = Some(specs::every_without_gaps(interval(job)));
             client.submit(Submit::spec(spec)).await?;
         }
         let ran = || fs::read_to_string(&run_log).unwrap_or_default().lines().count();

@@ -5,6 +5,9 @@ use std::path::Path;
 
 use anyhow::Result;
 use berth_client::JobSpec;
+use berth_types::fixtures;
+use berth_types::job_spec::{CatchUp, Missed, Overlap, Schedule};
+use berth_types::time::Millis;
 
 use crate::harness::programs;
 
@@ -17,6 +20,12 @@ pub(crate) fn shell(name: &str, count: u32, cpu: &str, script: &str) -> Result<J
          exec: {{ command: [\"sh\", \"-c\", {script}] }}\n    resources: {{ cpu: {cpu}, memory: 16Mi }}\n"
     );
     Ok(berth_client::parse_spec(name, &text)?)
+}
+
+/// A schedule that runs every scheduled time, including those missed during an outage.
+pub(crate) fn every_without_gaps(interval: Millis) -> Schedule {
+    let catch_up = CatchUp { missed: Missed::All, window: None, max: Some(1000) };
+    Schedule { catch_up, ..fixtures::every(interval, Overlap::AllowAll) }
 }
 
 /// A job with a single container task.

@@ -56,7 +56,7 @@ impl Fires {
             }
             RunCause::Schedule { .. }
             | RunCause::Manual(_)
-            | RunCause::After
+            | RunCause::After(_)
             | RunCause::Backfill { .. }
             | RunCause::Inputs { .. }
             | RunCause::Repair { .. }

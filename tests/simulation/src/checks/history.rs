@@ -210,6 +210,7 @@ impl History {
             | StateEvent::JobPaused(_)
             | StateEvent::JobDeleted(_)
             | StateEvent::RunCancelling(_)
+            | StateEvent::RunUpdated(_)
             | StateEvent::RunEnded { .. }
             | StateEvent::StepOpened(_)
             | StateEvent::StepEnded(_)

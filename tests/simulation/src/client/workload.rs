@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_types::fixtures;
 use berth_types::job_spec::{
-    Count, FakeProgram, JobSpec, OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry,
+    Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry,
     RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
 };
 use berth_types::resources::CPU;
@@ -58,7 +58,7 @@ pub(crate) fn scheduled(random: &mut Random, tenant: &str) -> Arc<JobSpec> {
     let name = format!("every-{}", random.below(SCHEDULES));
     let interval = Millis(random.pick(&[1_000, 1_500, 2_000, 2_500, 3_000, 5_000]));
     let overlap = random.pick(&[Overlap::Skip, Overlap::Skip, Overlap::AllowAll]);
-    let schedule = if random.chance(400) {
+    let mut schedule = if random.chance(400) {
         // The second cron pattern has a fixed hour, so it does not fire again when that hour repeats at the
         // end of daylight saving time.
         let pattern = random.pick(&["*/2 * * * * *", "*/3 * 2 * * *", "1/4 0-58 * * * *"]);
@@ -67,6 +67,7 @@ pub(crate) fn scheduled(random: &mut Random, tenant: &str) -> Arc<JobSpec> {
     } else {
         fixtures::every(interval, overlap)
     };
+    schedule.catch_up.missed = random.pick(&[Missed::All, Missed::All, Missed::Latest, Missed::Skip]);
     let mut short = task(random, "tick", Vec::new(), Count::Single);
     if let ProgramSpec::Fake(fake) = &mut short.program {
         fake.runs_for = Millis(random.between(20, 600));

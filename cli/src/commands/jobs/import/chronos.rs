@@ -19,10 +19,7 @@ const REASONS: &Reasons = &[
     (&["constraints"], NODES),
     (&["description"], "add it as a comment"),
     (&["disk"], "disk space is not reserved; set a limit with `resources.disk_max`"),
-    (
-        &["epsilon"],
-        "a run starts if it is at most five minutes late; `catch_up` controls older scheduled times",
-    ),
+    (&["epsilon"], "in a schedule, set `catch_up: { policy: skip, window: DURATION }`"),
     (&["softError"], "set `after: { jobs: [NAME], on: ended }` in the downstream jobs"),
     (&["schedule", "scheduleTimeZone", "parents"], "the job is disabled, so its spec has no triggers"),
 ];
@@ -100,7 +97,15 @@ fn schedule(job: &mut Value) -> Option<Value> {
         iso = format!("{repeats}/{start}/{period}");
     }
     let overlap = (take(job, "/concurrent") == Some(true)).then_some("allow_all");
-    Some(json!({ "iso": iso, "timezone": timezone, "overlap": overlap, "catch_up": "skip" }))
+    let epsilon = job["epsilon"].as_str().and_then(|text| text.parse::<jiff::SignedDuration>().ok());
+    let catch_up = match epsilon.map(|epsilon| epsilon.as_secs()).filter(|seconds| *seconds > 0) {
+        Some(seconds) => {
+            discard(job, &["epsilon"]);
+            json!({ "policy": "skip", "window": format!("{seconds}s") })
+        }
+        None => json!("skip"),
+    };
+    Some(json!({ "iso": iso, "timezone": timezone, "overlap": overlap, "catch_up": catch_up }))
 }
 
 /// Converts a Chronos job to a task, using the Chronos defaults for omitted fields.

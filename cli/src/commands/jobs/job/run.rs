@@ -1,5 +1,6 @@
 //! `berth job run`
 
+use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -10,7 +11,7 @@ use super::specs;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::args::timestamp::PastTimestampArg;
-use crate::commands::runs::run::wait;
+use crate::commands::runs::run::{report_waiting, wait};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels::short_id;
@@ -38,6 +39,10 @@ pub(crate) struct Run {
     /// Do not trigger downstream jobs
     #[arg(long)]
     no_downstream: bool,
+    /// Start the run regardless of the job's max_active_runs, overlap policy and upstream jobs; it still waits
+    /// for its data inputs
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     upload: UploadArgs,
     /// With --wait, exit with code 8 after this long; the run continues
@@ -66,6 +71,7 @@ impl Run {
                 Some(timestamp) => submit.as_of(timestamp.0),
                 None => submit,
             };
+            let submit = if self.force { submit.force() } else { submit };
             if self.no_downstream { submit.no_downstream() } else { submit }
         };
         let Started { submitted, run, warnings } =
@@ -77,6 +83,10 @@ impl Run {
                  RUN --spec"
             ));
         }
+        let wait_reason = report_waiting(session, &client, &run).await;
+        if wait_reason.as_ref().is_some_and(|reason| reason.kind() == wait_reason::Kind::PreviousRun) {
+            session.output.info("to start it now, cancel it and run the job with --force");
+        }
         if !self.wait {
             session
                 .output
@@ -86,6 +96,7 @@ impl Run {
                     "run": run,
                     "version": submitted.version,
                     "changed": submitted.changed,
+                    "wait": wait_reason.as_ref().map(crate::json::render),
                     "warnings": warnings,
                 })
             };

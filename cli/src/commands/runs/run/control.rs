@@ -7,7 +7,7 @@ use berth_client::{Client, IdempotencyKey};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::{RunArg, RunArgs, is_finished, wait};
+use super::{RunArg, RunArgs, is_finished, report_waiting, wait};
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -133,6 +133,7 @@ impl Retry {
                 Err(error) => failures.push(Failure::from(error).with_key(key)),
             }
         }
+        let mut documents = Vec::new();
         for id in &ids {
             let next = if self.wait {
                 String::new()
@@ -140,6 +141,8 @@ impl Retry {
                 format!("; to wait for it: berth run wait {}", labels::short_id(id))
             };
             session.output.info(&format!("retrying run {id}{next}"));
+            let wait_reason = report_waiting(session, client, id).await;
+            documents.push(json!({ "run": id, "wait": wait_reason.as_ref().map(crate::json::render) }));
         }
         if !failures.is_empty() {
             let message = format!("cannot retry {} of {} runs", failures.len(), runs.len());
@@ -147,7 +150,6 @@ impl Retry {
         }
         if !self.wait {
             let text = || ids.iter().map(|id| format!("{id}\n")).collect();
-            let documents = ids.iter().map(|id| json!({ "run": id })).collect();
             return session.output.data(text, || super::document(documents));
         }
         let deadline = self.wait_timeout.map(|timeout| Instant::now() + timeout.get());

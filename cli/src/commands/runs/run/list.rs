@@ -58,9 +58,11 @@ enum State {
     /// Started but not finished
     Running,
     Succeeded,
-    /// Finished unsuccessfully, without being cancelled
+    /// Finished unsuccessfully, without being cancelled or skipped
     Failed,
     Cancelled,
+    /// Finished without having started
+    Skipped,
 }
 
 impl State {
@@ -71,6 +73,7 @@ impl State {
             State::Succeeded => RunStatus::Succeeded,
             State::Failed => RunStatus::Failed,
             State::Cancelled => RunStatus::Cancelled,
+            State::Skipped => RunStatus::Skipped,
         }
     }
 }

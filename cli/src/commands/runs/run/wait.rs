@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_client::Client;
-use berth_client::api::RunView;
+use berth_client::api::{RunView, SkipReason, WaitReason};
 use berth_spec::escape;
 use serde_json::Value;
 
@@ -15,6 +15,16 @@ use crate::output::run_progress::{self, WaitOutcome};
 use crate::output::units;
 use crate::session::Session;
 use crate::{json, view};
+
+/// Tells the user if a run that was just created or retried cannot start yet, and returns the reason.
+pub(crate) async fn report_waiting(session: &Session, client: &Client, run: &str) -> Option<WaitReason> {
+    // Ignore a failure to fetch the run, because the request has already been applied.
+    let view = client.run(run).await.ok()?;
+    let reason = view::run::wait_reason(&view)?;
+    let text = labels::wait(Some(reason), units::now_ms());
+    session.output.info(&format!("run {} is waiting ({})", short_id(run), escape(&text)));
+    Some(reason.clone())
+}
 
 /// Waits for a run to finish and prints its result. `warnings` are the spec's warnings, for JSON output.
 pub(crate) async fn wait(
@@ -67,7 +77,10 @@ pub(crate) async fn print_result(
     Ok(exit_code(view))
 }
 
+/// A run that was skipped because its logical date had already succeeded counts as a success.
 pub(crate) fn exit_code(run: &RunView) -> Exit {
-    let succeeded = run.reason.as_ref().is_some_and(|reason| labels::reason_kind(reason) == "succeeded");
+    let succeeded = run.reason.as_ref().is_some_and(|reason| {
+        labels::reason_kind(reason) == "succeeded" || reason.skip() == SkipReason::AlreadySucceeded
+    });
     if succeeded { Exit::Ok } else { Exit::RunFailed }
 }

@@ -1,6 +1,6 @@
 use berth_state::Tables;
 use berth_types::id::{SpecHandle, StepHandle};
-use berth_types::model::{Run, RunCause, RunSummary};
+use berth_types::model::{RootCause, Run, RunCause, RunSummary};
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         job,
         spec: SpecHandle(0),
         version: 1,
-        cause: RunCause::After,
+        cause: RunCause::After(RootCause::Schedule),
         logical_date: Timestamp(created),
         created: Timestamp(created),
         first_step: StepHandle(0),
@@ -32,6 +32,10 @@ fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         retry_pending: false,
         target: None,
         user: None,
+        timezone: None,
+        forced: false,
+        pinned: false,
+        interval: None,
     }
 }
 
@@ -39,7 +43,7 @@ fn test_summary(job: JobHandle, created: u64, ended: u64, reason: EndReason) -> 
     RunSummary {
         job,
         version: 1,
-        cause: RunCause::After,
+        cause: RunCause::After(RootCause::Schedule),
         logical_date: Timestamp(created),
         created: Timestamp(created),
         ended: Timestamp(ended),
@@ -90,6 +94,12 @@ fn listed(job: Option<JobHandle>, statuses: &[RunStatus], since: u64, page: usiz
         let Some((_, next)) = found.next() else { return ids };
         cursor = Cursor::from_token(&next.to_string()).unwrap();
     }
+}
+
+#[test]
+fn skipped_run_is_not_a_failure() {
+    let reason = EndReason::Skipped(berth_types::reason::SkipReason::Overlap);
+    assert_eq!(status_of_result(&reason), RunStatus::Skipped);
 }
 
 #[test]

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use berth_types::id::DatasetHandle;
 use berth_types::job_spec::NotificationTrigger;
-use berth_types::model::{DatasetEvent, NotificationEvent, RebuildState, Repair, StaleCause, Window};
+use berth_types::model::{
+    BatchState, DatasetEvent, NotificationEvent, RebuildState, Repair, StaleCause, Window,
+};
 use berth_types::time::Millis;
 use berth_types::time::window::format::to_template;
 
@@ -85,7 +87,7 @@ impl Change<'_> {
         );
     }
 
-    pub(super) fn notify_repair_ended(&mut self, id: u64, repair: &Repair) {
+    pub(in crate::apply) fn notify_repair_ended(&mut self, id: u64, state: BatchState, repair: &Repair) {
         let open = self.state.rebuilds(id).filter(|(_, state)| !state.is_finished());
         let unfinished: BTreeSet<DatasetHandle> = open.map(|(window, _)| window.dataset).collect();
         for dataset in unfinished {
@@ -96,8 +98,7 @@ impl Change<'_> {
             left.into_iter().for_each(|window| self.notify_stale_dataset(window));
         }
         let count = |state| self.state.rebuilds_in(id, state).count();
-        let (word, done, left) =
-            (repair.state.as_str(), count(RebuildState::Done), count(RebuildState::LeftStale));
+        let (word, done, left) = (state.as_str(), count(RebuildState::Done), count(RebuildState::LeftStale));
         let (all, failed) = (self.state.rebuilds(id).count() - left, count(RebuildState::Failed));
         let message = format!(
             "finished repair {id} ({word}): {done} of {all} windows rebuilt, {failed} failed, \
@@ -108,7 +109,7 @@ impl Change<'_> {
             &(repair.from..repair.until),
             NotificationTrigger::RepairEnded,
             message,
-            format!("berth repair show {id}"),
+            format!("berth batch show {id}"),
         );
     }
 

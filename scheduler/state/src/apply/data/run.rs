@@ -32,28 +32,21 @@ impl Change<'_> {
         Some(TargetWindow { window, revision: self.intern_revision(dataset, spec), started: None })
     }
 
-    /// Returns the reason a run cannot start yet. Runs adopted after a restore have already started and are
-    /// never blocked.
+    /// Returns the reason a run cannot be retried yet. Retries adopted after a restore have already started and
+    /// are never blocked.
     pub(in crate::apply) fn blocker(&self, target: TargetWindow) -> Option<Blocker> {
         self.state.blocker(target.window, target.revision).filter(|_| !self.is_adopting)
     }
 
+    /// Marks a run's time window as in progress. If a retry reuses results of earlier tasks, the run keeps its
+    /// original start time, because it still depends on the inputs those tasks read.
     pub(in crate::apply) fn begin_window(&mut self, handle: RunHandle) {
-        if let Some(&target) = self.state.run(handle).target.as_deref() {
-            let started = Some(self.unique_timestamp());
-            self.set_target(handle, TargetWindow { started, ..target });
-        }
-    }
-
-    /// Marks a retried run's time window as in progress again. If the retry reuses results of earlier tasks,
-    /// the run keeps its original start time, because it still depends on the inputs those tasks read.
-    pub(in crate::apply) fn restart_window(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let Some(&target) = run.target.as_deref() else { return };
         if target.started.is_none() || working_steps(self.state, run).all(|step| step.succeeded == 0) {
-            self.begin_window(handle);
+            let started = Some(self.unique_timestamp());
+            self.set_target(handle, TargetWindow { started, ..target });
         }
-        self.state.index.links.runs.insert((target.window, handle));
     }
 
     /// Returns true if this is a wait step that has nothing to wait for, because other jobs have already
@@ -76,7 +69,6 @@ impl Change<'_> {
         let has_written = self.state.is_materialized(window)
             && working_steps(self.state, run).any(|step| step.attempts > 0);
         self.state.index.links.runs.remove(&(window, handle));
-        self.recheck_queued(window.dataset);
         self.enqueue_work(WorkItem::Check(window));
         let Some(started) = started else { return };
         self.enqueue_work(WorkItem::Wake { window, starts: !no_downstream });

@@ -4,14 +4,14 @@
 use std::ops::Range;
 
 use berth_types::id::{DatasetHandle, RunId};
-use berth_types::model::{Materialization, RunCause, RunState, Window, WorkItem};
+use berth_types::model::{Materialization, RunCause, Window, WorkItem};
 use berth_types::time::Timestamp;
 
 use crate::apply::Change;
-use crate::apply::run::NewRun;
+use crate::apply::run::RunRequest;
 use crate::lineage::{ALL_WINDOWS, Blocker};
 
-/// Maximum number of runs in progress per job. Further time windows are queued.
+/// Maximum number of runs in progress per job without `max_active_runs`. Further time windows are queued.
 const RUNS_IN_PROGRESS_MAX: usize = 64;
 /// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
 const QUEUED_MAX: u32 = 100_000;
@@ -48,7 +48,7 @@ impl Change<'_> {
         }
     }
 
-    pub(super) fn recheck_queued(&mut self, dataset: DatasetHandle) {
+    pub(in crate::apply) fn recheck_queued(&mut self, dataset: DatasetHandle) {
         if self.state.dataset(dataset).queued > 0 {
             self.enqueue_work(WorkItem::StartQueued(dataset));
         }
@@ -86,11 +86,11 @@ impl Change<'_> {
         let job =
             self.state.dataset(window.dataset).job.expect("runs start only for datasets that have a job");
         let end = self.state.grid(window.dataset).range(window.number).end;
-        let new = NewRun {
+        let request = RunRequest {
             no_downstream: self.state.is_materialized(window),
-            ..NewRun::automatic(cause(self.unique_timestamp()), end)
+            ..RunRequest::new(cause(self.unique_timestamp()), end)
         };
-        self.create_run(job, new, RunState::Active)
+        self.request_run(job, request)
     }
 
     fn needs_run(&self, window: Window) -> bool {
@@ -118,7 +118,9 @@ impl Change<'_> {
             let job = self.state.job(handle);
             job.enabled
                 && job.pause.is_none()
-                && self.state.runs_in_progress(handle).nth(RUNS_IN_PROGRESS_MAX - 1).is_none()
+                && !self.state.is_busy(handle)
+                && (self.state.spec(job.spec).max_active_runs.is_some()
+                    || self.state.running_outside_batches(handle).nth(RUNS_IN_PROGRESS_MAX - 1).is_none())
         })
     }
 }

@@ -61,6 +61,9 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
         };
         return Some((0, message.to_owned()));
     }
+    if after.allow_gaps && !window {
+        return Some((0, "`allow_gaps` applies only to `join: window`; remove it".to_owned()));
+    }
     for (position, upstream) in after.jobs.iter().enumerate() {
         if *upstream == spec.name {
             return Some((position, "a job cannot depend on itself".to_owned()));

@@ -10,10 +10,11 @@ use berth_types::model::{Pause, Timer};
 use berth_types::time::Timestamp;
 
 use crate::apply::Change;
+use crate::apply::run::ALL_DATES;
 
 impl Change<'_> {
-    /// Pauses a job's schedule, or resumes it if `pause` is `None`. Active runs continue. Scheduled times
-    /// that fall within the pause are not run.
+    /// Pauses a job, or resumes it if `pause` is `None`. Runs in progress continue, and waiting runs do not
+    /// start. Scheduled times that fall within the pause are not run.
     pub(in crate::apply) fn pause_job(
         &mut self,
         tenant: &str,
@@ -43,20 +44,18 @@ impl Change<'_> {
     }
 
     fn suspend(&mut self, handle: JobHandle, PauseRequest { note, until }: PauseRequest) {
-        let job = self.state.job(handle);
-        let left = job.cursor.and_then(|cursor| cursor.remaining);
-        let (left, since) =
-            job.pause.as_ref().map_or((left, self.now), |earlier| (earlier.remaining, earlier.since));
+        let since = self.state.job(handle).pause.as_ref().map_or(self.now, |earlier| earlier.since);
         self.disarm_resume_timer(handle);
         let schedule = self.state.spec(self.state.job(handle).spec).schedule.clone();
         self.end_schedule(handle, schedule.as_ref());
         let by = self.actor.clone();
         self.state.tables.jobs.update(handle, |job| {
-            job.pause = Some(Arc::new(Pause { by, note, since, until, remaining: left }));
+            job.pause = Some(Arc::new(Pause { by, note, since, until }));
         });
         if let Some(until) = until {
             self.arm(until, Timer::Resume(handle));
         }
+        self.wake_downstream(handle, ALL_DATES);
         self.emit(StateEvent::JobPaused(handle));
     }
 
@@ -71,19 +70,19 @@ impl Change<'_> {
 
     /// Resumes a paused job's schedule with the first scheduled time after `from`.
     fn resume_job(&mut self, handle: JobHandle, from: Timestamp) {
-        let Some(pause) = self.state.tables.jobs.get(handle).and_then(|job| job.pause.clone()) else {
+        if self.state.tables.jobs.get(handle).is_none_or(|job| job.pause.is_none()) {
             return;
-        };
+        }
         self.disarm_resume_timer(handle);
         self.state.tables.jobs.update(handle, |job| job.pause = None);
         let schedule = self.state.spec(self.state.job(handle).spec).schedule.clone();
         if self.state.job(handle).enabled {
-            self.begin_schedule(handle, schedule.as_ref(), pause.remaining, from);
+            self.begin_schedule(handle, schedule.as_ref(), from);
         }
         if let Some(dataset) = self.state.dataset_of(handle) {
             self.recheck_dataset(dataset);
         }
-        self.recheck_event_queue(handle);
+        self.wake_job(handle);
         self.emit(StateEvent::JobPaused(handle));
     }
 
@@ -123,7 +122,8 @@ impl Change<'_> {
         self.state.index.jobs.remove(&key);
         let after = self.state.spec(self.state.job(handle).spec).after.clone();
         self.state.index.remove_dependencies(key.0, handle, after.as_ref());
-        self.clear_joins(handle);
+        self.state.tables.joins.remove(&handle);
+        self.stop_backfills(handle);
         self.unlink_job(handle);
         self.emit(StateEvent::JobDeleted(handle));
         self.purge_deleted_job(handle);
@@ -145,18 +145,11 @@ impl Change<'_> {
         for key in outcomes {
             self.state.tables.outcomes.remove(&key);
         }
-        self.state.index.outcomes_of_job.remove(&handle);
+        for is_old in [false, true] {
+            self.state.index.outcomes_of_job.remove(&(handle, is_old));
+        }
         self.state.tables.jobs.remove(handle);
         self.state.release_spec(spec);
-    }
-
-    /// Clears the upstream successes that were recorded toward starting future runs of this job.
-    pub(super) fn clear_joins(&mut self, handle: JobHandle) {
-        let joins = (handle, Timestamp(0))..=(handle, Timestamp::MAX);
-        let joins: Vec<_> = self.state.tables.joins.range(joins).map(|(key, _)| *key).collect();
-        for key in joins {
-            self.state.tables.joins.remove(&key);
-        }
     }
 
     pub(in crate::apply) fn resolve_job(&self, tenant: &str, job: &str) -> Result<JobHandle, Rejection> {

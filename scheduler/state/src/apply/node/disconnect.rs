@@ -133,7 +133,8 @@ impl Change<'_> {
     /// Ends the steps of a run that need its run directory. Returns false if the Raft log entry's budget ran
     /// out first.
     fn end_steps_needing_files(&mut self, run: RunHandle, reason: &EndReason) -> bool {
-        if self.state.run(run).state != RunState::Active {
+        // A waiting run has files only if it was retried.
+        if !matches!(self.state.run(run).state, RunState::Active | RunState::Waiting(_)) {
             return true;
         }
         for handle in self.state.run(run).step_handles().rev() {

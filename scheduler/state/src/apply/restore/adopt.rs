@@ -9,14 +9,12 @@ use std::sync::Arc;
 use berth_types::command::{AttemptReport, AttemptUpdate, MarkTask, RecoveredAttempt, RetryRun};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, Trigger};
-use berth_types::model::{
-    Job, Mark, Outcome, OutcomeKind, Restore, RunCause, RunOrigin, RunState, StepState, TaskState,
-};
+use berth_types::model::{Job, Mark, Restore, RunOrigin, RunState, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use super::{cancel_key, run_key, task_key};
 use crate::apply::Change;
-use crate::apply::run::NewRun;
+use crate::apply::run::RunRequest;
 use crate::apply::task::AttemptResult;
 
 impl Change<'_> {
@@ -129,7 +127,6 @@ impl Change<'_> {
         }
         let step = record.step(self.state.spec(record.spec).task(&recovered.labels.task)?.0);
         match record.state {
-            RunState::Waiting(_) => self.start_run(run),
             RunState::Ended { at, .. }
                 if restore.is_frozen()
                     && recovered.retries() > record.times_retried()
@@ -137,7 +134,14 @@ impl Change<'_> {
             {
                 self.retry_for(step, recovered)
             }
-            RunState::Active | RunState::Cancelling { .. } | RunState::Ended { .. } => {}
+            RunState::Waiting(_)
+            | RunState::Active
+            | RunState::Cancelling { .. }
+            | RunState::Ended { .. } => {}
+        }
+        // The attempt shows that the run was admitted before the restore.
+        if let RunState::Waiting(_) = self.state.run(run).state {
+            self.start_run(run);
         }
         self.open_steps();
         if self.state.run(run).state != RunState::Active {
@@ -152,29 +156,31 @@ impl Change<'_> {
 
     fn create_run_for(&mut self, recovered: &RecoveredAttempt) -> Option<RunHandle> {
         let (labels, id) = (&recovered.labels, recovered.labels.run);
-        let RunOrigin { cause, logical_date, params, no_downstream, upstream: follows, version, .. } =
+        let RunOrigin { cause, logical_date, params, no_downstream, upstream, version, timezone, .. } =
             recovered.origin.clone()?;
         let job = self.state.job_named(self.state.tenant_named(&labels.tenant)?, &labels.job)?;
-        let follows = follows.and_then(|id| self.state.run_with_id(id));
-        let new = NewRun { cause, logical_date, params, upstream: follows, no_downstream };
-        match self.state.tables.previous_specs.get(&(job, version)).cloned() {
+        let upstream = upstream.and_then(|id| self.state.run_with_id(id));
+        let request = RunRequest {
+            params,
+            upstream,
+            no_downstream,
+            timezone: Some(timezone),
+            ..RunRequest::new(cause, logical_date)
+        };
+        let run = match self.state.tables.previous_specs.get(&(job, version)).cloned() {
             Some(earlier) => {
                 let spec = self.state.intern_spec(&earlier);
-                self.create_run_with_id(id, job, spec, version, new, RunState::Active);
+                let run = self.create_run(id, job, spec, version, request);
                 self.state.release_spec(spec);
+                run?
             }
             None => {
                 let Job { spec, version, .. } = *self.state.job(job);
-                self.create_run_with_id(id, job, spec, version, new, RunState::Active);
+                self.create_run(id, job, spec, version, request)?
             }
-        }
-        let run = self.state.run_with_id(id)?;
-        if matches!(cause, RunCause::Schedule { .. } | RunCause::After | RunCause::Backfill { .. }) {
-            self.record_outcome(job, logical_date, Outcome::new(OutcomeKind::Run(id)));
-        }
-        if let RunCause::Backfill { id } = cause {
-            self.state.tables.backfills.update(&id, |backfill| backfill.active += 1);
-        }
+        };
+        self.start_run(run);
+        self.track_backfill_run(run);
         Some(run)
     }
 

@@ -1,4 +1,5 @@
-//! The `RetryRun` command: restarts a finished run, reusing its successful tasks and their outputs.
+//! The `RetryRun` command: restarts a finished run, reusing its successful tasks and their outputs. The run
+//! goes through admission again.
 //!
 //! ```text
 //!   step succeeded            unchanged
@@ -17,7 +18,9 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
-use berth_types::model::{PreviousTasks, RunCause, RunRetries, RunState, Step, StepState, TaskState, Timer};
+use berth_types::model::{PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, TaskState, Timer};
+
+use berth_types::reason::EndReason;
 
 use crate::apply::Change;
 use plan::{DirAction, Plan, StepAction};
@@ -40,7 +43,7 @@ impl Change<'_> {
         if let Some(scope) = retry.repair {
             self.repair_after(handle, scope)?;
         }
-        self.restart_run(handle, &plan);
+        self.restart_run(handle, &plan, false);
         Ok(Reply::Done)
     }
 
@@ -53,7 +56,7 @@ impl Change<'_> {
         let from = first.map(|task| task.name.clone()).collect();
         let retry = RetryRun { run, from, current: false, downstream: true, repair: None };
         if let Ok(plan) = Plan::new(self.state, record, &retry) {
-            self.restart_run(handle, &plan);
+            self.restart_run(handle, &plan, true);
         }
     }
 
@@ -81,18 +84,19 @@ impl Change<'_> {
                 blocker.describe(self.state)
             )));
         }
-        self.check_run_limits()?;
+        self.check_room_for_run(run.job)?;
         Ok(handle)
     }
 
-    fn restart_run(&mut self, handle: RunHandle, plan: &Plan) {
+    fn restart_run(&mut self, handle: RunHandle, plan: &Plan, automatic: bool) {
         self.revert_run_end(handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
         let retried = plan.actions.iter().filter(|action| **action != StepAction::Keep).count();
         let (at, by) = (self.now, self.actor.clone());
         self.state.tables.runs.update(handle, |run| {
-            run.state.transition_to(RunState::Active);
+            run.state.transition_to(RunState::Waiting(RunWait::Queued));
+            (run.started, run.interval) = (None, None);
             (run.spec, run.version) = (plan.spec, plan.version);
             run.steps_open = u16::try_from(retried).expect("a run has at most 5,000 steps");
             if plan.directory == DirAction::Replace {
@@ -107,6 +111,7 @@ impl Change<'_> {
                     + u32::from(plan.directory == DirAction::Replace),
                 needs_dir: plan.directory == DirAction::Preserve,
                 downstream: plan.downstream,
+                automatic,
             }));
             run.outdated &= !plan.from_start;
             run.retry_pending = false;
@@ -115,32 +120,24 @@ impl Change<'_> {
         self.state.index.active_runs.insert((run.job, handle));
         self.state.index.bind_run(handle, &run);
         self.emit(StateEvent::RunRetried { run: handle, id: run.id });
-        self.arm_run_timeout(handle);
+        self.state.index.links.runs.extend(run.target.as_ref().map(|target| (target.window, handle)));
         self.spend_saturating(retried);
-        // `to_open` is a stack, so push in reverse to open the first steps first.
-        for (step, action) in run.step_handles().rev().zip(plan.actions.iter().rev()) {
+        for (step, action) in run.step_handles().zip(&plan.actions) {
             match action {
                 StepAction::Keep => {}
-                StepAction::Reopen => {
-                    self.reopen_step(step);
-                    self.arm_gang_timeout(step);
-                }
+                StepAction::Reopen => self.reopen_step(step),
                 StepAction::Reset { waits_for } => self.reset_step(step, *waits_for),
             }
         }
-        self.restart_window(handle);
+        self.track_backfill_run(handle);
+        // A run whose result was only marked has nothing to execute, so it needs no admission.
+        if retried == 0 { self.start_run(handle) } else { self.admit(handle) }
     }
 
     /// Undoes the bookkeeping that was done when a run finished.
     fn revert_run_end(&mut self, handle: RunHandle) {
         self.remove_from_history(handle);
-        let run = self.state.run(handle);
-        let RunState::Ended { reason, .. } = &run.state else { return };
-        let (cause, succeeded) = (run.cause, reason.is_success());
-        if let RunCause::Backfill { id } = cause {
-            self.backfill_run_retried(id, succeeded);
-        }
-        if succeeded {
+        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
             self.revoke_success(handle);
         }
     }
@@ -157,6 +154,11 @@ impl Change<'_> {
             step.first_task
         });
         self.state.index.open_steps.insert(first_task, handle);
+    }
+
+    /// Makes the failed tasks of a reopened step available for placement, once its run has been admitted.
+    pub(super) fn resume_step(&mut self, handle: StepHandle) {
+        self.arm_gang_timeout(handle);
         self.state.index.requeue(&self.state.tables, handle);
         self.emit(StateEvent::StepOpened(handle));
         self.continue_retry(handle);
@@ -173,9 +175,6 @@ impl Change<'_> {
             let (attempts, done) = (step.attempts, step.done);
             *step = Step { retries, attempts, done, ..Step::new(step.run, step.position, waits_for) };
         });
-        if waits_for == 0 {
-            self.to_open.push(handle);
-        }
         self.continue_retry(handle);
     }
 

@@ -2,10 +2,10 @@
 
 mod random;
 
-use berth_types::command::{Command, PauseRequest, RepairAction, RepairRequest, RetryRun};
+use berth_types::command::{BatchAction, Command, PauseRequest, RepairRequest, RetryRun};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Input, JobSpec, Output, Overlap, Uri};
-use berth_types::model::{RepairState, RunState, RunWait, TenantScope};
+use berth_types::model::{BatchState, RunState, RunWait, TenantScope};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use berth_types::time::window::Size;
@@ -49,7 +49,7 @@ fn repair_rebuilds_only_downstream_windows_once_in_order() {
     );
     let id = lake.repair(Lake::request(BAD_HOUR));
     assert_eq!(lake.run_all(), AFFECTED);
-    assert_eq!((lake.state_of(id), lake.stale()), (RepairState::Succeeded, Vec::new()));
+    assert_eq!((lake.state_of(id), lake.stale()), (BatchState::Succeeded, Vec::new()));
     assert_eq!(lake.notifications(), ["a/raw repair_ended"; 3], "two earlier repairs materialized the data");
 }
 
@@ -113,11 +113,11 @@ fn repair_leaves_out_of_scope_windows_stale_and_waits() {
     assert_eq!(lake.run_all(), AFFECTED[..3]);
     assert_eq!(
         (lake.state_of(id), &lake.notifications()[before..]),
-        (RepairState::Waiting, &["b/report stale".to_owned()][..])
+        (BatchState::Waiting, &["b/report stale".to_owned()][..])
     );
     lake.start(AFFECTED[3]);
     assert_eq!(lake.run_all(), [AFFECTED[3], "a/last 2026-03-01"]);
-    assert_eq!(lake.state_of(id), RepairState::Succeeded);
+    assert_eq!(lake.state_of(id), BatchState::Succeeded);
 }
 
 #[test]
@@ -125,16 +125,16 @@ fn repair_limits_parallelism_and_can_pause_resume_and_cancel() {
     let mut lake = one_day();
     let id = lake.repair(Lake::request("a/raw 2026-03-01T00..2026-03-01T04"));
     let control =
-        |lake: &mut Lake, control| lake.cluster.execute(Command::ControlRepair { id, action: control });
-    control(&mut lake, RepairAction::Pause);
-    assert_eq!((lake.run_all().len(), lake.state_of(id)), (3, RepairState::Paused));
-    control(&mut lake, RepairAction::Resume);
+        |lake: &mut Lake, control| lake.cluster.execute(Command::ControlBatch { id, action: control });
+    control(&mut lake, BatchAction::Pause);
+    assert_eq!((lake.run_all().len(), lake.state_of(id)), (3, BatchState::Paused));
+    control(&mut lake, BatchAction::Resume);
     lake.end(lake.active()[0], EndReason::FailedExit(1));
-    assert_eq!((lake.run_all().len(), lake.state_of(id)), (5, RepairState::Failed));
-    control(&mut lake, RepairAction::Resume);
+    assert_eq!((lake.run_all().len(), lake.state_of(id)), (5, BatchState::Failed));
+    control(&mut lake, BatchAction::Resume);
     assert_eq!(lake.active().len(), 1);
-    control(&mut lake, RepairAction::Cancel);
-    assert_eq!((lake.run_all().len(), lake.state_of(id), lake.stale().len()), (0, RepairState::Cancelled, 4));
+    control(&mut lake, BatchAction::Cancel);
+    assert_eq!((lake.run_all().len(), lake.state_of(id), lake.stale().len()), (0, BatchState::Cancelled, 4));
     assert!(lake.notifications().contains(&"b/report stale".to_owned()));
 }
 
@@ -269,7 +269,7 @@ fn does_not_rebuild_from_deleted_or_moved_output() {
         assert_eq!(lake.run_all(), AFFECTED[..2 - usize::from(is_deleted)]);
         assert!(lake.stale().ends_with(&[AFFECTED[2].to_owned(), AFFECTED[3].to_owned()]));
         lake.repair(RepairRequest { only_stale: true, ..Lake::request("a/daily ") });
-        assert_eq!((lake.run_all().len(), lake.state_of(id)), (2, RepairState::Succeeded));
+        assert_eq!((lake.run_all().len(), lake.state_of(id)), (2, BatchState::Succeeded));
     }
 }
 

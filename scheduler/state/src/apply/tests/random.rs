@@ -122,16 +122,13 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     spec.priority = shape % 101;
     spec.deadline = (shape & 2 != 0).then_some(Deadline { after: Millis(9000), cancel: shape & 1 != 0 });
     spec.notify = Some(vec![Notify::always("ops")]);
+    spec.max_active_runs = (shape & 128 != 0).then_some(1 + u32::from(shape % 2));
     if shape & 32 != 0 {
         let overlap =
             [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther]
                 [usize::from(shape) % 5];
         let jitter = Millis(if shape & 64 == 0 { 0 } else { 5000 });
-        spec.schedule = every(Millis(7000), overlap).map(|schedule| Schedule {
-            jitter,
-            max_parallel: 1 + u32::from(shape % 2),
-            ..schedule
-        });
+        spec.schedule = every(Millis(7000), overlap).map(|schedule| Schedule { jitter, ..schedule });
     }
     spec
 }

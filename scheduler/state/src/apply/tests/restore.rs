@@ -123,7 +123,12 @@ fn fired_and_downstream_runs_are_not_repeated() {
         original
             .cluster
             .execute(submit(JobSpec { schedule: every(HOUR, Overlap::AllowAll), ..single("tick") }, None));
-        let after = Some(UpstreamJobs { jobs: vec!["tick".into()], join, on: UpstreamResult::Succeeded });
+        let after = Some(UpstreamJobs {
+            jobs: vec!["tick".into()],
+            join,
+            on: UpstreamResult::Succeeded,
+            allow_gaps: false,
+        });
         let downstream = submit(JobSpec { after, ..single("next") }, None);
         original.save();
         original.cluster.execute(downstream.clone());

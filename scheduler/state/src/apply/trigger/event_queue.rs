@@ -12,13 +12,13 @@ use berth_types::command::{Emit, Submit};
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
 use berth_types::job_spec::{EVENTS_PARAM, JobSpec, POLLER_SUFFIX};
 use berth_types::model::{
-    EventQueue, RunCause, RunState, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, Timer,
-    TriggerEvent, WorkItem,
+    EventQueue, RunCause, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, Timer, TriggerEvent,
+    WorkItem,
 };
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
-use crate::apply::run::{NewRun, run_id};
+use crate::apply::run::{RunRequest, run_id};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -143,7 +143,7 @@ impl Change<'_> {
         let later = events().skip(1).filter(|event| event.at > until).count() as u64;
         let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
         let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
-        self.create_run(job, NewRun { params, ..NewRun::automatic(cause, logical_date) }, RunState::Active);
+        self.request_run(job, RunRequest { params, ..RunRequest::new(cause, logical_date) });
         self.mark_consumed(job, batch.numbers.start..batch.numbers.end - later, id);
         self.recheck_event_queue(job);
     }

@@ -5,15 +5,15 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Fire, FireDecision};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{JoinPolicy, Schedule};
-use berth_types::model::{Cursor, Job, Outcome, OutcomeKind, RunCause, RunState, RunWait, Superseded, Timer};
+use berth_types::job_spec::{MISFIRE_GRACE, Schedule};
+use berth_types::model::{Cursor, Job, RunCause, Superseded, Timer};
 use berth_types::reason::SkipReason;
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
-use crate::apply::run::{NewRun, run_id};
-use crate::due::MISFIRE_GRACE;
+use crate::apply::run::{ALL_DATES, RunRequest, run_id};
 use crate::injected_bugs::{Bug, is_injected};
+use crate::outcomes::DateStatus;
 
 impl Change<'_> {
     /// Ends a job's schedule. If some scheduled times are due but have not been run or skipped yet, the
@@ -22,6 +22,7 @@ impl Change<'_> {
         let now = self.now;
         self.update_schedule(job, |job| {
             let Some((schedule, cursor)) = schedule.zip(job.cursor.take()) else { return };
+            job.suspended_count = cursor.remaining;
             if cursor.last < now && cursor.next.is_some_and(|next| next <= now) {
                 let Cursor { generation, last, .. } = cursor;
                 let when = schedule.when.clone();
@@ -31,18 +32,16 @@ impl Change<'_> {
     }
 
     /// Starts a new generation of a job's schedule, which fires only at times after `last`. The leader
-    /// computes the first scheduled time. When a paused schedule resumes, `left` is the number of runs that
-    /// it has remaining.
+    /// computes the first scheduled time. A `count` continues where it was suspended.
     pub(in crate::apply) fn begin_schedule(
         &mut self,
         job: JobHandle,
         schedule: Option<&Schedule>,
-        left: Option<u32>,
         last: Timestamp,
     ) {
         self.update_schedule(job, |job| {
             job.generation += 1;
-            let generation = job.generation;
+            let (generation, left) = (job.generation, job.suspended_count.take());
             job.cursor = schedule.map(|schedule| {
                 let left = left.or(schedule.count);
                 Cursor { generation, last, next: Some(last).filter(|_| left != Some(0)), remaining: left }
@@ -65,10 +64,6 @@ impl Change<'_> {
         }
     }
 }
-
-/// Limit on the active runs of a job that declares inputs or outputs. Above it, the job's scheduled runs are
-/// skipped.
-const WINDOW_RUNS_MAX: usize = 2_000;
 
 impl Change<'_> {
     /// Applies the leader's decisions to run or skip scheduled times that are due. Each `Fire` is a
@@ -100,7 +95,7 @@ impl Change<'_> {
         }
         let (mut last, mut next, mut left) = (cursor.last, fire.next, cursor.remaining);
         let mut before = cursor.last;
-        for decision in fire.decisions {
+        for (decision, following) in with_following_time(&fire) {
             if decision.logical_date <= last {
                 continue;
             }
@@ -112,8 +107,7 @@ impl Change<'_> {
             last = decision.logical_date;
             left = left.map(|left| left.saturating_sub(decision.count));
             if let Some(decision) = self.without_adopted(fire.job, cursor.generation, decision, before) {
-                let kind = self.decide(fire.job, cursor.generation, &decision, before);
-                self.record_decision(fire.job, &decision, kind);
+                self.decide(fire.job, cursor.generation, decision, following);
             }
             before = decision.logical_date;
         }
@@ -121,7 +115,7 @@ impl Change<'_> {
         self.update_schedule(fire.job, |job| {
             job.cursor = Some(Cursor { last, next, remaining: left, ..cursor })
         });
-        self.recheck_downstream_intervals(fire.job);
+        self.wake_downstream(fire.job, cursor.last..=last);
         true
     }
 
@@ -147,24 +141,13 @@ impl Change<'_> {
         (!has_fired(decision.logical_date)).then_some(FireDecision { count, ..decision })
     }
 
-    /// Records whether a scheduled time ran or was skipped. A skip is propagated to downstream jobs.
-    fn record_decision(&mut self, job: JobHandle, decision: &FireDecision, kind: OutcomeKind) {
-        let FireDecision { logical_date, count, .. } = *decision;
-        if let OutcomeKind::Skipped(_) = kind {
-            self.skip_downstream_jobs(job, logical_date);
-        }
-        self.record_outcome(job, logical_date, Outcome { count, ..Outcome::new(kind) });
-        self.arm_missed_run_deadline(job, logical_date, kind);
-        self.emit(StateEvent::FireDecided { job, logical_date });
-    }
-
     /// Applies the leader's decisions for a schedule that has been replaced. Its remaining scheduled times
     /// are skipped. As an exception, a time that has only just passed still runs if the job still has a
     /// schedule.
     fn fire_superseded(&mut self, fire: Fire, at: usize) -> bool {
         let Superseded { mut last, until, .. } = self.state.job(fire.job).superseded[at].clone();
         let mut next = fire.next;
-        for decision in fire.decisions {
+        for (decision, following) in with_following_time(&fire) {
             let logical_date = decision.logical_date;
             // Either the leader made this decision before the schedule ended, or the Raft log entry's work
             // budget is exhausted. The leader will re-evaluate the remaining times.
@@ -176,18 +159,15 @@ impl Change<'_> {
             let Some(decision) = self.without_adopted(fire.job, fire.generation, decision, before) else {
                 continue;
             };
-            let kind = if self.has_active_schedule(fire.job) && logical_date + MISFIRE_GRACE >= self.now {
-                self.decide(fire.job, fire.generation, &decision, before)
-            } else {
-                OutcomeKind::Skipped(SkipReason::Superseded)
-            };
-            self.record_decision(fire.job, &decision, kind);
+            let runs = self.has_active_schedule(fire.job) && logical_date + MISFIRE_GRACE >= self.now;
+            let skip = if runs { decision.skip } else { Some(SkipReason::Superseded) };
+            self.decide(fire.job, fire.generation, FireDecision { skip, ..decision }, following);
         }
         self.update_schedule(fire.job, |job| match next {
             Some(next) if next <= until => job.superseded[at].last = last,
             _ => drop(job.superseded.remove(at)),
         });
-        self.recheck_downstream_intervals(fire.job);
+        self.wake_downstream(fire.job, ALL_DATES);
         true
     }
 
@@ -197,51 +177,61 @@ impl Change<'_> {
         record.enabled && record.pause.is_none() && self.state.spec(record.spec).schedule.is_some()
     }
 
-    /// Runs or skips one scheduled time. `before` is the previous scheduled time, or the start of the
-    /// schedule.
+    /// Runs or skips one scheduled time. `following` is the scheduled time after it, if any.
     fn decide(
         &mut self,
         job: JobHandle,
         generation: u64,
-        decision: &FireDecision,
-        before: Timestamp,
-    ) -> OutcomeKind {
-        if let Some(reason) = decision.skip {
-            return OutcomeKind::Skipped(reason);
-        }
-        if self.check_run_limits().is_err() {
-            return OutcomeKind::Skipped(SkipReason::Full);
-        }
-        let (cause, logical_date) = (RunCause::Schedule { generation }, decision.logical_date);
-        let spec = std::sync::Arc::clone(self.state.spec(self.state.job(job).spec));
-        // Cap the number of active runs separately, because `overlap` does not limit runs that are waiting
-        // for inputs.
-        if spec.data.is_some() && self.state.index.active_runs_of(job).nth(WINDOW_RUNS_MAX).is_some() {
-            return OutcomeKind::Skipped(SkipReason::Upstream);
-        }
-        let schedule = spec.schedule.as_ref().expect("a job with a cursor has a schedule");
-        let start_time =
-            logical_date + schedule.jitter.jitter(run_id(self.state, job, cause, logical_date).0);
-        let joins_window = spec.after.as_ref().is_some_and(|after| after.join == JoinPolicy::Window);
-        let incomplete = joins_window.then(|| self.state.incomplete_upstream(job, before, logical_date));
-        if let Some(None) = incomplete
-            && self.state.is_interval_empty(job, before, logical_date)
-        {
-            return OutcomeKind::Skipped(SkipReason::Upstream);
-        }
-        if let Some(Some(_)) = incomplete {
-            let new = NewRun::automatic(cause, logical_date);
-            let wait = RunState::Waiting(RunWait::Period { from: before });
-            return OutcomeKind::Run(self.create_run(job, new, wait));
-        }
-        match self.apply_overlap_policy(job, schedule, start_time) {
-            Ok(state) => {
-                let new = NewRun::automatic(cause, logical_date);
-                OutcomeKind::Run(self.create_run(job, new, state))
+        decision: FireDecision,
+        following: Option<Timestamp>,
+    ) {
+        let FireDecision { logical_date, skip, count } = decision;
+        // A manual run or a backfill may have got there first.
+        let status = self.state.date_status(job, logical_date);
+        if status != DateStatus::Succeeded {
+            let request = RunRequest::new(RunCause::Schedule { generation }, logical_date);
+            let requested = skip.map_or_else(|| self.request_scheduled_run(job, request, following), Err);
+            if let (Err(reason), DateStatus::Missing) = (requested, status) {
+                self.record_skip(job, logical_date, reason, count);
             }
-            Err(reason) => OutcomeKind::Skipped(reason),
         }
+        self.emit(StateEvent::FireDecided { job, logical_date });
     }
+
+    fn request_scheduled_run(
+        &mut self,
+        job: JobHandle,
+        request: RunRequest,
+        following: Option<Timestamp>,
+    ) -> Result<(), SkipReason> {
+        self.check_room_for_run(job).map_err(|_| SkipReason::Full)?;
+        let start = request.logical_date + self.jitter_delay(job, request.logical_date, following);
+        let not_before = Some(start).filter(|start| *start > self.now);
+        if not_before.is_none() {
+            self.apply_overlap_policy(job)?;
+        }
+        self.request_run(job, RunRequest { not_before, ..request });
+        Ok(())
+    }
+
+    /// Returns a fraction of the schedule's `jitter`, or of the time until the following run if that is shorter.
+    /// The fraction is fixed for each job, so jitter spreads jobs apart but never brings a job's own runs closer.
+    fn jitter_delay(&self, job: JobHandle, logical_date: Timestamp, following: Option<Timestamp>) -> Millis {
+        const STEPS: u64 = 1 << 20;
+        let schedule = self.state.spec(self.state.job(job).spec).schedule.as_ref();
+        let Some(jitter) = schedule.map(|schedule| schedule.jitter).filter(|jitter| jitter.0 > 0) else {
+            return Millis(0);
+        };
+        let longest = following.map_or(jitter, |following| jitter.min(following.since(logical_date)));
+        let seed = run_id(self.state, job, RunCause::Schedule { generation: 0 }, Timestamp(0));
+        Millis(longest.0.saturating_mul(Millis(STEPS - 1).jitter(seed.0).0) / STEPS)
+    }
+}
+
+/// Pairs each of a command's decisions with the next scheduled time after it.
+fn with_following_time(fire: &Fire) -> impl Iterator<Item = (FireDecision, Option<Timestamp>)> + '_ {
+    let following = fire.decisions.iter().skip(1).map(|decision| Some(decision.logical_date));
+    fire.decisions.iter().copied().zip(following.chain([fire.next]))
 }
 
 /// Returns true if the `Fire` was computed from this position of the schedule's cursor.

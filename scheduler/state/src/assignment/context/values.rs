@@ -17,11 +17,7 @@ impl LaunchContext<'_> {
             Variable::RunDir => self.run_dir(),
             Variable::RunLogicalDate => self.run.logical_date.rfc3339(),
             Variable::RunDate => {
-                let schedule = self.state.spec(self.run.spec).schedule.as_ref();
-                (self.format_date)(
-                    schedule.map_or("", |schedule| &schedule.when.timezone),
-                    self.run.logical_date,
-                )
+                (self.format_date)(self.run.timezone.as_ref().map_or("", |zone| zone), self.run.logical_date)
             }
             Variable::WindowStart => self.format_window(|grid, number| grid.start(number).rfc3339())?,
             Variable::WindowEnd => self.format_window(|grid, number| grid.start(number + 1).rfc3339())?,

@@ -1,11 +1,13 @@
 import { api, request } from "../../api.js";
 import { Action, Field, formValues } from "../../components/action.js";
-import { ErrorMessage } from "../../components/basics.js";
-import { plural, timestamp } from "../../format.js";
-import { navigate, runLink } from "../../router.js";
+import { ErrorMessage, Message } from "../../components/basics.js";
+import { capitalize, plural, timestamp } from "../../format.js";
+import { batchLink, navigate, runLink } from "../../router.js";
 import { html, useRef, useState } from "../../ui.js";
 
 const INPUT_TYPES = { integer: "number", date: "date" };
+/** The name of the form field that forces a run. No parameter can have this name. */
+const FORCE = ":force";
 
 const target = (job, ...rest) => api(["jobs", job.tenant, job.name, ...rest]);
 
@@ -17,13 +19,18 @@ function Param({ param: { name, kind, description, default: defaultValue } }) {
 }
 
 export function Start({ job, params }) {
-  const start = async (values) => {
+  const start = async ({ [FORCE]: force, ...values }) => {
     const overrides = Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ""));
-    navigate(runLink((await request("POST", target(job), { start: true, params: overrides })).run));
+    const reply = await request("POST", target(job), { start: true, params: overrides, force: Boolean(force) });
+    navigate(runLink(reply.run));
   };
   return html`<${Action} label="Run now" kind="primary" title="Run ${job.name}" perform=${start}>
     <p>This starts a run of version ${job.version}.</p>
     ${params.map((param) => html`<${Param} param=${param} />`)}
+    <${Field} label="Concurrency limits and upstream jobs" name=${FORCE}>
+      <option value="">wait for them</option>
+      <option value="force">ignore them</option>
+    <//>
   <//>`;
 }
 
@@ -32,7 +39,7 @@ export function Pause({ job }) {
   if (job.pause) return html`<${Action} key="resume" label="Resume" perform=${() => set(null)} />`;
   const pause = ({ note, until }) => set({ note, until_ms: until ? Date.parse(until) : null });
   return html`<${Action} label="Pause" title="Pause ${job.name}" perform=${pause}>
-    <p>The schedule will not start new runs. Active runs continue.</p>
+    <p>The schedule will not start new runs, and queued runs will wait. Active runs continue.</p>
     <${Field} label="Reason" name="note" />
     <${Field} label="Until" name="until" type="datetime-local" hint="Leave empty to resume manually." />
   <//>`;
@@ -42,12 +49,20 @@ function backfill(job, { from, until, ...rest }) {
   return request("POST", target(job, "backfills"), { from_ms: Date.parse(from), until_ms: Date.parse(until), ...rest });
 }
 
-export const Backfill = ({ job }) => html`<${Action} label="Backfill" title="Backfill ${job.name}"
-  perform=${(values) => backfill(job, values)}><${BackfillFields} job=${job} /><//>`;
+export function Backfill({ job }) {
+  const start = async (values) => {
+    const { id } = await backfill(job, values);
+    if (id) navigate(batchLink(id));
+  };
+  return html`<${Action} label="Backfill" title="Backfill ${job.name}" perform=${start}>
+    <${BackfillFields} job=${job} />
+  <//>`;
+}
 
 /** The form fields, with a preview of the runs that they would start. */
 function BackfillFields({ job }) {
-  const [{ logical_dates_ms: dates, error }, setPlan] = useState({});
+  const [{ dates: planned, note, error }, setPlan] = useState({});
+  const dates = planned?.map((date) => date.logical_date_ms);
   const latest = useRef();
   const preview = async ({ target: { form } }) => {
     const values = (latest.current = formValues(form));
@@ -69,16 +84,6 @@ function BackfillFields({ job }) {
       <${Field} label="Concurrent runs" name="max_parallel" type="number" min="1" defaultValue="1" required />
     </div>
     ${dates && html`<p class="note busy" role="status">This starts ${plural(dates.length, "run")}${range}.</p>`}
+    ${note && html`<p class="note wait"><${Message} text=${capitalize(note)} /></p>`}
     <${ErrorMessage} error=${error} />`;
 }
-
-export const BackfillNote = ({
-  job,
-  backfill: { id, by, total, succeeded, failed },
-}) => html`<div class="note busy line">
-  <span><b>Backfill by <bdi>${by}</bdi>:</b> ${succeeded} of ${total} succeeded, ${failed} failed.</span>
-  <${Action} label="Cancel backfill" kind="danger" title="Cancel this backfill"
-    perform=${() => request("POST", target(job, "backfills", id, "cancel"))}>
-    <p>This stops the backfill and cancels its active runs.</p>
-  <//>
-</div>`;

@@ -7,7 +7,7 @@ import { Table } from "../../components/table.js";
 import { capitalize, number, plural } from "../../format.js";
 import { withQuery } from "../../router.js";
 import { html } from "../../ui.js";
-import { StartRepair } from "../repair/start.js";
+import { StartRepair } from "../batch/repair.js";
 import { rangeName } from "./axis.js";
 import { groupBy, groupWindows, jobOf, windowTone } from "./merge.js";
 

@@ -125,7 +125,9 @@ fn step_actions(
 fn ended_externally(step: &Step) -> bool {
     matches!(
         step.first_failure,
-        Some(EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut)
+        Some(
+            EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_)
+        )
     )
 }
 

@@ -1,9 +1,9 @@
 //! Property test: under any sequence of user actions and run results, fresh windows contain the latest data,
 //! and a final repair makes every window fresh.
 
-use berth_types::command::{Command, RepairAction, RepairRequest, RetryRun};
+use berth_types::command::{BatchAction, Command, RepairRequest, RetryRun};
 use berth_types::job_spec::JobSpec;
-use berth_types::model::{RepairState, TenantScope, Window};
+use berth_types::model::{BatchState, TenantScope, Window};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use proptest::prelude::*;
@@ -72,7 +72,7 @@ fn perform(lake: &mut Lake, step: &Step) {
             let reach = TenantScope(lake.cluster.state.tenant_named(&JOBS[job][..1]).filter(|_| own));
             Command::Repair(RepairRequest { scope: reach, ..Lake::request(&named(job, day)) })
         }
-        Step::Control(id, action) => Command::ControlRepair { id, action: RepairAction::ALL[action] },
+        Step::Control(id, action) => Command::ControlBatch { id, action: BatchAction::ALL[action] },
         Step::Retry(run, downstream) => {
             let (run, repair) = (runs[run % runs.len()], downstream.then_some(TenantScope(None)));
             Command::RetryRun(RetryRun { run, from: vec!["t".into()], current: false, downstream, repair })
@@ -111,10 +111,10 @@ proptest! {
         }
         (0..JOBS.len()).for_each(|job| lake.apply(spec(job, false), &[]).unwrap());
         lake.run_all();
-        let ids: Vec<u64> = lake.cluster.state.tables.repairs.iter().map(|(id, _)| *id).collect();
-        ids.iter().for_each(|id| drop(lake.cluster.execute(Command::ControlRepair { id: *id, action: RepairAction::Cancel })));
+        let ids: Vec<u64> = lake.cluster.state.tables.batches.iter().map(|(id, _)| *id).collect();
+        ids.iter().for_each(|id| drop(lake.cluster.execute(Command::ControlBatch { id: *id, action: BatchAction::Cancel })));
         let last = lake.repair(Lake::request("a/raw 2026-02-28..2026-03-03"));
         lake.run_all();
-        prop_assert_eq!((lake.state_of(last), lake.stale(), wrongly_fresh(&lake)), (RepairState::Succeeded, Vec::new(), None));
+        prop_assert_eq!((lake.state_of(last), lake.stale(), wrongly_fresh(&lake)), (BatchState::Succeeded, Vec::new(), None));
     }
 }

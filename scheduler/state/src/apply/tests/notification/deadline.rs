@@ -158,6 +158,7 @@ fn manual_run_deadline_counts_from_creation_and_backfill_has_none() {
         logical_dates: vec![Timestamp(60_000)],
         max_parallel: 1,
         no_downstream: false,
+        rerun: false,
     };
     fixture.cluster.execute(Command::Backfill(backfill));
     assert_eq!(fixture.timers(), 0);

@@ -44,8 +44,8 @@ impl Fixture {
     /// Returns a string with one letter for the state of each run, oldest first.
     fn runs(&self) -> String {
         let letter = |run: RunHandle| match &self.cluster.state.run(run).state {
-            RunState::Waiting(RunWait::Overlap) => 'w',
-            RunState::Waiting(RunWait::Until(_) | RunWait::Period { .. } | RunWait::Inputs) => 'u',
+            RunState::Waiting(RunWait::Queued) => 'w',
+            RunState::Waiting(_) => 'u',
             RunState::Active => 'a',
             RunState::Cancelling { .. } => 'c',
             RunState::Ended { reason: EndReason::Succeeded, .. } => 's',
@@ -99,13 +99,6 @@ fn cancel_other_replaces_earlier_runs() {
     assert_eq!(fixture.runs(), "cfw");
     fixture.cluster.end(attempt, EndReason::FailedSignal(15));
     assert_eq!(fixture.runs(), "ffa");
-}
-
-#[test]
-fn max_parallel_limits_active_runs() {
-    let mut fixture = Fixture::new(|schedule| schedule.max_parallel = 3);
-    fixture.minutes(4);
-    assert_eq!((fixture.runs().as_str(), fixture.skipped()), ("aaa", 2));
 }
 
 #[test]

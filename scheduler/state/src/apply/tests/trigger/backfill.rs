@@ -1,10 +1,11 @@
 //! Tests for backfills.
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{BackfillRequest, Command};
+use berth_types::command::{BackfillRequest, BatchAction, Command};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{JobHandle, NodeHandle};
 use berth_types::job_spec::{JobSpec, Overlap};
+use berth_types::model::{BatchState, DateState};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
@@ -23,6 +24,7 @@ fn backfill(cluster: &mut Cluster, logical_dates: &[u64], max_parallel: u32) -> 
         logical_dates,
         max_parallel,
         no_downstream: false,
+        rerun: false,
     }))
 }
 
@@ -41,15 +43,21 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let Reply::Submitted { job, .. } = cluster.execute(submit(job(), None)) else { panic!() };
-    let Reply::Backfilling { id } = backfill(&mut cluster, &[30, 20, 10], 2) else { panic!() };
+    let Reply::BatchStarted { id } = backfill(&mut cluster, &[30, 20, 10], 2) else { panic!() };
     assert_eq!(active(&cluster, job), [30, 20]);
     end_first(&mut cluster, job, node, EndReason::Succeeded);
     assert_eq!(active(&cluster, job), [20, 10]);
     cluster.restore();
     end_first(&mut cluster, job, node, EndReason::FailedExit(1));
     end_first(&mut cluster, job, node, EndReason::Succeeded);
-    let finished = cluster.state.tables().backfills.get(&id).unwrap();
-    assert_eq!((finished.succeeded, finished.failed, finished.ended), (2, 1, Some(cluster.now)));
+    let finished = cluster.state.tables().batches.get(&id).unwrap();
+    let counts =
+        [DateState::Succeeded, DateState::Failed].map(|state| finished.backfill().unwrap().count(state));
+    assert_eq!((counts, finished.state, finished.ended), ([2, 1], BatchState::Failed, Some(cluster.now)));
+    assert_eq!(cluster.execute(Command::ControlBatch { id, action: BatchAction::Resume }), Reply::Done);
+    assert_eq!(active(&cluster, job), [20], "only the failed date runs again");
+    end_first(&mut cluster, job, node, EndReason::Succeeded);
+    assert_eq!(cluster.state.tables().batches.get(&id).unwrap().state, BatchState::Succeeded);
     assert!(matches!(backfill(&mut cluster, &[], 1), Reply::Rejected(Rejection::Invalid(_))));
 }
 
@@ -57,12 +65,12 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
 fn cancelled_backfill_stops_starting_runs() {
     let mut cluster = Cluster::new();
     let Reply::Submitted { job, .. } = cluster.execute(submit(job(), None)) else { panic!() };
-    let Reply::Backfilling { id } = backfill(&mut cluster, &[1, 2, 3], 1) else { panic!() };
-    let cancel = |id| Command::CancelBackfill { tenant: "default".into(), job: "s".into(), id };
-    assert!(matches!(cluster.execute(cancel(9)), Reply::Rejected(Rejection::UnknownBackfill(9))));
+    let Reply::BatchStarted { id } = backfill(&mut cluster, &[1, 2, 3], 1) else { panic!() };
+    let cancel = |id| Command::ControlBatch { id, action: BatchAction::Cancel };
+    assert!(matches!(cluster.execute(cancel(9)), Reply::Rejected(Rejection::UnknownBatch(9))));
     assert_eq!(cluster.execute(cancel(id)), Reply::Done);
     assert_eq!(active(&cluster, job), []);
-    assert!(cluster.state.tables().backfills.get(&id).unwrap().ended.is_some());
+    assert!(cluster.state.tables().batches.get(&id).unwrap().ended.is_some());
 }
 
 #[test]

@@ -19,13 +19,18 @@ const SECOND: Millis = Millis(1000);
 
 fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
     let (names, quiet, max_wait) = (vec!["order".to_owned()], Millis(0), Millis::from_secs(300));
-    let mut events = Events { names, files: None, every: SECOND, quiet, max_wait, max: 100, max_parallel: 1 };
+    let mut events = Events { names, files: None, every: SECOND, quiet, max_wait, max: 100 };
     change(&mut events);
     JobSpec {
         events: Some(events),
         params: vec![Events::param()],
+        max_active_runs: Some(1),
         ..test_job("load", vec![test_task("t", &[])])
     }
+}
+
+fn unlimited(change: impl FnOnce(&mut Events)) -> JobSpec {
+    JobSpec { max_active_runs: None, ..job(change) }
 }
 
 impl Cluster {
@@ -70,9 +75,9 @@ fn deduplicates_events_and_queues_them_behind_active_run() {
 fn batch_starts_on_quiet_period_max_wait_or_max_size() {
     let mut cluster = Cluster::new();
     let rule = |events: &mut Events| {
-        (events.quiet, events.max_wait, events.max, events.max_parallel) = (Millis(2500), Millis(5000), 4, 9);
+        (events.quiet, events.max_wait, events.max) = (Millis(2500), Millis(5000), 4);
     };
-    cluster.execute(submit(job(rule), None));
+    cluster.execute(submit(unlimited(rule), None));
     for (id, pause_ms) in [
         ("a", 2000),
         ("b", 3000),
@@ -112,10 +117,7 @@ fn input_uri_selects_run_window() {
     let inputs = vec![Input::new(Uri(Template::parse("/in/${window:%Y-%m-%d}/*.csv").unwrap()))];
     let data =
         Data { size: Size::Day, timezone: String::new(), inputs, outputs: Vec::new(), rebuilds: false };
-    cluster.execute(submit(
-        JobSpec { data: Some(data), ..job(|events| (events.quiet, events.max_parallel) = (SECOND, 9)) },
-        None,
-    ));
+    cluster.execute(submit(JobSpec { data: Some(data), ..unlimited(|events| events.quiet = SECOND) }, None));
     for file in ["/in/2026-03-01/a.csv", "/in/2026-03-01/b.csv", "/in/2026-03-07/a.csv"] {
         cluster.emit(file);
     }
@@ -134,10 +136,7 @@ fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
     node.facts.capacity.insert("memory".into(), 1 << 30);
     node.facts.executors.insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
     let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(node)) else { panic!() };
-    cluster.execute(submit(
-        job(|events| (events.files, events.max_parallel) = (Some(Template::literal("/in/")), 9)),
-        None,
-    ));
+    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
     let list = |cluster: &mut Cluster, report: &str| {
         cluster.sleep(SECOND);
         cluster.fire_all();
@@ -177,7 +176,7 @@ fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
 #[test]
 fn restore_does_not_duplicate_run_for_queued_events() {
     let mut original = OriginalCluster::new();
-    original.cluster.execute(submit(job(|events| (events.quiet, events.max_parallel) = (SECOND, 9)), None));
+    original.cluster.execute(submit(unlimited(|events| events.quiet = SECOND), None));
     original.cluster.emit("1");
     original.cluster.emit("2");
     original.cluster.wait(Millis(100));

@@ -2,7 +2,7 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Fire, FireDecision};
 use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule};
+use berth_types::job_spec::{CatchUp, JobSpec, Missed, Overlap, Pattern, Recurrence, Schedule};
 use berth_types::model::{Outcome, OutcomeKind, Timer};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
@@ -119,8 +119,9 @@ fn schedule_change_records_pending_times_as_superseded() {
 #[test]
 fn time_due_just_before_schedule_change_still_runs() {
     let mut cluster = Cluster::new();
-    let spec = |max_parallel| {
-        let schedule = every(MINUTE, Overlap::AllowAll).map(|every| Schedule { max_parallel, ..every });
+    let spec = |count: u32| {
+        let schedule =
+            every(MINUTE, Overlap::AllowAll).map(|every| Schedule { count: Some(10 + count), ..every });
         JobSpec { schedule, ..test_job("s", vec![test_task("a", &[])]) }
     };
     cluster.execute(submit(spec(1), None));
@@ -136,9 +137,13 @@ fn time_due_just_before_schedule_change_still_runs() {
 #[test]
 fn schedule_count_survives_unrelated_changes() {
     let mut cluster = Cluster::new();
-    for max_parallel in 1..6 {
+    for max in 1..6 {
         let every = every(MINUTE, Overlap::AllowAll);
-        let schedule = every.map(|every| Schedule { max_parallel, count: Some(3), ..every });
+        let schedule = every.map(|every| Schedule {
+            catch_up: CatchUp { max: Some(max), ..every.catch_up },
+            count: Some(3),
+            ..every
+        });
         cluster.execute(submit(JobSpec { schedule, ..test_job("s", vec![test_task("a", &[])]) }, None));
         cluster.fire_all();
         cluster.sleep(MINUTE);
@@ -209,7 +214,8 @@ fn stopped_job_does_not_fire() {
 fn fires_beyond_entry_budget_stay_due() {
     let mut cluster = Cluster::new();
     cluster.state.limits.transitions = 5;
-    let schedule = every(MINUTE, Overlap::AllowAll);
+    let catch_up = CatchUp { missed: Missed::All, ..CatchUp::default() };
+    let schedule = every(MINUTE, Overlap::AllowAll).map(|every| Schedule { catch_up, ..every });
     let tasks = vec![test_task("a", &[]), test_task("b", &[])];
     cluster.execute(submit(JobSpec { schedule, ..test_job("s", tasks) }, None));
     cluster.sleep(Millis(4 * 60_000));

@@ -1,11 +1,13 @@
-// Per-job details of a repair or its dry run.
+// The progress of a batch, and the per-job details of a repair or its dry run.
 
 import { path } from "../../api.js";
 import { Message, percent } from "../../components/basics.js";
 import { JobName } from "../../components/runs.js";
-import { duration, number } from "../../format.js";
-import { traceLink } from "../../router.js";
+import { duration, number, plural } from "../../format.js";
+import { batchLink, traceLink } from "../../router.js";
 import { html } from "../../ui.js";
+
+const OPEN_SHOWN = 3;
 
 const estimate = (ms) => (ms ? duration(ms) : "–");
 
@@ -25,18 +27,37 @@ export const COSTS = [
 ];
 
 /** Formats a job's window counts. `restLabel` describes the windows that have no run. */
-export function counts({ windows, rebuilt, running, failed, left_stale }, restLabel) {
-  const rest = windows - rebuilt - running - failed - left_stale;
+export function counts({ total, succeeded: rebuilt, running, failed, left_stale }, restLabel) {
+  const rest = total - rebuilt - running - failed - left_stale;
   const all = Object.entries({ rebuilt, running, failed, [restLabel]: rest, "left stale": left_stale });
   return all.flatMap(([label, count]) => (count > 0 ? `${number(count)} ${label}` : [])).join(", ");
 }
 
-export function Progress({ of: { windows, rebuilt, running = 0, failed = 0, left_stale = 0 }, children }) {
-  const parts = Object.entries({ good: rebuilt, busy: running, bad: failed, wait: left_stale });
+export const isOpen = ({ state }) => !["succeeded", "cancelled"].includes(state);
+
+/** Formats a batch's counts. */
+export function summary({ kind, total, succeeded, skipped, failed }) {
+  const done = kind === "repair" ? `${plural(total, "window")} rebuilt` : `${plural(total, "date")} succeeded`;
+  const others = Object.entries({ skipped, failed }).map(([label, count]) => count && `${number(count)} ${label}`);
+  return [`${number(succeeded)} of ${done}`, ...others].filter(Boolean).join(", ");
+}
+
+/** Shows one line for each of the newest batches that have neither succeeded nor been cancelled. */
+export function OpenBatches({ batches = [] }) {
+  const line = (batch) => html`<p class="note line ${{ running: "busy", failed: "bad" }[batch.state] ?? "wait"}">
+    <span><b>The ${batch.kind} of ${batch.tenant}/${batch.job} ${batch.range}
+      ${batch.state === "failed" ? " has failed" : ` is ${batch.state}`}: </b>${summary(batch)}.</span>
+    <a href=${batchLink(batch.id)}>Show ${batch.kind} ${batch.id}</a>
+  </p>`;
+  return batches.filter(isOpen).slice(0, OPEN_SHOWN).map(line);
+}
+
+export function Progress({ of: { total, succeeded, running, failed, skipped = 0, left_stale = 0 }, children }) {
+  const parts = Object.entries({ good: succeeded + skipped, busy: running, bad: failed, wait: left_stale });
   return html`<span class="usage full-width">
     <span>${children}</span>
     <span class="bar">
-      ${parts.map(([kind, count]) => html`<span class=${kind} style=${{ width: percent(count, windows) }} />`)}
+      ${parts.map(([kind, count]) => html`<span class=${kind} style=${{ width: percent(count, total) }} />`)}
     </span>
   </span>`;
 }

@@ -7,7 +7,7 @@ import { HiddenWindows } from "../../components/lineage.js";
 import { Table } from "../../components/table.js";
 import { duration, plural } from "../../format.js";
 import { useFetch } from "../../live/hooks.js";
-import { navigate, repairLink } from "../../router.js";
+import { batchLink, navigate } from "../../router.js";
 import { html, useState } from "../../ui.js";
 import { COSTS, JOB, Notes, WINDOWS, counts } from "./jobs.js";
 
@@ -15,7 +15,7 @@ const COLUMNS = [JOB, WINDOWS, { name: "Count", width: "8rem", cell: (job) => co
 
 export function StartRepair({ tenant, job, window, label }) {
   const parts = ["jobs", tenant, job, "repair"];
-  const start = async (values) => navigate(repairLink((await request("POST", api(parts), { ...values, window })).id));
+  const start = async (values) => navigate(batchLink((await request("POST", api(parts), { ...values, window })).id));
   return html`<${Action} label=${label} kind="primary" title="Repair ${tenant}/${job} ${window}" perform=${start}>
     <${DryRun} parts=${parts} window=${window} />
   <//>`;
@@ -35,9 +35,9 @@ function DryRun({ parts, window }) {
     <${Loaded} from=${plan}>${(data) => html`<${Plan} plan=${data} />`}<//>`;
 }
 
-const Plan = ({ plan: { windows, estimated_ms, jobs, hidden } }) => html`
+const Plan = ({ plan: { total, estimated_ms, jobs, hidden } }) => html`
   <p class="note busy" role="status">
-    <b>This rebuilds ${plural(windows, "window")}, each once and in dependency order.</b>
+    <b>This rebuilds ${plural(total, "window")}, each once and in dependency order.</b>
     ${estimated_ms > 0 && ` Based on past runs, it takes about ${duration(estimated_ms)}, given enough capacity.`}
   </p>
   <div class="card"><${Table} label="Dry run" columns=${COLUMNS} items=${jobs} /><${HiddenWindows} count=${hidden} /></div>

@@ -1,0 +1,150 @@
+//! `berth batch list | show | wait | pause | resume | cancel`, and the options that `berth job backfill` and
+//! `berth repair` share.
+
+use std::time::{Duration, Instant};
+
+use berth_client::api::BatchView;
+use berth_client::{BatchAction, BatchFilter, Client, IdempotencyKey};
+use clap::{Args, Subcommand};
+use clap_complete::engine::ArgValueCandidates;
+use serde_json::json;
+
+use crate::args::completion;
+use crate::args::duration::DurationArg;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::json;
+use crate::output::units;
+use crate::session::Session;
+use crate::session::contexts::scope;
+use crate::view::batch as view;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Batch {
+    /// List backfills and repairs, newest first
+    List {
+        /// Only list this job's batches (NAME or TENANT/NAME)
+        #[arg(long, add = ArgValueCandidates::new(completion::jobs))]
+        job: Option<String>,
+        /// Only list this kind of batch
+        #[arg(long, value_parser = ["backfill", "repair"])]
+        kind: Option<String>,
+        /// Only list this tenant's batches
+        #[arg(long, env = "BERTH_TENANT")]
+        tenant: Option<String>,
+    },
+    /// Show a batch's progress and what it is waiting for, or its final report
+    Show(BatchArg),
+    /// Wait for a batch to finish; exits with code 20 if it fails or is cancelled
+    Wait {
+        #[command(flatten)]
+        batch: BatchArg,
+        /// Exit with code 8 after this long; the batch continues
+        #[arg(long, value_name = "DURATION")]
+        wait_timeout: Option<DurationArg>,
+    },
+    /// Pause a batch; active runs continue, but no new ones start
+    Pause(BatchArg),
+    /// Resume a paused or failed batch, and run its failed dates or time windows again
+    Resume {
+        #[command(flatten)]
+        batch: BatchArg,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Cancel a batch and its unfinished runs; stale time windows remain stale
+    Cancel(BatchArg),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BatchArg {
+    /// Batch ID (see `berth batch list`)
+    id: u64,
+}
+
+/// The options of a command that starts a batch.
+#[derive(Debug, Args)]
+pub(crate) struct StartArgs {
+    /// Show what would run, without starting anything
+    #[arg(long, conflicts_with_all = ["wait", "key"])]
+    pub(crate) dry_run: bool,
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    #[arg(long = "idempotency-key", value_name = "KEY")]
+    pub(crate) key: Option<IdempotencyKey>,
+    #[command(flatten)]
+    pub(crate) wait: WaitArgs,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct WaitArgs {
+    /// Wait for the batch to finish; exits with code 20 if it fails or is cancelled
+    #[arg(long)]
+    wait: bool,
+    /// With --wait, exit with code 8 after this long; the batch continues
+    #[arg(long, requires = "wait", value_name = "DURATION")]
+    wait_timeout: Option<DurationArg>,
+}
+
+impl Batch {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let client = session.client()?;
+        let (id, action, wait) = match self {
+            Batch::List { job, kind, tenant } => {
+                let (tenant, job) = scope(tenant.as_deref(), job.as_deref());
+                let [tenant, job, kind] = [tenant, job, kind].map(Option::unwrap_or_default);
+                let batches = client.batches(BatchFilter { tenant, job, kind }).await?;
+                let json = || json!({ "batches": json::render_all(&batches) });
+                return session.output.data(|| view::list(&batches, units::now_ms()), json);
+            }
+            Batch::Show(batch) => (batch.id, None, WaitArgs::default()),
+            Batch::Wait { batch, wait_timeout } => (batch.id, None, WaitArgs { wait: true, wait_timeout }),
+            Batch::Pause(batch) => (batch.id, Some(BatchAction::Pause), WaitArgs::default()),
+            Batch::Resume { batch, wait } => (batch.id, Some(BatchAction::Resume), wait),
+            Batch::Cancel(batch) => (batch.id, Some(BatchAction::Cancel), WaitArgs::default()),
+        };
+        let batch = match action {
+            Some(action) => client.control_batch(id, action).await?,
+            None => client.batch(id).await?,
+        };
+        wait.report(session, &client, batch).await
+    }
+}
+
+impl WaitArgs {
+    /// Prints a batch. With `--wait`, first follows its progress until it finishes.
+    pub(crate) async fn report(
+        &self,
+        session: &Session,
+        client: &Client,
+        mut batch: BatchView,
+    ) -> Result<Exit, Failure> {
+        let deadline = self.wait_timeout.map(|limit| Instant::now() + limit.get());
+        let mut last_progress = String::new();
+        let exit = loop {
+            match batch.state.as_str() {
+                _ if !self.wait => break Exit::Ok,
+                // A backfill without dates is never started, so it remains `planned`.
+                "succeeded" | "planned" => break Exit::Ok,
+                "failed" | "cancelled" => break Exit::RunFailed,
+                _ if deadline.is_some_and(|deadline| Instant::now() >= deadline) => break Exit::TimedOut,
+                _ => {}
+            }
+            let progress = view::progress(&batch);
+            if progress != last_progress {
+                session.output.info(&progress);
+                last_progress = progress;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            match client.batch(batch.id).await {
+                Ok(newer) => batch = newer,
+                // Keep waiting: the batch is committed to the Raft log and continues once a leader is elected.
+                Err(error) if error.is_retryable() => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
+        session.output.data(|| view::show(&batch), || json::render(&batch))?;
+        Ok(exit)
+    }
+}

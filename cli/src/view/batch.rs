@@ -1,0 +1,172 @@
+//! Renders the plans, progress and reports of backfills and repairs.
+
+use berth_client::api::{BatchView, RepairedJob};
+use berth_spec::escape;
+use berth_types::name::pluralize;
+
+use super::lineage::{hidden, range_names};
+use crate::output::table::Table;
+use crate::output::units;
+
+/// Maximum number of failed or skipped dates that a report names.
+const DATES_SHOWN: usize = 10;
+
+pub(crate) fn list(batches: &[BatchView], now_ms: u64) -> String {
+    let mut table = Table::new(["BATCH", "KIND", "JOB", "RANGE", "STATE", "DONE", "FAILED", "STARTED", "BY"])
+        .right([0, 5, 6]);
+    for batch in batches {
+        table.row([
+            batch.id.to_string(),
+            batch.kind.clone(),
+            format!("{}/{}", batch.tenant, batch.job),
+            batch.range.clone(),
+            batch.state.clone(),
+            format!("{}/{}", batch.succeeded + batch.skipped, batch.total),
+            batch.failed.to_string(),
+            units::relative(now_ms, batch.created_ms),
+            batch.by.clone(),
+        ]);
+    }
+    table.render()
+}
+
+/// A one-line summary, followed by what the batch is waiting for.
+pub(crate) fn progress(batch: &BatchView) -> String {
+    let BatchView { kind, id, state, .. } = batch;
+    format!("{kind} {id} is {state}: {}\n{}", counts(batch), note(batch)).trim_end().to_owned()
+}
+
+pub(crate) fn show(batch: &BatchView) -> String {
+    let BatchView { id, kind, tenant, job, range, state, max_parallel, .. } = batch;
+    let (subject, is_planned) = (format!("of {tenant}/{job} {range}"), state == "planned");
+    let head = match (is_planned, kind.as_str()) {
+        (true, "backfill") if batch.total == 0 => {
+            format!("{tenant}/{job}: nothing to backfill in that range")
+        }
+        (true, "backfill") => {
+            format!("a backfill {subject} would run {}, {max_parallel} at a time", total(batch))
+        }
+        (true, _) => format!("a {kind} {subject} would rebuild {}, {max_parallel} at a time", total(batch)),
+        (false, _) => {
+            let took = batch.ended_ms.map(|end| units::duration(end.saturating_sub(batch.created_ms)));
+            let took = took.map(|took| format!(" after {took}")).unwrap_or_default();
+            format!("{kind} {id} {subject}: {state}{took}, {}", counts(batch))
+        }
+    };
+    let details = if kind == "backfill" { dates(batch) } else { jobs(batch) };
+    let mut text = format!("{}\n{details}{}{}", escape(&head), note(batch), hidden(batch.hidden));
+    if is_planned && batch.hidden > 0 {
+        text.push_str("those time windows would be marked stale, and their tenants would be notified\n");
+    }
+    if batch.estimated_ms > 0 {
+        let what = if is_planned { "estimated duration" } else { "estimated time remaining" };
+        text.push_str(&format!(
+            "\n{what}: about {}, based on past runs and assuming free capacity\n",
+            units::duration(batch.estimated_ms)
+        ));
+    }
+    match state.as_str() {
+        "running" | "waiting" => text + &format!("to wait for it: berth batch wait {id}\n"),
+        "paused" => text + &format!("to resume it: berth batch resume {id}\n"),
+        _ => text,
+    }
+}
+
+fn total(batch: &BatchView) -> String {
+    pluralize(batch.total, if batch.kind == "backfill" { "date" } else { "window" })
+}
+
+fn counts(batch: &BatchView) -> String {
+    let verb = if batch.kind == "backfill" { "succeeded" } else { "rebuilt" };
+    let done = format!("{} of {} {verb}", batch.succeeded, total(batch));
+    let others = nonzero([(batch.skipped, "skipped"), (batch.failed, "failed")]);
+    [done].into_iter().chain(others).collect::<Vec<_>>().join(", ")
+}
+
+fn nonzero<const N: usize>(counts: [(u32, &str); N]) -> impl Iterator<Item = String> {
+    counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"))
+}
+
+fn note(batch: &BatchView) -> String {
+    batch.note.lines().map(|line| escape(line) + "\n").collect()
+}
+
+/// Lists all dates of a planned backfill, or else those that failed or were skipped.
+fn dates(batch: &BatchView) -> String {
+    if batch.state == "planned" {
+        return batch.dates.iter().map(|date| units::timestamp(date.logical_date_ms) + "\n").collect();
+    }
+    let line = |state: &str, label: &str| {
+        let mut dates = batch.dates.iter().filter(|date| date.state == state);
+        let shown: Vec<_> =
+            dates.by_ref().take(DATES_SHOWN).map(|date| units::timestamp(date.logical_date_ms)).collect();
+        match dates.count() {
+            _ if shown.is_empty() => String::new(),
+            0 => format!("{label}: {}\n", shown.join(", ")),
+            more => format!("{label}: {} and {more} more\n", shown.join(", ")),
+        }
+    };
+    line("skipped", "skipped because no run was needed") + &line("failed", "failed")
+}
+
+/// A table of the jobs that a repair affects.
+fn jobs(batch: &BatchView) -> String {
+    let mut table =
+        Table::new(["JOB", "WINDOWS", "COUNT", "STATE", "TIME PER RUN", "CPU TIME"]).right([2, 4, 5]);
+    let duration_or_dash = |ms| if ms == 0 { "-".to_owned() } else { units::duration(ms) };
+    for job in &batch.jobs {
+        table.row([
+            format!("{}/{}", job.tenant, job.job),
+            range_names(&job.ranges),
+            job.total.to_string(),
+            job_counts(batch, job),
+            duration_or_dash(job.estimated_run_ms),
+            duration_or_dash(job.core_ms),
+        ]);
+    }
+    format!("\n{}", table.render())
+}
+
+fn job_counts(batch: &BatchView, job: &RepairedJob) -> String {
+    let rest = job.total.saturating_sub(job.succeeded + job.running + job.failed + job.left_stale);
+    let counts = [
+        (job.succeeded, "rebuilt"),
+        (job.running, "running"),
+        (job.failed, "failed"),
+        (rest, if batch.ended_ms.is_some() { "not rebuilt" } else { "pending" }),
+        (job.left_stale, "left stale"),
+    ];
+    nonzero(counts).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_client::api::BackfillDate;
+
+    use super::*;
+
+    #[test]
+    fn backfill_report_names_skipped_and_failed_dates() {
+        let date = |day: u64, state: &str| BackfillDate {
+            logical_date_ms: day * 86_400_000,
+            state: state.to_owned(),
+        };
+        let batch = BatchView {
+            id: 3,
+            kind: "backfill".into(),
+            state: "failed".into(),
+            total: 3,
+            succeeded: 1,
+            skipped: 1,
+            failed: 1,
+            note: "fix the job".into(),
+            dates: vec![date(0, "succeeded"), date(1, "skipped"), date(2, "failed")],
+            ..Default::default()
+        };
+        let expected = "backfill 3 is failed: 1 of 3 dates succeeded, 1 skipped, 1 failed\nfix the job";
+        assert_eq!(progress(&batch), expected);
+        let report = show(&batch);
+        assert!(report.contains("no run was needed: 1970-01-02"), "{report}");
+        assert!(report.contains("\nfailed: 1970-01-03") && report.ends_with("fix the job\n"), "{report}");
+    }
+}

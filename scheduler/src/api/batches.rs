@@ -1,0 +1,180 @@
+//! The `Batches` service: starts, lists and controls backfills and repairs.
+
+mod backfill;
+
+use std::sync::Arc;
+
+use berth_proto::v1::batches_server::Batches;
+use berth_proto::v1::{self, BackfillMode, ErrorCode};
+use berth_state::State;
+use berth_state::lineage::RepairPlan;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{BackfillRequest, BatchAction, Command, RepairRequest, WindowSelector};
+use berth_types::id::RequestId;
+use berth_types::model::{Batch, PARALLEL_DEFAULT, TenantScope};
+use tonic::{Request, Response, Status};
+
+use super::authorize::Authorized;
+use super::jobs::find_job;
+use super::lineage::rejection_status;
+use super::render::{self, can_see_dataset};
+use super::{Api, allowed_tenants, can_see_tenant, error_status, invalid, parse_idempotency_key, unexpected};
+use crate::auth::{Resource, Scope};
+use crate::raft_log::views::View;
+
+type BatchResult = Result<Response<v1::BatchReply>, Status>;
+
+#[tonic::async_trait]
+impl Batches for Api {
+    async fn backfill(&self, request: Request<v1::BackfillRequest>) -> BatchResult {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = required_key(&request.idempotency_key)?;
+        let view = admitted.read(false).await?;
+        let job = find_job(&view.state, admitted.scope(), &request.job)?;
+        if let Some(id) = backfill::find_existing(&view.state, job, key).filter(|_| !request.dry_run) {
+            return self.batch_reply(&admitted, view, id).await;
+        }
+        let selection = backfill::select(&view.state, job, &request)?;
+        let note = selection.note();
+        let command = BackfillRequest {
+            rerun: request.mode() == BackfillMode::All,
+            tenant: request.tenant,
+            job: request.job,
+            logical_dates: selection.dates,
+            max_parallel: request.max_parallel.max(1),
+            no_downstream: request.no_downstream,
+        };
+        let mut response = if request.dry_run || command.logical_dates.is_empty() {
+            reply(&view, render::planned_backfill(&command))
+        } else {
+            self.start_batch(&admitted, key, Command::Backfill(command)).await?
+        };
+        if let (Some(batch), Some(note)) = (&mut response.get_mut().batch, note) {
+            batch.note = format!("{note}\n{}", batch.note).trim_end().to_owned();
+        }
+        Ok(response)
+    }
+
+    async fn repair(&self, request: Request<v1::RepairRequest>) -> BatchResult {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = required_key(&request.idempotency_key)?;
+        let scope = allowed_tenants(admitted.caller_scope(), &admitted.read(false).await?.state)?;
+        let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
+        let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, scope);
+        self.start_batch(&admitted, key, Command::Repair(request)).await
+    }
+
+    async fn plan_repair(&self, request: Request<v1::PlanRepairRequest>) -> BatchResult {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
+        let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
+        let allowed = allowed_tenants(&scope, &view.state)?;
+        let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, allowed);
+        let now = admitted.server.log.time().time;
+        let plan = move || {
+            let plan = RepairPlan::new(&view.state, &request, now).map_err(rejection_status)?;
+            Ok(reply(&view, render::planned_repair(&view.state, &scope, &request, &plan)))
+        };
+        self.tracing.run(plan).await?
+    }
+
+    async fn get(&self, request: Request<v1::GetBatchRequest>) -> BatchResult {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        self.batch_reply(&admitted, admitted.read(request.stale_ok).await?, request.id).await
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListBatchesRequest>,
+    ) -> Result<Response<v1::ListBatchesReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let v1::ListBatchesRequest { tenant, job, kind, stale_ok } = request;
+        if !["", "backfill", "repair"].contains(&kind.as_str()) {
+            return Err(invalid("kind", "must be `backfill` or `repair`"));
+        }
+        if tenant.is_empty() && !job.is_empty() {
+            return Err(invalid("tenant", "must be set with a job name"));
+        }
+        let (view, scope) = (admitted.read(stale_ok).await?, admitted.scope().clone());
+        let list = move || {
+            let state = &view.state;
+            let batches = state.tables().batches.iter().rev().filter(|(_, batch)| {
+                can_see_tenant(&scope, state, batch.tenant)
+                    && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
+                    && (kind.is_empty() || batch.work.as_str() == kind)
+            });
+            let batches: Vec<_> =
+                batches.map(|(id, batch)| render::batch_summary(state, *id, batch)).collect();
+            // Batches outlive their job, so an unknown job is an error only if it has none.
+            if batches.is_empty() && !job.is_empty() {
+                find_job(state, &scope, &job)?;
+            }
+            Ok(Response::new(v1::ListBatchesReply { batches, as_of_index: view.applied.index }))
+        };
+        self.tracing.run(list).await?
+    }
+
+    async fn control(&self, request: Request<v1::ControlBatchRequest>) -> BatchResult {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        let action = BatchAction::ALL.into_iter().find(|action| action.as_str() == request.action);
+        let action = action.ok_or_else(|| invalid("action", "must be `pause`, `resume` or `cancel`"))?;
+        let (view, id) = (admitted.read(false).await?, request.id);
+        let batch = find_batch(&view.state, admitted.scope(), id)?;
+        // Pausing, resuming or cancelling a repair affects runs in every tenant that it covers.
+        let exceeds_scope = view.state.rebuilds(id).any(|(window, rebuild)| {
+            !rebuild.is_finished() && !can_see_dataset(admitted.scope(), &view.state, window.dataset)
+        });
+        if exceeds_scope {
+            let message =
+                format!("repair {id} includes jobs of tenants that you cannot access; contact {}", batch.by);
+            return Err(error_status(ErrorCode::Denied, message));
+        }
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        admitted.write(key, Command::ControlBatch { id, action }).await?;
+        self.batch_reply(&admitted, admitted.read(true).await?, id).await
+    }
+}
+
+impl Api {
+    async fn start_batch(&self, admitted: &Authorized<'_>, key: RequestId, command: Command) -> BatchResult {
+        match admitted.write(Some(key), command).await? {
+            (_, Reply::BatchStarted { id }) => {
+                self.batch_reply(admitted, admitted.read(true).await?, id).await
+            }
+            (_, other) => Err(unexpected(&other)),
+        }
+    }
+
+    async fn batch_reply(&self, admitted: &Authorized<'_>, view: Arc<View>, id: u64) -> BatchResult {
+        let scope = admitted.caller_scope().clone();
+        let report = move || {
+            let batch = find_batch(&view.state, &scope, id)?;
+            Ok(reply(&view, render::batch(&view.state, &scope, id, batch)))
+        };
+        self.tracing.run(report).await?
+    }
+}
+
+fn reply(view: &View, batch: v1::BatchView) -> Response<v1::BatchReply> {
+    Response::new(v1::BatchReply { batch: Some(batch), index: view.applied.index })
+}
+
+fn required_key(bytes: &[u8]) -> Result<RequestId, Status> {
+    parse_idempotency_key(bytes)?.ok_or_else(|| invalid("idempotency_key", "missing"))
+}
+
+fn repair_request(
+    windows: WindowSelector,
+    only_stale: bool,
+    max_parallel: u32,
+    scope: TenantScope,
+) -> RepairRequest {
+    let max_parallel = if max_parallel == 0 { PARALLEL_DEFAULT } else { max_parallel };
+    RepairRequest { windows, only_stale, max_parallel, scope }
+}
+
+/// Finds a batch. One that belongs to a tenant outside the scope is reported as unknown.
+fn find_batch<'a>(state: &'a State, scope: &Scope, id: u64) -> Result<&'a Batch, Status> {
+    let batch = state.tables().batches.get(&id).filter(|batch| can_see_tenant(scope, state, batch.tenant));
+    batch.ok_or_else(|| rejection_status(Rejection::UnknownBatch(id)))
+}

@@ -1,0 +1,284 @@
+//! Admission: the one decision of whether a run may start, whatever requested it.
+//!
+//! Every run is created, or retried, in the waiting state. [`State::admission`] is evaluated against the current
+//! state at the moment the run would start, and `berth why` shows the same result. `apply/run/admit.rs` acts on it
+//! (`docs/adr/0059`).
+
+mod explain;
+
+use berth_types::id::{JobHandle, RunHandle, RunId};
+use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult};
+use berth_types::model::{BatchState, PARALLEL_DEFAULT, Run, RunCause, RunState, RunWait};
+use berth_types::reason::SkipReason;
+use berth_types::time::Timestamp;
+
+use crate::State;
+use crate::lineage::Blocker;
+use crate::outcomes::DateStatus;
+
+/// Maximum number of waiting runs per job. At this limit, requests from users are rejected, scheduled and
+/// downstream runs are recorded as skipped, and events and batches wait.
+pub(crate) const WAITING_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    Start,
+    /// The run has nothing to do, and ends without starting.
+    Skip(SkipReason),
+    Wait(Hold),
+}
+
+/// The reason a run cannot start yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    Jitter(Timestamp),
+    /// The leader has not computed the run's interval yet.
+    Interval,
+    /// The run's interval contains too many upstream scheduled times to check.
+    IntervalOverflow,
+    /// The upstream job at this position in `after` has not succeeded for a date that the run depends on.
+    Upstream(usize),
+    /// Another run for the same logical date is in progress.
+    SameDate(RunId),
+    Inputs(Blocker),
+    JobPaused,
+    BatchPaused(u64),
+    /// The job has this many runs in progress, which is its `max_active_runs`.
+    MaxActiveRuns(usize),
+    /// The job has as many runs in progress as its schedule's `overlap` policy allows.
+    Overlap(Overlap),
+}
+
+impl Hold {
+    /// Returns the kind of change that can lift the hold.
+    pub fn wait(self) -> RunWait {
+        match self {
+            Hold::Jitter(until) => RunWait::Until(until),
+            Hold::Interval => RunWait::Interval,
+            Hold::IntervalOverflow | Hold::Upstream(_) | Hold::SameDate(_) => RunWait::Runs,
+            Hold::Inputs(_) => RunWait::Inputs,
+            Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
+            Hold::MaxActiveRuns(_) | Hold::Overlap(_) => RunWait::Queued,
+        }
+    }
+}
+
+impl State {
+    /// Decides whether a waiting run may start now.
+    pub fn admission(&self, run: &Run) -> Admission {
+        if self.is_redundant(run) {
+            return Admission::Skip(SkipReason::AlreadySucceeded);
+        }
+        match self.holds(run).next() {
+            Some(hold) => Admission::Wait(hold),
+            None if self.is_interval_empty(run) => Admission::Skip(SkipReason::Upstream),
+            None => Admission::Start,
+        }
+    }
+
+    /// Returns everything that keeps a run from starting. Concurrency limits come last, so that a run joins its
+    /// job's queue only when nothing else holds it.
+    pub(crate) fn holds<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = Hold> + 'a {
+        let checks: [fn(&State, &Run) -> Option<Hold>; 6] = [
+            |_, run| match run.state {
+                RunState::Waiting(RunWait::Until(until)) => Some(Hold::Jitter(until)),
+                _ => None,
+            },
+            State::upstream_hold,
+            |state, run| state.blocker_of_run(run).map(Hold::Inputs),
+            State::same_date_hold,
+            State::pause_hold,
+            State::concurrency_hold,
+        ];
+        checks.into_iter().filter_map(move |check| check(self, run))
+    }
+
+    /// Returns true if the run was requested only to cover its logical date, which has succeeded since.
+    fn is_redundant(&self, run: &Run) -> bool {
+        let succeeded = || self.date_status(run.job, run.logical_date) == DateStatus::Succeeded;
+        match run.cause {
+            _ if run.retries.is_some() => false,
+            RunCause::Schedule { .. } => succeeded(),
+            RunCause::After(_) => self.joins_on_date(run) && succeeded(),
+            RunCause::Backfill { id, .. } => {
+                let backfill = self.tables.batches.get(&id).and_then(|batch| batch.backfill());
+                backfill.is_some_and(|backfill| !backfill.rerun) && self.is_done(run.job, run.logical_date)
+            }
+            // Requests for data windows check staleness instead, and the others are always new work.
+            RunCause::Inputs { .. }
+            | RunCause::Repair { .. }
+            | RunCause::Manual(_)
+            | RunCause::TriggerEvents { .. } => false,
+        }
+    }
+
+    fn joins_on_date(&self, run: &Run) -> bool {
+        self.required_upstream(run).is_some_and(|after| after.join == JoinPolicy::SameRun)
+    }
+
+    /// Returns the upstream jobs that must succeed before the run starts.
+    fn required_upstream(&self, run: &Run) -> Option<&UpstreamJobs> {
+        let after = self.spec(run.spec).after.as_ref();
+        after.filter(|after| after.on == UpstreamResult::Succeeded && !run.forced)
+    }
+
+    /// Returns the logical dates for which the upstream job at `position` must have succeeded.
+    fn required_dates<'a>(&self, run: &'a Run, after: &UpstreamJobs, position: usize) -> &'a [Timestamp] {
+        let same_date = std::slice::from_ref(&run.logical_date);
+        match (after.join, run.cause) {
+            (JoinPolicy::Window, _) => run
+                .interval
+                .as_ref()
+                .and_then(|interval| interval.times.get(position))
+                .map_or(&[], Vec::as_slice),
+            (JoinPolicy::SameRun, RunCause::After(_)) | (_, RunCause::Backfill { .. }) => same_date,
+            (JoinPolicy::SameRun, RunCause::Manual(_)) if !run.is_ad_hoc() => same_date,
+            // No upstream run corresponds to the logical date of the remaining runs.
+            (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
+        }
+    }
+
+    fn upstream_hold(&self, run: &Run) -> Option<Hold> {
+        let after = self.required_upstream(run)?;
+        match &run.interval {
+            None if after.join == JoinPolicy::Window => return Some(Hold::Interval),
+            Some(interval) if interval.overflowed => return Some(Hold::IntervalOverflow),
+            Some(_) | None => {}
+        }
+        let is_unmet = |position: &usize| self.unmet_dates(run, after, *position).next().is_some();
+        (0..after.jobs.len()).find(is_unmet).map(Hold::Upstream)
+    }
+
+    /// Returns the required dates that the upstream job at `position` has yet to provide, with their status.
+    fn unmet_dates<'a>(
+        &'a self,
+        run: &'a Run,
+        after: &'a UpstreamJobs,
+        position: usize,
+    ) -> impl Iterator<Item = (Timestamp, DateStatus)> + 'a {
+        let upstream = self.job_named(self.job(run.job).tenant, &after.jobs[position]);
+        self.required_dates(run, after, position).iter().filter_map(move |&date| {
+            let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
+            if self.provides(upstream, date) {
+                return None;
+            }
+            let status = self.date_status(upstream, date);
+            // A run that its upstream jobs triggered must not get stuck when their outcomes are evicted.
+            let is_excused = matches!(run.cause, RunCause::After(_))
+                || (after.allow_gaps && self.is_decided(upstream, date));
+            (status != DateStatus::Missing || !is_excused).then_some((date, status))
+        })
+    }
+
+    /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
+    /// that declares data, this is the same test that `inputs` applies.
+    fn provides(&self, job: JobHandle, date: Timestamp) -> bool {
+        match self.window_of(job, date) {
+            Some(window) => self.window_blocker(window).is_none(),
+            None => self.date_status(job, date) == DateStatus::Succeeded,
+        }
+    }
+
+    /// Returns true if a job's schedule will not create a run for this time any more.
+    fn is_decided(&self, job: JobHandle, time: Timestamp) -> bool {
+        let job = self.job(job);
+        time <= self.time()
+            && job.superseded.is_empty()
+            && job.cursor.is_none_or(|cursor| cursor.last >= time)
+    }
+
+    /// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
+    fn is_interval_empty(&self, run: &Run) -> bool {
+        let (Some(after), Some(interval)) = (self.required_upstream(run), &run.interval) else {
+            return false;
+        };
+        let tenant = self.job(run.job).tenant;
+        let has_result = |(name, times): (&String, &Vec<Timestamp>)| {
+            self.job_named(tenant, name).is_some_and(|job| times.iter().any(|time| self.provides(job, *time)))
+        };
+        // A user who asks for a run gets one.
+        run.retries.is_none()
+            && !matches!(run.cause, RunCause::Manual(_))
+            && !after.jobs.iter().zip(&interval.times).any(has_result)
+    }
+
+    fn same_date_hold(&self, run: &Run) -> Option<Hold> {
+        let covers_date = match run.cause {
+            RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
+            RunCause::After(_) => self.joins_on_date(run),
+            RunCause::Manual(_)
+            | RunCause::Inputs { .. }
+            | RunCause::Repair { .. }
+            | RunCause::TriggerEvents { .. } => false,
+        };
+        if !covers_date {
+            return None;
+        }
+        let other = self.index.running_runs_on(run.job, run.logical_date).next()?;
+        Some(Hold::SameDate(self.run(other).id))
+    }
+
+    fn pause_hold(&self, run: &Run) -> Option<Hold> {
+        // A user can still start a single run of a paused job, for example to test a fix.
+        let requested = match (&run.retries, run.cause) {
+            (Some(retries), _) => Some(retries.at).filter(|_| !retries.automatic),
+            (None, RunCause::Manual(_)) => Some(run.created),
+            (None, _) => None,
+        };
+        let pause = self.job(run.job).pause.as_ref();
+        if pause.is_some_and(|pause| requested.is_none_or(|requested| requested < pause.since)) {
+            return Some(Hold::JobPaused);
+        }
+        let id = run.cause.batch().filter(|_| requested.is_none())?;
+        (self.tables.batches.get(&id)?.state == BatchState::Paused).then_some(Hold::BatchPaused(id))
+    }
+
+    fn concurrency_hold(&self, run: &Run) -> Option<Hold> {
+        if run.is_forced_start() {
+            return None;
+        }
+        self.limit_reached(run.job, run.cause.root().is_batch(), 0)
+    }
+
+    /// Returns the limit that one more run of a job would exceed, if `ahead` queued runs start before it.
+    fn limit_reached(&self, job: JobHandle, is_batch: bool, ahead: usize) -> Option<Hold> {
+        let spec = self.spec(self.job(job).spec);
+        let is_reached = |runs: &mut dyn Iterator<Item = RunHandle>, limit: usize| {
+            runs.take(limit).count() + ahead >= limit
+        };
+        let job_limit = spec.max_active_runs.map(|limit| limit as usize);
+        if let Some(limit) =
+            job_limit.filter(|limit| is_reached(&mut self.index.running_runs_of(job), *limit))
+        {
+            return Some(Hold::MaxActiveRuns(limit));
+        }
+        let (overlap, slots) = self.overlap_slots(job).filter(|_| !is_batch)?;
+        is_reached(&mut self.running_outside_batches(job), slots).then_some(Hold::Overlap(overlap))
+    }
+
+    /// Returns a job's overlap policy and the number of runs in progress from which it applies, or `None` if runs
+    /// may overlap freely.
+    pub(crate) fn overlap_slots(&self, job: JobHandle) -> Option<(Overlap, usize)> {
+        let spec = self.spec(self.job(job).spec);
+        let overlap = spec.schedule.as_ref()?.overlap;
+        // Time windows run in parallel by default, so that one whose external input is late does not block others.
+        let default = if spec.data.is_some() { PARALLEL_DEFAULT } else { 1 };
+        (overlap != Overlap::AllowAll).then_some((overlap, spec.max_active_runs.unwrap_or(default) as usize))
+    }
+
+    /// Returns a job's runs in progress that no backfill or repair caused, oldest logical date first.
+    pub(crate) fn running_outside_batches(&self, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
+        self.index.running_runs_of(job).filter(|run| !self.run(*run).cause.root().is_batch())
+    }
+
+    /// Returns true if a run that is requested now would have to wait for other runs of its job. Events and input
+    /// changes have queues of their own, and stay there until this is false.
+    pub(crate) fn is_busy(&self, job: JobHandle) -> bool {
+        self.limit_reached(job, false, self.index.queued_runs_of(job, false).count()).is_some()
+            || self.has_too_many_waiting(job)
+    }
+
+    pub(crate) fn has_too_many_waiting(&self, job: JobHandle) -> bool {
+        self.index.waiting_runs_of(job, Timestamp(0)..=Timestamp::MAX).nth(WAITING_MAX - 1).is_some()
+    }
+}

@@ -1,0 +1,114 @@
+//! Describes why a run or a backfill is waiting, and what would let it continue.
+
+use berth_types::model::{BatchState, DateState, Interval, Run, RunCause};
+use berth_types::reason::WaitReason;
+use berth_types::time::Timestamp;
+
+use super::{Admission, Hold};
+use crate::State;
+use crate::outcomes::DateStatus;
+
+/// Maximum number of upstream dates listed in an explanation.
+const LISTED_DATES_MAX: usize = 8;
+
+impl State {
+    /// Explains why a waiting run has not started. Returns `None` if it is about to start or to be skipped.
+    pub fn run_wait_reason(&self, run: &Run) -> Option<WaitReason> {
+        let Admission::Wait(hold) = self.admission(run) else { return None };
+        let job = &self.job(run.job).name;
+        let dependency = |what| WaitReason::Window { what };
+        Some(match hold {
+            Hold::Jitter(at) => WaitReason::Fire { at },
+            Hold::Interval => {
+                dependency("waiting for the leader to list the upstream scheduled times".into())
+            }
+            Hold::IntervalOverflow => dependency(format!(
+                "the upstream jobs have more than {} scheduled times in this run's interval, too many to check; \
+                 schedule job {job} more often, or add a job in between",
+                Interval::TIMES_MAX
+            )),
+            Hold::Upstream(position) => dependency(self.describe_upstream(run, position)?),
+            Hold::Inputs(blocker) => dependency(blocker.describe_for(self, Some(run))),
+            Hold::SameDate(other) => WaitReason::Overlap {
+                what: format!("run {other} for the same logical date must finish first"),
+            },
+            Hold::JobPaused => {
+                WaitReason::Paused { what: format!("the job is paused; run `berth job resume {job}`") }
+            }
+            Hold::BatchPaused(id) => {
+                WaitReason::Paused { what: format!("batch {id} is paused; run `berth batch resume {id}`") }
+            }
+            Hold::MaxActiveRuns(limit) => {
+                let other = self.run(self.index.running_runs_of(run.job).next()?).id;
+                let what = format!("earlier run {other} must finish first (`max_active_runs: {limit}`)");
+                WaitReason::Overlap { what }
+            }
+            Hold::Overlap(policy) => {
+                let other = self.run(self.running_outside_batches(run.job).next()?).id;
+                let what = format!("earlier run {other} must finish first (`overlap: {}`)", policy.as_str());
+                WaitReason::Overlap { what }
+            }
+        })
+    }
+
+    fn describe_upstream(&self, run: &Run, position: usize) -> Option<String> {
+        let after = self.required_upstream(run)?;
+        let (name, required) = (&after.jobs[position], self.required_dates(run, after, position).len());
+        let unmet: Vec<(Timestamp, DateStatus)> = self.unmet_dates(run, after, position).collect();
+        let describe = |(date, status): &(Timestamp, DateStatus)| {
+            let status = match status {
+                DateStatus::Missing => "no run",
+                DateStatus::Unfinished(_) => "not finished",
+                DateStatus::Failed(_) => "failed",
+                DateStatus::Succeeded => "stale",
+            };
+            format!("{} ({status})", date.rfc3339())
+        };
+        let mut listed: Vec<String> = unmet.iter().take(LISTED_DATES_MAX).map(describe).collect();
+        if unmet.len() > LISTED_DATES_MAX {
+            listed.push(format!("and {} more", unmet.len() - LISTED_DATES_MAX));
+        }
+        let scope = match required {
+            1 => String::new(),
+            _ => format!("{} of {required} scheduled times: ", unmet.len()),
+        };
+        let mut text = format!("upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
+        let mut absent = unmet
+            .iter()
+            .filter(|(date, status)| {
+                *date <= self.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
+            })
+            .map(|(date, _)| date.rfc3339());
+        if let Some(first) = absent.next() {
+            text += &match absent.next_back() {
+                Some(last) => {
+                    format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
+                }
+                None => format!("; run `berth job run {name} --as-of {first}`"),
+            };
+        } else if unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
+            text += &format!("; run `berth repair {name} --stale`");
+        }
+        Some(text)
+    }
+
+    /// Explains why a backfill has failed, or why none of its runs is in progress.
+    pub fn backfill_note(&self, id: u64) -> Option<String> {
+        let batch = self.tables.batches.get(&id)?;
+        let backfill = batch.backfill()?;
+        if batch.state == BatchState::Failed {
+            let (date, _) = backfill.dates.iter().find(|(_, state)| *state == DateState::Failed)?;
+            return Some(format!(
+                "the run for {} failed; fix the job, then run `berth batch resume {id}`",
+                date.rfc3339()
+            ));
+        }
+        let is_own = |run: &&Run| matches!(run.cause, RunCause::Backfill { id: own, .. } if own == id);
+        if self.index.running_runs_of(backfill.job).any(|run| is_own(&self.run(run))) {
+            return None;
+        }
+        let waiting = self.index.waiting_runs_of(backfill.job, Timestamp(0)..=Timestamp::MAX);
+        let reason = self.run_wait_reason(waiting.map(|run| self.run(run)).find(is_own)?)?;
+        Some(format!("waiting: {reason}"))
+    }
+}

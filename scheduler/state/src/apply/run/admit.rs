@@ -1,0 +1,271 @@
+//! Acts on admission decisions: starts, skips or parks waiting runs, and wakes them when the state changes.
+//!
+//! A parked run records the kind of change that it waits for ([`RunWait`]). Each such change enqueues work items,
+//! which evaluate [`crate::State::admission`] again:
+//!
+//! ```text
+//!   Queued     a run of the job finished          Dispatch: the head of the queue
+//!   Runs       a run or scheduled time finished   Admit: the runs that depend on its logical date
+//!   Inputs     a time window changed              Check: the runs of that window
+//!   Paused     the job or batch was resumed       Admit: all waiting runs of the job
+//!   Until      its timer fired
+//!   Interval   the leader proposed `SetIntervals`
+//! ```
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use berth_types::command::RunInterval;
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::Reply;
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
+use berth_types::model::transition::Phased;
+use berth_types::model::{Interval, Job, RunState, RunWait, StepState, Timer, WorkItem};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::Timestamp;
+
+use crate::admission::Admission;
+use crate::apply::Change;
+
+/// Used as the "cancelled by" name when the overlap policy cancels a run.
+const NEWER_RUN: &str = "a newer run (overlap: cancel_other)";
+pub(in crate::apply) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
+
+impl Change<'_> {
+    /// Starts, skips or parks a waiting run.
+    pub(in crate::apply) fn admit(&mut self, handle: RunHandle) {
+        let job = self.state.run(handle).job;
+        // Queued runs start in order, so this run must not overtake them.
+        self.act_on_admission(handle, !self.state.index.has_queued_runs(job));
+        self.dispatch_later(job);
+    }
+
+    /// Like [`Change::admit`], for a run that was woken and may no longer be waiting. It starts through its job's
+    /// queue, so that runs that are woken together start in order.
+    pub(in crate::apply) fn readmit(&mut self, handle: RunHandle) {
+        let Some(run) = self.state.tables.runs.get(handle) else { return };
+        let (RunState::Waiting(_), job) = (&run.state, run.job) else { return };
+        self.act_on_admission(handle, false);
+        self.dispatch_later(job);
+    }
+
+    /// Considers the head of a job's queue. Runs of backfills and repairs go only when no other run can.
+    pub(in crate::apply) fn dispatch_queue(&mut self, job: JobHandle) {
+        for is_batch in [false, true] {
+            let Some(head) = self.state.index.queued_runs_of(job, is_batch).next() else { continue };
+            self.act_on_admission(head, true);
+            if self.state.run(head).state != RunState::Waiting(RunWait::Queued) {
+                return self.fill_free_slots(job);
+            }
+        }
+    }
+
+    fn act_on_admission(&mut self, handle: RunHandle, is_next: bool) {
+        self.switch_to_latest_version(handle);
+        let run = self.state.run(handle);
+        let (job, was_queued) = (run.job, self.state.index.is_queued(handle, run));
+        // A run that `job stop` is about to cancel must not start first.
+        let is_stopping =
+            self.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
+        let may_start = (is_next || run.is_forced_start()) && !is_stopping;
+        let checked = run.interval.iter().flat_map(|interval| &interval.times).map(Vec::len).sum();
+        let admission = self.state.admission(run);
+        self.spend_on_edges(checked);
+        match admission {
+            Admission::Skip(reason) => self.skip_run(handle, reason),
+            Admission::Wait(hold) => {
+                self.park(handle, hold.wait());
+                if was_queued && hold.wait() != RunWait::Queued {
+                    self.fill_free_slots(job);
+                }
+            }
+            Admission::Start if !may_start => self.park(handle, RunWait::Queued),
+            Admission::Start => match self.superseding_repair(self.state.run(handle)) {
+                Some(id) => {
+                    self.cancel_run(handle, &format!("repair {id}, which uses the latest job version"))
+                }
+                None => self.start_run(handle),
+            },
+        }
+    }
+
+    /// Lets queued runs, events and changed inputs use the slots that may have become free in a job.
+    pub(in crate::apply) fn fill_free_slots(&mut self, job: JobHandle) {
+        self.dispatch_later(job);
+        self.recheck_event_queue(job);
+        if self.state.spec(self.state.job(job).spec).data.is_some()
+            && let Some(dataset) = self.state.dataset_of(job)
+        {
+            self.recheck_queued(dataset);
+        }
+    }
+
+    fn dispatch_later(&mut self, job: JobHandle) {
+        if self.state.index.has_queued_runs(job) {
+            self.enqueue_work(WorkItem::Dispatch(job));
+        }
+    }
+
+    /// Has the job's waiting runs with these logical dates admitted again.
+    pub(in crate::apply) fn wake_runs(&mut self, job: JobHandle, dates: RangeInclusive<Timestamp>) {
+        let runs: Vec<RunHandle> = self.state.index.waiting_runs_of(job, dates).collect();
+        runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+    }
+
+    /// Reconsiders everything that waits for a job, after the job was changed or resumed.
+    pub(in crate::apply) fn wake_job(&mut self, job: JobHandle) {
+        self.wake_runs(job, ALL_DATES);
+        self.wake_downstream(job, ALL_DATES);
+        self.fill_free_slots(job);
+    }
+
+    /// Applies a job's overlap policy to a scheduled run that is due, and returns the reason if it must be
+    /// skipped. Cancels earlier runs if the policy requires it.
+    pub(in crate::apply) fn apply_overlap_policy(&mut self, job: JobHandle) -> Result<(), SkipReason> {
+        let Some((overlap, slots)) = self.state.overlap_slots(job) else { return Ok(()) };
+        let earlier =
+            || self.state.running_outside_batches(job).chain(self.state.index.queued_runs_of(job, false));
+        let buffered = match overlap {
+            Overlap::Skip | Overlap::CancelOther | Overlap::AllowAll => 0,
+            Overlap::BufferOne => 1,
+            Overlap::BufferAll => BUFFERED_MAX,
+        };
+        if earlier().nth(slots + buffered - 1).is_none() {
+            return Ok(());
+        }
+        if overlap != Overlap::CancelOther {
+            return Err(SkipReason::Overlap);
+        }
+        for run in earlier().collect::<Vec<_>>() {
+            self.try_spend();
+            self.cancel_run(run, NEWER_RUN);
+        }
+        Ok(())
+    }
+
+    /// Ends the jitter delay of a scheduled run. The overlap policy applies only now.
+    pub(in crate::apply) fn end_jitter(&mut self, handle: RunHandle) {
+        let Some(run) = self.state.tables.runs.get(handle) else { return };
+        let (RunState::Waiting(RunWait::Until(_)), job) = (&run.state, run.job) else { return };
+        match self.apply_overlap_policy(job) {
+            Ok(()) => {
+                self.park(handle, RunWait::Queued);
+                self.enqueue_work(WorkItem::Admit(handle));
+            }
+            Err(reason) => self.skip_run(handle, reason),
+        }
+    }
+
+    pub(in crate::apply) fn set_intervals(&mut self, intervals: Vec<RunInterval>) -> Reply {
+        for RunInterval { run, version, interval } in intervals {
+            let record = self.state.tables.runs.get(run);
+            if record.is_some_and(|run| {
+                run.state == RunState::Waiting(RunWait::Interval) && run.version == version
+            }) {
+                self.state.tables.runs.update(run, |run| run.interval = Some(Arc::new(interval)));
+                self.park(run, RunWait::Runs);
+                self.enqueue_work(WorkItem::Admit(run));
+            }
+        }
+        Reply::Done
+    }
+
+    /// Records what a waiting run waits for.
+    fn park(&mut self, handle: RunHandle, wait: RunWait) {
+        if self.state.run(handle).state != RunState::Waiting(wait) {
+            self.set_run_state(handle, RunState::Waiting(wait));
+        } else {
+            // A run that was just created or retried is not indexed yet.
+            self.state.index.track_run(handle, self.state.tables.runs.get(handle).expect("the run exists"));
+        }
+        if let RunWait::Until(at) = wait {
+            self.arm(at, Timer::Start(handle));
+        }
+    }
+
+    /// Changes a run's state, and updates the indexes and the timer that depend on it.
+    pub(in crate::apply) fn set_run_state(&mut self, handle: RunHandle, state: RunState) {
+        let index = &mut self.state.index;
+        let before = self.state.tables.runs.update(handle, |run| {
+            index.untrack_run(handle, run);
+            let before = run.state.transition_to(state);
+            index.track_run(handle, run);
+            before
+        });
+        if let RunState::Waiting(RunWait::Until(at)) = before {
+            self.disarm(at, Timer::Start(handle));
+        }
+    }
+
+    /// Ends a run that has not started, without running any of its steps.
+    fn skip_run(&mut self, handle: RunHandle, reason: SkipReason) {
+        let steps = self.state.run(handle).step_handles();
+        // Go in reverse, so that no step is marked as an upstream failure.
+        for step in steps.rev() {
+            self.try_spend();
+            self.fail_waiting_step(step, EndReason::Skipped(reason));
+        }
+    }
+
+    /// Starts a waiting run. Only admission may call this, unless the run has no work left or is known to have
+    /// started before a restore.
+    pub(in crate::apply) fn start_run(&mut self, handle: RunHandle) {
+        self.set_run_state(handle, RunState::Active);
+        if let Some(&Interval { from, .. }) = self.state.run(handle).interval.as_deref() {
+            let interval = Interval { from, times: Vec::new(), overflowed: false };
+            self.state.tables.runs.update(handle, |run| run.interval = Some(Arc::new(interval)));
+        }
+        self.arm_run_timeout(handle);
+        self.begin_window(handle);
+        self.record_run(handle, false);
+        // `to_open` is a stack, so push in reverse to open the first steps first.
+        for handle in self.state.run(handle).step_handles().rev() {
+            let step = self.state.step(handle);
+            match step.state {
+                StepState::Waiting if step.waits_for == 0 => self.to_open.push(handle),
+                StepState::Open => self.resume_step(handle),
+                StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => {}
+            }
+        }
+    }
+
+    /// Moves a run that has never started to its job's latest version. The run keeps its version if the new one
+    /// rejects its parameters, or would materialize a different time window.
+    fn switch_to_latest_version(&mut self, handle: RunHandle) {
+        let run = self.state.run(handle);
+        let Job { spec, version, .. } = *self.state.job(run.job);
+        if run.version == version || run.pinned || run.retries.is_some() {
+            return;
+        }
+        let (run, latest) = (run.clone(), Arc::clone(self.state.spec(spec)));
+        let target = self.target_window_for(run.job, &latest, run.logical_date);
+        let params = run.params.as_deref().cloned().unwrap_or_default();
+        if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
+            || job_spec::params_error(&latest.params, &params).is_some()
+        {
+            return;
+        }
+        // An unchanged deadline keeps its timer, so that it does not notify a second time.
+        let moves_deadline = self.state.spec(run.spec).deadline != latest.deadline;
+        self.disarm_timeouts(handle);
+        if moves_deadline {
+            self.disarm_deadline(handle);
+        }
+        run.step_handles().for_each(|step| drop(self.state.tables.steps.remove(step)));
+        let (first_step, steps) = self.create_steps(handle, &latest);
+        self.state.retain_spec(spec);
+        self.state.release_spec(run.spec);
+        let timezone = self.state.timezone_of(run.job, Some(run.timezone));
+        self.state.tables.runs.update(handle, |run| {
+            (run.spec, run.version, run.timezone) = (spec, version, timezone);
+            (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
+            (run.target, run.interval) = (target.map(Arc::new), None);
+        });
+        self.arm_queue_timeout(handle);
+        if moves_deadline {
+            self.arm_deadline(handle);
+        }
+        self.emit(StateEvent::RunUpdated(handle));
+    }
+}

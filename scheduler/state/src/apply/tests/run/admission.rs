@@ -1,0 +1,550 @@
+//! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
+
+mod model;
+
+use berth_types::command::reply::Reply;
+use berth_types::command::{BackfillRequest, BatchAction, Command, Emit, PauseRequest, RetryRun, Submit};
+use berth_types::fixtures::{test_job, test_task};
+use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle};
+use berth_types::job_spec::{
+    CatchUp, Deadline, Events, JobSpec, JoinPolicy, Missed, Notify, Overlap, Schedule, UpstreamJobs,
+    UpstreamResult,
+};
+use berth_types::model::{BatchState, RootCause, RunCause, RunState};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::testing::{Cluster, every, submit};
+
+const MINUTE: u64 = 60_000;
+/// The tests begin at this minute since the Unix epoch. Logical dates are given in minutes too.
+const START: u64 = 600;
+const OK: EndReason = EndReason::Succeeded;
+const BAD: EndReason = EndReason::FailedExit(1);
+
+fn job(name: &str) -> JobSpec {
+    JobSpec { notify: Some(vec![Notify::always("ops")]), ..test_job(name, vec![test_task("t", &[])]) }
+}
+
+fn scheduled(name: &str, minutes: u64, overlap: Overlap) -> JobSpec {
+    JobSpec { schedule: every(Millis(minutes * MINUTE), overlap), ..job(name) }
+}
+
+fn after(spec: JobSpec, jobs: &[&str], join: JoinPolicy) -> JobSpec {
+    let jobs = jobs.iter().map(|job| (*job).to_owned()).collect();
+    JobSpec {
+        after: Some(UpstreamJobs { jobs, join, on: UpstreamResult::Succeeded, allow_gaps: false }),
+        ..spec
+    }
+}
+
+fn limited(spec: JobSpec, limit: u32) -> JobSpec {
+    JobSpec { max_active_runs: Some(limit), ..spec }
+}
+
+fn with_schedule(mut spec: JobSpec, change: impl FnOnce(&mut Schedule)) -> JobSpec {
+    change(spec.schedule.as_mut().unwrap());
+    spec
+}
+
+fn on_events(name: &str) -> JobSpec {
+    let (names, second) = (vec!["order".to_owned()], Millis(1000));
+    let events = Events { names, files: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
+    JobSpec { events: Some(events), params: vec![Events::param()], ..job(name) }
+}
+
+/// A job that runs every 4 minutes, after all runs of `part`.
+fn report(overlap: Overlap) -> JobSpec {
+    after(scheduled("report", 4, overlap), &["part"], JoinPolicy::Window)
+}
+
+struct Jobs {
+    cluster: Cluster,
+    node: NodeHandle,
+}
+
+impl Jobs {
+    fn new(specs: impl IntoIterator<Item = JobSpec>) -> Jobs {
+        let mut cluster = Cluster::new();
+        cluster.now = Timestamp(START * MINUTE);
+        let node = cluster.node("n1");
+        let mut jobs = Jobs { cluster, node };
+        specs.into_iter().for_each(|spec| jobs.apply(spec));
+        jobs
+    }
+
+    /// Executes a command a millisecond after the previous one, followed by the leader's work.
+    fn execute(&mut self, command: Command) -> Reply {
+        self.cluster.sleep(Millis(1));
+        let reply = self.cluster.execute(command);
+        self.cluster.fire_all();
+        reply
+    }
+
+    fn apply(&mut self, spec: JobSpec) {
+        let reply = self.execute(submit(spec, None));
+        assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
+    }
+
+    fn minutes(&mut self, count: u64) {
+        for _ in 0..count {
+            self.cluster.sleep(Millis(MINUTE));
+            self.cluster.advance_all();
+            self.cluster.fire_all();
+        }
+    }
+
+    fn start(&mut self, job: &str, date: Option<u64>, force: bool) -> RunHandle {
+        let (start, as_of) =
+            (Some(RequestId(self.cluster.index.into())), date.map(|date| Timestamp(date * MINUTE)));
+        let request =
+            Submit { tenant: "default".into(), job: job.into(), start, as_of, force, ..Submit::default() };
+        let Reply::Submitted { run: Some(id), .. } = self.execute(Command::Submit(request)) else { panic!() };
+        self.cluster.state.run_with_id(id).unwrap()
+    }
+
+    fn backfill(
+        &mut self,
+        job: &str,
+        dates: impl IntoIterator<Item = u64>,
+        max_parallel: u32,
+        rerun: bool,
+    ) -> u64 {
+        let logical_dates = dates.into_iter().map(|date| Timestamp(date * MINUTE)).collect();
+        let (tenant, job) = ("default".into(), job.into());
+        let request =
+            BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream: false, rerun };
+        let Reply::BatchStarted { id } = self.execute(Command::Backfill(request)) else { panic!() };
+        id
+    }
+
+    fn retry(&mut self, run: RunHandle, from: &[&str]) -> Reply {
+        let (run, from) =
+            (self.cluster.state.run(run).id, from.iter().map(|task| (*task).to_owned()).collect());
+        self.execute(Command::RetryRun(RetryRun {
+            run,
+            from,
+            current: false,
+            downstream: false,
+            repair: None,
+        }))
+    }
+
+    fn pause(&mut self, job: &str, paused: bool) {
+        let pause = paused.then(|| PauseRequest { note: String::new(), until: None });
+        assert_eq!(
+            self.execute(Command::PauseJob { tenant: "default".into(), job: job.into(), pause }),
+            Reply::Done
+        );
+    }
+
+    fn emit(&mut self, id: &str) {
+        let event =
+            Emit { tenant: "default".into(), name: "order".into(), id: id.into(), data: String::new() };
+        self.execute(Command::Emit(event));
+        self.cluster.advance_all();
+    }
+
+    fn handle(&self, job: &str) -> JobHandle {
+        self.cluster.state.job_named(self.cluster.state.tenant_named("default").unwrap(), job).unwrap()
+    }
+
+    fn runs(&self, job: &str) -> Vec<RunHandle> {
+        self.cluster.state.index().runs_of(self.handle(job)).collect()
+    }
+
+    fn date_of(&self, run: RunHandle) -> u64 {
+        self.cluster.state.run(run).logical_date.0 / MINUTE
+    }
+
+    /// Returns the logical dates of a job's runs in progress.
+    fn running(&self, job: &str) -> Vec<u64> {
+        self.cluster.state.index().running_runs_of(self.handle(job)).map(|run| self.date_of(run)).collect()
+    }
+
+    fn end(&mut self, run: RunHandle, reason: EndReason) {
+        let attempt = self.cluster.place(self.cluster.task(run, 0, 0), self.node).unwrap();
+        self.cluster.end(attempt, reason);
+        self.cluster.fire_all();
+    }
+
+    /// Ends the job's run in progress that has the oldest logical date.
+    fn end_next(&mut self, job: &str, reason: EndReason) -> RunHandle {
+        let run = self.cluster.state.index().running_runs_of(self.handle(job)).next().unwrap();
+        self.end(run, reason);
+        run
+    }
+
+    /// Lets runs of the job succeed until none is in progress, and returns their logical dates.
+    fn drain(&mut self, job: &str) -> Vec<u64> {
+        let mut dates = Vec::new();
+        while !self.running(job).is_empty() {
+            let run = self.end_next(job, OK);
+            dates.push(self.date_of(run));
+        }
+        dates
+    }
+
+    /// Explains why the job's newest run waits.
+    fn why(&self, job: &str) -> String {
+        let run = self.cluster.state.run(*self.runs(job).last().unwrap());
+        assert!(matches!(run.state, RunState::Waiting(_)), "{run:?}");
+        self.cluster.state.run_wait_reason(run).unwrap().to_string()
+    }
+
+    fn notifications(&self) -> Vec<&'static str> {
+        self.cluster.state.tables().notifications.iter().map(|(_, sent)| sent.event.as_str()).collect()
+    }
+}
+
+#[test]
+fn max_active_runs_holds_for_every_cause() {
+    let spec = JobSpec { schedule: every(Millis(MINUTE), Overlap::AllowAll), ..on_events("a") };
+    let mut jobs = Jobs::new([limited(spec, 1)]);
+    let failed = jobs.start("a", Some(5), false);
+    jobs.end(failed, BAD);
+    jobs.backfill("a", 1..=3, 3, false);
+    jobs.minutes(1);
+    jobs.start("a", Some(9), false);
+    assert!(jobs.why("a").contains("`max_active_runs: 1`"), "{}", jobs.why("a"));
+    assert_eq!(jobs.retry(failed, &[]), Reply::Done);
+    jobs.emit("1");
+    // The backfill yields to everything else, and otherwise the oldest logical date goes first.
+    for date in [1, 5, 9, START + 1, START + 1, 2, 3] {
+        assert_eq!(jobs.running("a"), [date]);
+        jobs.cluster.restore();
+        jobs.end_next("a", OK);
+    }
+    assert_eq!(jobs.running("a"), []);
+}
+
+#[test]
+fn overlap_counts_manual_runs_unless_forced() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip)]);
+    jobs.start("a", Some(1), false);
+    jobs.start("a", Some(2), false);
+    assert!(jobs.why("a").contains("`overlap: skip`"));
+    jobs.minutes(1);
+    jobs.start("a", Some(3), true);
+    assert_eq!(jobs.running("a"), [1, 3]);
+    assert_eq!(jobs.drain("a"), [1, 3, 2], "the scheduled time was skipped");
+}
+
+#[test]
+fn overlap_applies_from_max_active_runs() {
+    let mut jobs = Jobs::new([limited(scheduled("a", 1, Overlap::Skip), 3)]);
+    jobs.minutes(5);
+    assert_eq!(jobs.drain("a"), [START + 1, START + 2, START + 3]);
+}
+
+#[test]
+fn raising_the_limit_starts_queued_runs() {
+    let mut jobs = Jobs::new([limited(job("a"), 1)]);
+    jobs.backfill("a", 1..=4, 4, false);
+    jobs.apply(limited(job("a"), 3));
+    assert_eq!(jobs.running("a"), [1, 2, 3]);
+}
+
+#[test]
+fn cancelling_a_queued_retry_ends_it() {
+    let mut jobs = Jobs::new([limited(job("a"), 1)]);
+    let failed = jobs.start("a", Some(1), false);
+    jobs.end(failed, BAD);
+    jobs.start("a", Some(2), false);
+    jobs.retry(failed, &[]);
+    assert_eq!(jobs.cluster.place(jobs.cluster.task(failed, 0, 0), jobs.node), None);
+    jobs.execute(Command::CancelRun { run: jobs.cluster.state.run(failed).id });
+    assert!(matches!(jobs.cluster.result_of(failed), Some(EndReason::Cancelled(_))));
+    assert_eq!(jobs.drain("a"), [2]);
+}
+
+#[test]
+fn downstream_job_runs_one_at_a_time_oldest_first() {
+    let mut jobs = Jobs::new([job("a"), limited(after(job("b"), &["a"], JoinPolicy::SameRun), 1)]);
+    jobs.backfill("a", [1, 4, 3, 2], 1, false);
+    jobs.drain("a");
+    assert_eq!(jobs.running("b"), [1]);
+    assert_eq!(jobs.drain("b"), [1, 2, 3, 4]);
+}
+
+#[test]
+fn downstream_runs_inherit_date_zone_and_cause() {
+    let berlin =
+        with_schedule(scheduled("a", 60, Overlap::Skip), |it| it.when.timezone = "Europe/Berlin".into());
+    let deadline = Some(Deadline { after: Millis(MINUTE), cancel: true });
+    let next = |name, upstream: &[&str], join| after(JobSpec { deadline, ..job(name) }, upstream, join);
+    let mut jobs = Jobs::new([
+        berlin,
+        job("utc"),
+        next("same", &["a"], JoinPolicy::SameRun),
+        next("third", &["same"], JoinPolicy::SameRun),
+        next("latest", &["utc", "a"], JoinPolicy::Latest),
+    ]);
+    jobs.backfill("a", [120], 1, false);
+    jobs.drain("a");
+    jobs.backfill("utc", [60], 1, false);
+    jobs.drain("utc");
+    jobs.minutes(2);
+    for name in ["same", "third", "latest"] {
+        let run = jobs.cluster.state.run(jobs.runs(name)[0]);
+        let zone = run.timezone.as_deref().map(String::as_str);
+        assert_eq!(
+            (zone, run.cause),
+            (Some("Europe/Berlin"), RunCause::After(RootCause::Backfill)),
+            "{name}"
+        );
+        assert_eq!(jobs.drain(name), [120], "{name}");
+    }
+    assert_eq!(jobs.notifications(), [""; 0]);
+}
+
+#[test]
+fn retry_of_an_old_run_does_not_make_its_downstream_run_late() {
+    let deadline = Some(Deadline { after: Millis(2 * MINUTE), cancel: true });
+    let next = after(JobSpec { deadline, ..job("b") }, &["a"], JoinPolicy::SameRun);
+    let mut jobs =
+        Jobs::new([with_schedule(scheduled("a", 1, Overlap::Skip), |it| it.count = Some(1)), next]);
+    jobs.minutes(1);
+    let failed = jobs.end_next("a", BAD);
+    jobs.minutes(10);
+    jobs.retry(failed, &[]);
+    jobs.drain("a");
+    jobs.minutes(1);
+    assert_eq!(jobs.drain("b"), [START + 1]);
+}
+
+#[test]
+fn backfill_of_a_downstream_job_waits_for_its_upstream_job() {
+    let mut jobs = Jobs::new([job("a"), after(job("b"), &["a"], JoinPolicy::SameRun)]);
+    jobs.pause("b", true);
+    jobs.backfill("a", 1..=2, 1, false);
+    jobs.drain("a");
+    jobs.pause("b", false);
+    let id = jobs.backfill("b", 1..=3, 1, false);
+    assert_eq!(jobs.drain("b"), [1, 2]);
+    assert!(
+        jobs.cluster
+            .state
+            .backfill_note(id)
+            .unwrap()
+            .contains("berth job run a --as-of 1970-01-01T00:03:00Z")
+    );
+    jobs.start("a", Some(3), false);
+    jobs.drain("a");
+    assert_eq!(jobs.drain("b"), [3]);
+    assert_eq!(jobs.cluster.state.tables().batches.get(&id).unwrap().state, BatchState::Succeeded);
+}
+
+#[test]
+fn editing_or_pausing_the_report_does_not_move_its_interval() {
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::Skip)]);
+    jobs.minutes(2);
+    let failed = jobs.end_next("part", BAD);
+    jobs.apply(with_schedule(report(Overlap::BufferOne), |it| it.count = Some(9)));
+    jobs.pause("report", true);
+    jobs.pause("report", false);
+    jobs.minutes(2);
+    jobs.drain("part");
+    assert!(jobs.why("report").contains("1 of 4 scheduled times: 1970-01-01T10:01:00Z (failed)"));
+    jobs.retry(failed, &[]);
+    jobs.drain("part");
+    assert_eq!(jobs.running("report"), [START + 4]);
+}
+
+#[test]
+fn every_cause_of_the_report_checks_the_interval() {
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::AllowAll)]);
+    jobs.backfill("part", 1..=4, 4, false);
+    let failed = [(); 4].map(|()| jobs.end_next("part", BAD));
+    jobs.backfill("report", [4], 1, false);
+    assert_eq!(jobs.why("report").matches("(failed)").count(), 4);
+    jobs.start("report", Some(8), false);
+    assert_eq!(jobs.why("report").matches("(no run)").count(), 4);
+    jobs.start("report", Some(12), true);
+    assert_eq!(jobs.drain("report"), [12]);
+    // Any successful run supplies a scheduled time.
+    jobs.retry(failed[0], &[]);
+    jobs.start("part", Some(2), false);
+    jobs.backfill("part", 3..=4, 1, false);
+    jobs.drain("part");
+    let run = jobs.end_next("report", BAD);
+    assert_eq!(jobs.date_of(run), 4);
+    jobs.start("part", Some(2), false);
+    jobs.retry(run, &[]);
+    assert_eq!(jobs.running("report"), [], "a retry waits for the rerun of its input");
+    jobs.drain("part");
+    assert_eq!(jobs.running("report"), [4]);
+}
+
+#[test]
+fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
+    for allow_gaps in [false, true] {
+        let mut spec = report(Overlap::Skip);
+        spec.after.as_mut().unwrap().allow_gaps = allow_gaps;
+        let mut jobs = Jobs::new([scheduled("part", 1, Overlap::Skip), spec]);
+        jobs.minutes(2);
+        jobs.drain("part");
+        jobs.pause("part", true);
+        jobs.minutes(1);
+        jobs.pause("part", false);
+        jobs.minutes(1);
+        assert_eq!(jobs.running("report"), [], "the last part is still running");
+        jobs.drain("part");
+        if !allow_gaps {
+            assert!(jobs.why("report").contains("2 of 4 scheduled times"), "{}", jobs.why("report"));
+            jobs.backfill("part", START + 1..=START + 4, 1, false);
+            assert_eq!(jobs.drain("part"), [START + 2, START + 3]);
+        }
+        assert_eq!(jobs.running("report"), [START + 4]);
+    }
+}
+
+#[test]
+fn interval_follows_the_upstream_schedule_that_was_in_effect() {
+    let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::Skip)]);
+    jobs.minutes(2);
+    jobs.apply(scheduled("part", 1, Overlap::AllowAll));
+    jobs.minutes(2);
+    assert_eq!(jobs.drain("part"), [START + 2, START + 3, START + 4]);
+    assert_eq!(jobs.running("report"), [START + 4]);
+}
+
+#[test]
+fn report_is_skipped_if_nothing_was_scheduled_in_its_interval() {
+    let mut jobs = Jobs::new([scheduled("part", 600, Overlap::Skip), report(Overlap::Skip)]);
+    jobs.minutes(4);
+    assert_eq!(
+        jobs.cluster.result_of(jobs.runs("report")[0]),
+        Some(EndReason::Skipped(SkipReason::Upstream))
+    );
+    assert_eq!(jobs.notifications(), [""; 0]);
+}
+
+#[test]
+fn backfill_of_dates_before_the_retained_history_still_feeds_the_report() {
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::AllowAll)]);
+    (jobs.cluster.state.limits.outcomes_per_job, jobs.cluster.state.limits.outcomes_per_upstream_job) =
+        (4, 4);
+    for _ in 0..6 {
+        jobs.minutes(1);
+        jobs.drain("part");
+    }
+    jobs.drain("report");
+    jobs.backfill("part", 1..=4, 1, true);
+    jobs.drain("part");
+    jobs.backfill("report", [4], 1, false);
+    assert_eq!(jobs.running("report"), [4]);
+}
+
+#[test]
+fn date_that_succeeded_in_the_meantime_does_not_run_again() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
+    jobs.backfill("a", 1..=4, 1, false);
+    let (done, pending) = (jobs.start("a", Some(2), false), jobs.start("a", Some(3), false));
+    jobs.end(done, OK);
+    jobs.end_next("a", OK);
+    assert!(jobs.why("a").contains("same logical date"));
+    jobs.end(pending, OK);
+    assert_eq!(jobs.drain("a"), [4]);
+    jobs.start("a", Some(START + 1), false);
+    jobs.drain("a");
+    jobs.minutes(1);
+    assert_eq!(jobs.running("a"), [], "a manual run covered the scheduled time");
+    jobs.backfill("a", 1..=2, 1, true);
+    assert_eq!(jobs.drain("a"), [1, 2], "a rerun was asked for");
+}
+
+#[test]
+fn pause_holds_everything_that_has_not_started() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::BufferAll)]);
+    jobs.minutes(3);
+    jobs.backfill("a", 1..=2, 1, false);
+    jobs.start("a", Some(7), false);
+    jobs.pause("a", true);
+    assert_eq!(jobs.drain("a"), [1, START + 1]);
+    assert!(jobs.why("a").contains("berth job resume a"));
+    jobs.start("a", Some(9), false);
+    assert_eq!(jobs.drain("a"), [9], "a user may still start a single run");
+    jobs.pause("a", false);
+    assert_eq!(jobs.drain("a"), [2, 7, START + 2, START + 3]);
+}
+
+#[test]
+fn pausing_a_batch_holds_its_queued_runs() {
+    let mut jobs = Jobs::new([limited(job("a"), 1)]);
+    let id = jobs.backfill("a", 1..=3, 2, false);
+    jobs.execute(Command::ControlBatch { id, action: BatchAction::Pause });
+    assert_eq!(jobs.drain("a"), [1]);
+    jobs.execute(Command::ControlBatch { id, action: BatchAction::Resume });
+    assert_eq!(jobs.drain("a"), [2, 3]);
+}
+
+#[test]
+fn waiting_runs_use_the_newest_version_unless_submitted_with_a_spec() {
+    let spec = scheduled("a", 1, Overlap::BufferAll);
+    let mut jobs = Jobs::new([spec.clone()]);
+    jobs.minutes(2);
+    jobs.cluster.run(spec.clone());
+    jobs.apply(JobSpec { tasks: vec![test_task("x", &[]), test_task("y", &[0])], ..spec });
+    let runs = jobs.runs("a").into_iter().map(|run| jobs.cluster.state.run(run));
+    assert_eq!(runs.map(|run| (run.version, run.steps)).collect::<Vec<_>>(), [(1, 1), (2, 2), (1, 1)]);
+}
+
+#[test]
+fn jitter_longer_than_the_period_skips_nothing() {
+    let jittered = |it: &mut Schedule| (it.jitter, it.count) = (Millis(3 * MINUTE), Some(10));
+    for name in ["a", "b", "c", "d"] {
+        let mut jobs = Jobs::new([with_schedule(scheduled(name, 1, Overlap::Skip), jittered)]);
+        let mut dates = Vec::new();
+        for _ in 0..14 * 4 {
+            jobs.cluster.sleep(Millis(MINUTE / 4));
+            dates.extend(jobs.drain(name));
+            jobs.cluster.advance_all();
+            jobs.cluster.fire_all();
+        }
+        assert_eq!(dates, Vec::from_iter(START + 1..=START + 10));
+    }
+}
+
+#[test]
+fn exhausted_count_survives_pause_stop_and_policy_changes() {
+    let spec = |overlap| with_schedule(scheduled("a", 1, overlap), |it| it.count = Some(3));
+    let mut jobs = Jobs::new([spec(Overlap::AllowAll)]);
+    jobs.minutes(4);
+    assert_eq!(jobs.drain("a").len(), 3);
+    jobs.pause("a", true);
+    jobs.apply(spec(Overlap::BufferAll));
+    jobs.pause("a", false);
+    jobs.execute(Command::StopJob { tenant: "default".into(), job: "a".into() });
+    jobs.apply(spec(Overlap::BufferOne));
+    jobs.minutes(4);
+    assert_eq!(jobs.runs("a").len(), 3);
+}
+
+#[test]
+fn changing_a_policy_keeps_missed_times() {
+    let catch_up = CatchUp { missed: Missed::All, ..CatchUp::default() };
+    let spec = |overlap| with_schedule(scheduled("a", 1, overlap), |it| it.catch_up = catch_up);
+    let mut jobs = Jobs::new([spec(Overlap::AllowAll)]);
+    jobs.cluster.sleep(Millis(3 * MINUTE));
+    jobs.apply(spec(Overlap::BufferAll));
+    assert_eq!(jobs.drain("a").len(), 3);
+}
+
+#[test]
+fn health_follows_the_newest_logical_date() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
+    jobs.minutes(2);
+    let (older, _) = (jobs.end_next("a", BAD), jobs.end_next("a", BAD));
+    jobs.start("a", Some(5), false);
+    jobs.retry(older, &[]);
+    jobs.drain("a");
+    assert_eq!(jobs.notifications(), ["failed"]);
+    jobs.backfill("a", [START + 2], 1, false);
+    jobs.drain("a");
+    assert_eq!(jobs.notifications(), ["failed", "recovered"]);
+    jobs.start("a", Some(5), false);
+    jobs.end_next("a", BAD);
+    assert_eq!(jobs.notifications(), ["failed", "recovered"]);
+    assert_eq!(jobs.cluster.state.job(jobs.handle("a")).failing, None);
+}

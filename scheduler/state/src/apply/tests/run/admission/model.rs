@@ -1,0 +1,289 @@
+//! Checks random histories of a graph of jobs against a reference model.
+//!
+//! The model knows only what users asked for, and which runs started and finished. It judges every start, and at
+//! the end requires that nothing waits without a reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::command::{Fire, RepairRequest, WindowSelector};
+use berth_types::fixtures::SimpleCalendar;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
+use berth_types::model::TenantScope;
+use berth_types::time::window::Size;
+use proptest::prelude::*;
+
+use super::*;
+use crate::due;
+
+/// `both` runs after `part` and `other`, and `report` after four runs of `part`. `files` declares data.
+const JOBS: [&str; 6] = ["part", "other", "both", "report", "orders", "files"];
+const OVERLAPS: [Overlap; 5] =
+    [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
+
+#[derive(Debug, Clone)]
+enum Action {
+    /// Lets time pass. More than one minute is an outage.
+    Wait(u64),
+    Edit {
+        job: usize,
+        limit: Option<u32>,
+        overlap: usize,
+        catch_up: bool,
+    },
+    Pause {
+        job: usize,
+        paused: bool,
+    },
+    Start {
+        job: usize,
+        age: Option<u64>,
+        force: bool,
+    },
+    Retry(usize),
+    Cancel(usize),
+    Backfill {
+        job: usize,
+        age: u64,
+        max_parallel: u32,
+        rerun: bool,
+    },
+    Repair {
+        age: u64,
+    },
+    Control {
+        batch: u64,
+        action: usize,
+    },
+    Emit(u8),
+    Finish {
+        run: usize,
+        succeeds: bool,
+    },
+    /// Reloads the state from its tables, and applies the previous leader's last `Fire` again.
+    ChangeLeader,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    let job = || 0..JOBS.len();
+    prop_oneof![
+        4 => prop_oneof![4 => Just(1u64), 1 => 2u64..5].prop_map(Action::Wait),
+        2 => (job(), prop::option::of(1u32..3), 0..OVERLAPS.len(), any::<bool>())
+            .prop_map(|(job, limit, overlap, catch_up)| Action::Edit { job, limit, overlap, catch_up }),
+        2 => (job(), prop::bool::weighted(0.4)).prop_map(|(job, paused)| Action::Pause { job, paused }),
+        3 => (job(), prop::option::of(0u64..6), prop::bool::weighted(0.2))
+            .prop_map(|(job, age, force)| Action::Start { job, age, force }),
+        2 => any::<usize>().prop_map(Action::Retry),
+        1 => any::<usize>().prop_map(Action::Cancel),
+        2 => (0usize..4, 0u64..6, 1u32..4, prop::bool::weighted(0.2))
+            .prop_map(|(job, age, max_parallel, rerun)| Action::Backfill { job, age, max_parallel, rerun }),
+        1 => (1u64..6).prop_map(|age| Action::Repair { age }),
+        1 => (1u64..5, 0usize..3).prop_map(|(batch, action)| Action::Control { batch, action }),
+        2 => (0u8..12).prop_map(Action::Emit),
+        14 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(run, succeeds)| Action::Finish { run, succeeds }),
+        1 => Just(Action::ChangeLeader),
+    ]
+}
+
+fn spec(name: &str, overlap: Overlap) -> JobSpec {
+    match name {
+        "part" => scheduled(name, 1, overlap),
+        "other" => scheduled(name, 2, overlap),
+        "both" => after(job(name), &["part", "other"], JoinPolicy::SameRun),
+        "report" => report(overlap),
+        "orders" => on_events(name),
+        _ => {
+            let outputs =
+                vec![Output::new(Uri(Template::parse("/files/${window:%Y/%m/%d/%H/%M}/").unwrap()))];
+            let timezone = String::new();
+            let data = Data { size: Size::Minute, timezone, inputs: Vec::new(), outputs, rebuilds: false };
+            JobSpec { data: Some(data), ..scheduled(name, 1, overlap) }
+        }
+    }
+}
+
+/// Returns the upstream runs that a run depends on. A logical date that is not a whole minute is ad hoc.
+fn dependencies(job: &str, date: Timestamp) -> Vec<(&'static str, Timestamp)> {
+    match job {
+        "both" if date.0.is_multiple_of(MINUTE) => vec![("part", date), ("other", date)],
+        "report" => {
+            let previous = (date.0 - 1) / (4 * MINUTE) * 4;
+            (previous + 1..=date.0 / MINUTE).map(|minute| ("part", Timestamp(minute * MINUTE))).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[derive(Default)]
+struct Model {
+    limits: BTreeMap<&'static str, u32>,
+    paused: BTreeSet<&'static str>,
+    running: BTreeMap<RunHandle, &'static str>,
+    /// The run that succeeded for a job and date, until it is retried or another run starts for that date.
+    succeeded: BTreeMap<(&'static str, Timestamp), RunHandle>,
+    forced: BTreeSet<RunHandle>,
+    retried: BTreeSet<RunHandle>,
+    /// The runs that a user started or retried since their job was last paused.
+    requested_while_paused: BTreeSet<RunHandle>,
+    rerun_batches: BTreeSet<u64>,
+    emitted: BTreeSet<String>,
+}
+
+struct Checker {
+    jobs: Jobs,
+    model: Model,
+    last_fires: Vec<Fire>,
+}
+
+impl Checker {
+    fn perform(&mut self, action: &Action) {
+        let minute = self.jobs.cluster.now.0 / MINUTE;
+        let runs: Vec<RunHandle> = self.jobs.cluster.state.tables().runs.iter().map(|(run, _)| run).collect();
+        let pick = |runs: &[RunHandle], pick: usize| runs.get(pick % runs.len().max(1)).copied();
+        match *action {
+            Action::Wait(minutes) => {
+                self.jobs.cluster.sleep(Millis(minutes * MINUTE));
+                self.last_fires =
+                    due::fires(&self.jobs.cluster.state, &mut SimpleCalendar, self.jobs.cluster.now, 99);
+                self.jobs.cluster.fire_all();
+            }
+            Action::Edit { job, limit, overlap, catch_up } => {
+                let mut spec = JobSpec { max_active_runs: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
+                if let Some(schedule) = spec.schedule.as_mut().filter(|_| catch_up) {
+                    schedule.catch_up.missed = Missed::All;
+                }
+                self.model.limits.insert(JOBS[job], limit.unwrap_or(u32::MAX));
+                self.jobs.apply(spec);
+            }
+            Action::Pause { job, paused } => {
+                if !paused {
+                    self.model.paused.remove(JOBS[job]);
+                } else if self.model.paused.insert(JOBS[job]) {
+                    let of_job = self.jobs.runs(JOBS[job]);
+                    self.model.requested_while_paused.retain(|run| !of_job.contains(run));
+                }
+                self.jobs.pause(JOBS[job], paused);
+            }
+            Action::Start { job, age, force } => {
+                let run = self.jobs.start(JOBS[job], age.map(|age| minute - age), force);
+                self.model.forced.extend(force.then_some(run));
+                self.model.requested_while_paused.insert(run);
+            }
+            Action::Retry(run) => {
+                let Some(run) = pick(&runs, run) else { return };
+                if self.jobs.retry(run, &["t"]) == Reply::Done {
+                    self.model.succeeded.retain(|_, by| *by != run);
+                    self.model.retried.insert(run);
+                    self.model.requested_while_paused.insert(run);
+                }
+            }
+            Action::Cancel(run) => {
+                let Some(run) = pick(&runs, run) else { return };
+                self.jobs.execute(Command::CancelRun { run: self.jobs.cluster.state.run(run).id });
+            }
+            Action::Backfill { job, age, max_parallel, rerun } => {
+                let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);
+                self.model.rerun_batches.extend(rerun.then_some(id));
+            }
+            Action::Repair { age } => {
+                let text =
+                    Timestamp((minute - age) * MINUTE).rfc3339()[.."1970-01-01T00:00".len()].to_owned();
+                let windows = WindowSelector { tenant: "default".into(), job: "files".into(), text };
+                let request =
+                    RepairRequest { windows, only_stale: false, max_parallel: 2, scope: TenantScope(None) };
+                assert!(matches!(self.jobs.execute(Command::Repair(request)), Reply::BatchStarted { .. }));
+            }
+            Action::Control { batch, action } => {
+                self.jobs.execute(Command::ControlBatch { id: batch, action: BatchAction::ALL[action] });
+            }
+            Action::Emit(id) => {
+                self.model.emitted.insert(id.to_string());
+                self.jobs.emit(&id.to_string());
+            }
+            Action::Finish { run, succeeds } => {
+                let Some(run) = pick(&Vec::from_iter(self.model.running.keys().copied()), run) else {
+                    return;
+                };
+                self.jobs.end(run, if succeeds { OK } else { BAD });
+                if succeeds {
+                    let date = self.jobs.cluster.state.run(run).logical_date;
+                    self.model.succeeded.insert((self.model.running[&run], date), run);
+                }
+            }
+            Action::ChangeLeader => {
+                self.jobs.cluster.restore();
+                self.jobs.execute(Command::Fire(self.last_fires.clone()));
+            }
+        }
+        self.jobs.cluster.advance_all();
+        self.judge_starts();
+    }
+
+    fn judge_starts(&mut self) {
+        let (state, model) = (&self.jobs.cluster.state, &mut self.model);
+        model.running.retain(|run, _| state.run(*run).state == RunState::Active);
+        let succeeded = model.succeeded.clone();
+        for name in JOBS {
+            let active =
+                state.index().runs_of(self.jobs.handle(name)).map(|handle| (handle, state.run(handle)));
+            for (handle, run) in active.filter(|(_, run)| run.state == RunState::Active) {
+                if model.running.insert(handle, name).is_some() {
+                    continue;
+                }
+                let (is_forced, is_retry) = (model.forced.contains(&handle), model.retried.contains(&handle));
+                let running = model.running.values().filter(|job| **job == name).count();
+                let limit = model.limits.get(name).map_or(usize::MAX, |limit| *limit as usize);
+                assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
+                let may_ignore_pause = model.requested_while_paused.contains(&handle);
+                assert!(!model.paused.contains(name) || may_ignore_pause, "{name} is paused: {run:?}");
+                let is_ready =
+                    dependencies(name, run.logical_date).iter().all(|key| succeeded.contains_key(key));
+                assert!(is_ready || is_forced, "{name} started before its dependencies: {run:?}");
+                let was_asked = match run.cause {
+                    RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
+                    RunCause::Backfill { id, .. } => is_retry || model.rerun_batches.contains(&id),
+                    _ => true,
+                };
+                let key = (name, run.logical_date);
+                assert!(was_asked || !succeeded.contains_key(&key), "{name} ran a date twice: {run:?}");
+                model.succeeded.remove(&key);
+            }
+        }
+    }
+
+    /// Resumes everything and lets all runs succeed. Only runs with unmet dependencies may be left.
+    fn finish(&mut self) {
+        (0..JOBS.len()).for_each(|job| self.perform(&Action::Pause { job, paused: false }));
+        let batches: Vec<u64> = self.jobs.cluster.state.tables().batches.iter().map(|(id, _)| *id).collect();
+        batches.into_iter().for_each(|batch| self.perform(&Action::Control { batch, action: 1 }));
+        while !self.model.running.is_empty() {
+            self.perform(&Action::Finish { run: 0, succeeds: true });
+        }
+        let state = &self.jobs.cluster.state;
+        for name in JOBS {
+            for run in state.index().active_runs_of(self.jobs.handle(name)).map(|run| state.run(run)) {
+                let needs = dependencies(name, run.logical_date);
+                assert!(
+                    needs.iter().any(|key| !self.model.succeeded.contains_key(key)),
+                    "{name} is stuck: {run:?}"
+                );
+            }
+        }
+        let params = self.jobs.runs("orders").into_iter().filter_map(|run| state.run(run).params.as_ref());
+        let mut delivered: Vec<&str> = params.flat_map(|params| params[EVENTS_PARAM].lines()).collect();
+        delivered.sort_unstable();
+        assert_eq!(delivered, Vec::from_iter(&self.model.emitted), "each event reaches exactly one run");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
+    #[test]
+    fn every_start_agrees_with_the_model(actions in prop::collection::vec(action(), 1..70)) {
+        let jobs = Jobs::new(JOBS.map(|name| spec(name, Overlap::BufferAll)));
+        let mut checker = Checker { jobs, model: Model::default(), last_fires: Vec::new() };
+        actions.iter().for_each(|action| checker.perform(action));
+        checker.finish();
+    }
+}

@@ -1,0 +1,138 @@
+//! What backfills and repairs have in common: their records and limits, and the `ControlBatch` command.
+
+use berth_types::command::BatchAction;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::model::{Batch, BatchState, BatchWork, WorkItem};
+
+use crate::apply::Change;
+
+/// Maximum number of unfinished backfills per tenant.
+const BACKFILLS_MAX: usize = 100;
+/// Maximum number of unfinished repairs per tenant. It is lower because a repair can cover many more windows.
+const REPAIRS_MAX: usize = 16;
+/// Maximum number of batches retained. The oldest finished batches are evicted first.
+const RETAINED_MAX: usize = 1_000;
+/// Maximum total number of time windows in all retained repairs. Above this, finished batches are evicted.
+const REBUILDS_MAX: usize = 250_000;
+
+impl Change<'_> {
+    /// Adds a running batch for a job, and returns its ID.
+    pub(in crate::apply) fn add_batch(
+        &mut self,
+        job: JobHandle,
+        max_parallel: u32,
+        work: BatchWork,
+    ) -> Result<u64, Rejection> {
+        let (tenant, job) = (self.state.job(job).tenant, self.state.job(job).name.clone());
+        let limit = match work {
+            BatchWork::Backfill(_) => BACKFILLS_MAX,
+            BatchWork::Repair(_) => REPAIRS_MAX,
+        };
+        let counts = |batch: &Batch| {
+            batch.ended.is_none() && batch.tenant == tenant && batch.work.as_str() == work.as_str()
+        };
+        if self.state.tables.batches.iter().filter(|(_, batch)| counts(batch)).count() >= limit {
+            let what = format!("unfinished {}s per tenant (see `berth batch list`)", work.as_str());
+            return Err(Rejection::Full { what, limit: limit as u64 });
+        }
+        self.evict_old_batches();
+        self.state.tables.header.next.batch += 1;
+        let (id, by, state) = (self.state.tables.header.next.batch, self.actor.clone(), BatchState::Running);
+        let batch = Batch { tenant, job, by, created: self.now, ended: None, state, max_parallel, work };
+        self.state.tables.batches.insert(id, batch);
+        self.enqueue_work(WorkItem::Batch(id));
+        Ok(id)
+    }
+
+    pub(in crate::apply) fn control_batch(
+        &mut self,
+        id: u64,
+        action: BatchAction,
+    ) -> Result<Reply, Rejection> {
+        let batch = self.state.tables.batches.get(&id).ok_or(Rejection::UnknownBatch(id))?;
+        let job = batch.backfill().map(|backfill| self.state.tables.jobs.get(backfill.job));
+        let invalid =
+            |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
+        match (batch.state, action) {
+            (BatchState::Succeeded, _) => return invalid("it has already succeeded"),
+            (BatchState::Cancelled, _) => return invalid("it was cancelled; start a new one"),
+            (_, BatchAction::Pause) if batch.ended.is_some() => return invalid("it has already failed"),
+            (_, BatchAction::Resume) if job.is_some_and(|job| job.is_none_or(|job| job.deleted)) => {
+                return invalid("its job was deleted");
+            }
+            (_, BatchAction::Pause) => self.set_batch_state(id, BatchState::Paused),
+            (_, BatchAction::Resume) => {
+                self.set_batch_state(id, BatchState::Running);
+                self.requeue_failed_dates(id);
+                self.requeue_failed_windows(id);
+                self.runs_of_batch(id).into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+                self.enqueue_work(WorkItem::Batch(id));
+            }
+            (_, BatchAction::Cancel) => {
+                self.set_batch_state(id, BatchState::Cancelled);
+                let by = self.actor.clone();
+                self.runs_of_batch(id).into_iter().for_each(|run| self.cancel_run(run, &by));
+                self.abandon_rebuilds(id);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Requests a batch's next run if it may, and updates the batch's state.
+    pub(in crate::apply) fn advance_batch(&mut self, id: u64) {
+        let Some(batch) = self.state.tables.batches.get(&id).filter(|batch| batch.ended.is_none()) else {
+            return;
+        };
+        let batch = batch.clone();
+        let state = match &batch.work {
+            BatchWork::Backfill(backfill) => self.advance_backfill(id, &batch, backfill),
+            BatchWork::Repair(_) => self.advance_repair(id, &batch),
+        };
+        self.set_batch_state(id, state);
+    }
+
+    pub(in crate::apply) fn set_batch_state(&mut self, id: u64, state: BatchState) {
+        let Some(before) = self.state.tables.batches.get(&id).filter(|batch| batch.state != state) else {
+            return;
+        };
+        let has_ended = match state {
+            BatchState::Succeeded | BatchState::Cancelled => true,
+            // A failed repair stays open, because it continues by itself once its failed windows are rebuilt.
+            BatchState::Failed => before.backfill().is_some(),
+            BatchState::Running | BatchState::Waiting | BatchState::Paused => false,
+        };
+        let batch = Batch { state, ended: has_ended.then_some(self.now), ..before.clone() };
+        if let Some(repair) = batch.repair().filter(|_| has_ended || state == BatchState::Failed) {
+            self.notify_repair_ended(id, state, repair);
+        }
+        self.state.tables.batches.insert(id, batch);
+    }
+
+    /// Returns the unfinished runs of a batch.
+    fn runs_of_batch(&self, id: u64) -> Vec<RunHandle> {
+        match self.state.tables.batches.get(&id).and_then(Batch::backfill) {
+            Some(backfill) => {
+                let runs = self.state.index.active_runs_of(backfill.job);
+                runs.filter(|run| self.state.run(*run).cause.batch() == Some(id)).collect()
+            }
+            None => self.state.runs_of_repair(id).collect(),
+        }
+    }
+
+    fn evict_old_batches(&mut self) {
+        while self.state.tables.batches.len() >= RETAINED_MAX
+            || self.state.tables.rebuilds.len() > REBUILDS_MAX
+        {
+            let Some((&id, _)) = self.state.tables.batches.iter().find(|(_, batch)| batch.ended.is_some())
+            else {
+                return;
+            };
+            self.state.tables.batches.remove(&id);
+            for (window, state) in self.state.rebuilds(id).collect::<Vec<_>>() {
+                self.state.tables.rebuilds.remove(&(window, id));
+                self.state.index.links.rebuilds.remove(&(id, state, window));
+            }
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Computes the interval of a run with `join: window`: the scheduled times of its upstream jobs between the
+//! previous scheduled time of its own job and its logical date.
+//!
+//! The result depends only on the schedules, not on what has run, so it is the same whatever requested the run.
+
+use berth_types::command::RunInterval;
+use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
+use berth_types::model::{Interval, Job, Run};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::State;
+
+/// Maximum number of runs per command.
+const RUNS_MAX: usize = 256;
+
+/// Computes the missing intervals of waiting runs, as many as fit in one command.
+pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval> {
+    let (mut intervals, mut times) = (Vec::new(), 0);
+    for &handle in &state.index().runs_without_interval {
+        let run = state.run(handle);
+        let Some(interval) = interval_of(state, calendar, run) else { continue };
+        times +=
+            if interval.overflowed { Interval::TIMES_MAX } else { interval.times.iter().map(Vec::len).sum() };
+        intervals.push(RunInterval { run: handle, version: run.version, interval });
+        if intervals.len() >= RUNS_MAX || times >= Interval::TIMES_MAX {
+            break;
+        }
+    }
+    intervals
+}
+
+/// Returns `None` if this release cannot evaluate one of the schedules.
+fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<Interval> {
+    let (job, spec, until) = (state.job(run.job), state.spec(run.spec), run.logical_date);
+    let tenant = &state.tenant(job.tenant).name;
+    // The first interval is as long as any other, so ignore when the schedule begins.
+    let own = Recurrence { not_before: None, ..spec.schedule.as_ref()?.when.clone() };
+    let owner = ScheduleOwner { tenant, job: &job.name };
+    if !calendar.supports(&own, owner) {
+        return None;
+    }
+    let mut next_after = |time| calendar.next_after(&own, owner, time).filter(|next| *next > time);
+    let from = previous_time(&mut next_after, until)
+        .or_else(|| Some(until - next_after(until)?.since(until)))
+        .unwrap_or(job.created.min(until));
+    let (mut times, mut room) = (Vec::new(), Interval::TIMES_MAX + 1);
+    for name in &spec.after.as_ref()?.jobs {
+        let of_job = match state.job_named(job.tenant, name) {
+            Some(upstream) => scheduled_times(state, calendar, state.job(upstream), from, until, room)?,
+            None => Vec::new(),
+        };
+        room -= of_job.len();
+        times.push(of_job);
+    }
+    let overflowed = room == 0;
+    Some(Interval { from, times: if overflowed { Vec::new() } else { times }, overflowed })
+}
+
+/// Returns up to `max` scheduled times of a job in `(from, until]`, each from the schedule that was in effect
+/// then. Times before the job was created follow its current schedule, as a backfill does.
+fn scheduled_times(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    job: &Job,
+    from: Timestamp,
+    until: Timestamp,
+    max: usize,
+) -> Option<Vec<Timestamp>> {
+    let owner = ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name };
+    let current = state.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
+    let past = job.past_schedules.iter().map(|past| (past.when.as_ref().or(current), past.until));
+    let periods = [(current, job.created)].into_iter().chain(past).chain([(current, Timestamp::MAX)]);
+    let (mut times, mut start) = (Vec::new(), from);
+    for (when, end) in periods {
+        if let Some(when) = when.filter(|_| start < end.min(until)) {
+            if !calendar.supports(when, owner) {
+                return None;
+            }
+            let mut last = start;
+            while times.len() < max
+                && let Some(next) = calendar.next_after(when, owner, last)
+                && next > last
+                && next <= end.min(until)
+            {
+                times.push(next);
+                last = next;
+            }
+        }
+        start = start.max(end);
+    }
+    // A schedule with a `count` has no times beyond it.
+    if let Some((cursor, remaining)) = job.cursor.and_then(|cursor| Some((cursor, cursor.remaining?))) {
+        times.truncate(times.partition_point(|time| *time <= cursor.last) + remaining as usize);
+    }
+    Some(times)
+}
+
+/// Finds the last scheduled time before `until`. Calendars only search forward, so this looks back over doubling
+/// spans until it finds any earlier time, and then bisects.
+fn previous_time(
+    next_after: &mut impl FnMut(Timestamp) -> Option<Timestamp>,
+    until: Timestamp,
+) -> Option<Timestamp> {
+    let mut first_after = |time| next_after(time).filter(|next| *next < until);
+    let spans =
+        std::iter::successors(Some(1_000u64), |span| (*span < until.0).then(|| span.saturating_mul(2)));
+    let mut found = spans.map(|span| until - Millis(span)).find_map(&mut first_after)?;
+    let mut empty_after = until;
+    while let Some(later) = first_after(found) {
+        let middle = Timestamp(later.0.midpoint(empty_after.0));
+        found = first_after(middle).unwrap_or_else(|| {
+            empty_after = middle;
+            later
+        });
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn previous_time_matches_a_linear_search(
+            times in prop::collection::btree_set(1u64..10_000_000, 0..200),
+            until in 1u64..10_000_000,
+        ) {
+            let mut next_after = |after: Timestamp| times.range(after.0 + 1..).next().copied().map(Timestamp);
+            let expected = times.range(..until).next_back().copied().map(Timestamp);
+            prop_assert_eq!(previous_time(&mut next_after, Timestamp(until)), expected);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Queries over the outcome of each logical date of a job, and over dependencies between jobs.
+//!
+//! A run of any cause updates the outcome of its logical date, so "has this date succeeded?" has one answer for
+//! schedules, backfills and downstream jobs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_types::id::{JobHandle, RunId};
+use berth_types::model::{OutcomeKind, RunState, Window};
+use berth_types::time::Timestamp;
+
+use crate::State;
+
+/// Maximum number of jobs to visit in search of an upstream schedule.
+const ANCESTORS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DateStatus {
+    /// The date never got a run, or its outcome is no longer retained.
+    Missing,
+    Unfinished(RunId),
+    /// The date's last run failed or was cancelled.
+    Failed(RunId),
+    Succeeded,
+}
+
+impl State {
+    pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
+        let Some(outcome) = self.tables.outcomes.get(&(job, date)) else { return DateStatus::Missing };
+        let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
+        if outcome.succeeded {
+            return DateStatus::Succeeded;
+        }
+        match self.run_with_id(id).map(|run| &self.run(run).state) {
+            Some(RunState::Ended { .. }) | None => DateStatus::Failed(id),
+            Some(_) => DateStatus::Unfinished(id),
+        }
+    }
+
+    /// Returns true if a backfill has nothing to do for a date, because it has succeeded or its data is fresh.
+    pub fn is_done(&self, job: JobHandle, date: Timestamp) -> bool {
+        self.date_status(job, date) == DateStatus::Succeeded
+            || self.window_of(job, date).is_some_and(|window| self.window_blocker(window).is_none())
+    }
+
+    /// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
+    pub(crate) fn window_of(&self, job: JobHandle, date: Timestamp) -> Option<Window> {
+        self.spec(self.job(job).spec).data.as_ref()?;
+        let dataset = self.dataset_of(job)?;
+        Some(Window { dataset, number: self.grid(dataset).before(date) })
+    }
+
+    /// Returns the jobs that list `job` in their `after`.
+    pub fn downstream_of(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+        let job = self.job(job);
+        let first = (job.tenant, job.name.clone(), JobHandle(0));
+        let last = (job.tenant, job.name.clone(), JobHandle(u64::MAX));
+        self.index.downstream.range(first..=last).map(|(_, _, downstream)| *downstream)
+    }
+
+    /// Returns the jobs whose schedules determine a job's logical dates: the job itself if it has a schedule, and
+    /// otherwise its nearest upstream jobs that have one, in the order of `after`.
+    pub fn scheduled_sources(&self, job: JobHandle) -> Vec<JobHandle> {
+        let (mut sources, mut visited, mut stack) = (Vec::new(), BTreeSet::new(), vec![job]);
+        while let Some(handle) = stack.pop().filter(|_| visited.len() < ANCESTORS_MAX) {
+            if !visited.insert(handle) {
+                continue;
+            }
+            let job = self.job(handle);
+            let spec = self.spec(job.spec);
+            if spec.schedule.is_some() {
+                sources.push(handle);
+            } else if let Some(after) = &spec.after {
+                stack.extend(after.jobs.iter().rev().filter_map(|name| self.job_named(job.tenant, name)));
+            }
+        }
+        sources
+    }
+
+    /// Returns the time zone of a job's runs, or `None` for UTC. A job's own schedule or data takes precedence
+    /// over `inherited`, the zone of an upstream run, and that over the schedules of its upstream jobs.
+    pub(crate) fn timezone_of(
+        &self,
+        job: JobHandle,
+        inherited: Option<Option<Arc<String>>>,
+    ) -> Option<Arc<String>> {
+        let spec = self.spec(self.job(job).spec);
+        let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
+        let zone = match (&spec.schedule, of_data, inherited) {
+            (Some(schedule), ..) => &schedule.when.timezone,
+            (None, Some(zone), _) => zone,
+            (None, None, Some(inherited)) => return inherited,
+            (None, None, None) => {
+                spec.after.as_ref()?;
+                let source = *self.scheduled_sources(job).first()?;
+                &self.spec(self.job(source).spec).schedule.as_ref()?.when.timezone
+            }
+        };
+        (!zone.is_empty()).then(|| Arc::new(zone.clone()))
+    }
+}

@@ -1,0 +1,130 @@
+//! Batches: backfills, which run a job for past logical dates, and repairs, which rebuild data.
+
+use berth_proto::v1::batches_client::BatchesClient;
+use berth_proto::v1::{self, BatchReply, BatchView};
+
+use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::{Client, call};
+use crate::error::Error;
+
+pub use berth_proto::v1::BackfillMode;
+pub use berth_types::command::BatchAction;
+
+/// The parameters of a backfill.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Backfill {
+    pub tenant: String,
+    pub job: String,
+    /// Start of the range (inclusive), as Unix time in milliseconds.
+    pub from_ms: u64,
+    /// End of the range (inclusive).
+    pub until_ms: u64,
+    pub mode: BackfillMode,
+    /// Runs the latest date first.
+    pub newest_first: bool,
+    /// Maximum number of concurrent runs, or 0 for one at a time.
+    pub max_parallel: u32,
+    /// Prevents the runs from triggering downstream jobs.
+    pub no_downstream: bool,
+    /// Only returns the dates that the backfill would run.
+    pub dry_run: bool,
+}
+
+/// The parameters of a repair, which select the time windows of one job to rebuild.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Repair {
+    pub tenant: String,
+    pub job: String,
+    /// The time windows to rebuild: `2026-03-01T05`, `2026-03-01`, `2026-03` or a range `FIRST..LAST`. May be
+    /// empty if `only_stale` is set.
+    pub window: String,
+    /// Rebuilds only the stale windows of this job.
+    pub only_stale: bool,
+    /// Maximum number of concurrent runs, or 0 for the default.
+    pub max_parallel: u32,
+}
+
+/// Selects batches. An empty field matches all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BatchFilter {
+    pub tenant: String,
+    /// Requires `tenant`.
+    pub job: String,
+    /// `backfill` or `repair`.
+    pub kind: String,
+}
+
+impl Client {
+    /// Starts a backfill. Repeating the call with the same key returns the same backfill. For a dry run, or
+    /// if no date needs a run, nothing starts and the batch's state is `planned`.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the job does not exist, or [`Error::Invalid`] if the backfill is
+    /// invalid.
+    pub async fn backfill(&self, backfill: Backfill, key: IdempotencyKey) -> Result<BatchView, Error> {
+        let request = v1::BackfillRequest {
+            tenant: backfill.tenant,
+            job: backfill.job,
+            from_ms: backfill.from_ms,
+            until_ms: backfill.until_ms,
+            mode: backfill.mode.into(),
+            newest_first: backfill.newest_first,
+            max_parallel: backfill.max_parallel,
+            dry_run: backfill.dry_run,
+            no_downstream: backfill.no_downstream,
+            idempotency_key: key.wire(),
+        };
+        view(self.write(key, call!(BatchesClient::backfill, request)).await?)
+    }
+
+    /// Performs a dry run of [`Client::repair`], with the same errors.
+    pub async fn plan_repair(&self, repair: Repair) -> Result<BatchView, Error> {
+        let (Repair { tenant, job, window, only_stale, max_parallel }, stale_ok) = (repair, self.stale_ok());
+        let request = v1::PlanRepairRequest { tenant, job, window, only_stale, max_parallel, stale_ok };
+        view(self.read(call!(BatchesClient::plan_repair, request)).await?)
+    }
+
+    /// Starts a repair, which rebuilds the selected windows and everything downstream of them. Repeating the
+    /// call with the same key returns the same repair.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the job does not exist, or [`Error::Invalid`] if the window is invalid.
+    pub async fn repair(&self, repair: Repair, key: IdempotencyKey) -> Result<BatchView, Error> {
+        let Repair { tenant, job, window, only_stale, max_parallel } = repair;
+        let request =
+            v1::RepairRequest { tenant, job, window, only_stale, max_parallel, idempotency_key: key.wire() };
+        view(self.write(key, call!(BatchesClient::repair, request)).await?)
+    }
+
+    /// Returns a batch and its progress.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the batch does not exist.
+    pub async fn batch(&self, id: u64) -> Result<BatchView, Error> {
+        let request = v1::GetBatchRequest { id, stale_ok: self.stale_ok() };
+        view(self.read(call!(BatchesClient::get, request)).await?)
+    }
+
+    /// Lists batches, newest first, without their notes, dates and jobs.
+    pub async fn batches(&self, filter: BatchFilter) -> Result<Vec<BatchView>, Error> {
+        let BatchFilter { tenant, job, kind } = filter;
+        let request = v1::ListBatchesRequest { tenant, job, kind, stale_ok: self.stale_ok() };
+        Ok(self.read(call!(BatchesClient::list, request)).await?.batches)
+    }
+
+    /// Pauses, resumes or cancels a batch.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the batch does not exist, or [`Error::Invalid`] if it has succeeded or
+    /// was cancelled.
+    pub async fn control_batch(&self, id: u64, action: BatchAction) -> Result<BatchView, Error> {
+        let key = IdempotencyKey::random();
+        let request =
+            v1::ControlBatchRequest { id, action: action.as_str().to_owned(), idempotency_key: key.wire() };
+        view(self.write(key, call!(BatchesClient::control, request)).await?)
+    }
+}
+
+fn view(reply: BatchReply) -> Result<BatchView, Error> {
+    reply.batch.ok_or(Error::Malformed { what: "the batch" })
+}

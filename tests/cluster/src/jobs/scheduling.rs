@@ -1,0 +1,169 @@
+//! Admission of runs from the CLI to the node: downstream jobs, window dependencies, limits and backfills.
+//!
+//! Results are checked in a log file that the tasks write.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::waiting::until;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Applies a job with the given top-level fields and one shell task. In the script, `LOG` is the job's log file
+/// and `DIR` is the directory that contains it.
+fn apply(cluster: &Cluster, name: &str, fields: &str, script: &str) -> Result<()> {
+    let dir = cluster.directory("data")?;
+    let log = dir.join(name);
+    fs::write(&log, "")?;
+    fs::set_permissions(&log, fs::Permissions::from_mode(0o666))?;
+    let script = script.replace("LOG", &log.display().to_string()).replace("DIR", &dir.display().to_string());
+    let task = format!(
+        "{{ name: t, exec: {{ command: [sh, -c, '{script}'] }}, resources: {{ cpu: 10m, memory: 16Mi }} }}"
+    );
+    let spec = format!(
+        "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\n{fields}\ntasks: [{task}]\n"
+    );
+    fs::write(cluster.path().join("job.yaml"), spec)?;
+    berth(cluster, "job apply job.yaml", 0, &[])
+}
+
+fn berth(cluster: &Cluster, line: &str, exit: i32, parts: &[&str]) -> Result<()> {
+    check_output(&cluster.berth(&line.split(' ').collect::<Vec<_>>())?, exit, parts)
+        .with_context(|| line.to_owned())
+}
+
+fn log(cluster: &Cluster, job: &str) -> Result<Vec<String>> {
+    Ok(fs::read_to_string(cluster.path().join("data").join(job))?.lines().map(str::to_owned).collect())
+}
+
+async fn wait_for_log(cluster: &Cluster, job: &str, expected: &[&str]) -> Result<()> {
+    let lines = until(&format!("the log of {job}"), TIMEOUT, async || {
+        Ok(Some(log(cluster, job)?).filter(|lines| lines.len() >= expected.len()))
+    })
+    .await?;
+    ensure!(lines == expected, "{job} wrote {lines:?}");
+    Ok(())
+}
+
+async fn wait_for_reason(cluster: &Cluster, job: &str, parts: &[&str]) -> Result<()> {
+    let why = format!("why {job}");
+    let explained = until("an explanation", TIMEOUT, async || Ok(berth(cluster, &why, 0, parts).ok())).await;
+    explained.or_else(|_| berth(cluster, &why, 0, parts))
+}
+
+async fn add_node(cluster: &mut Cluster) -> Result<()> {
+    cluster.add_agent("a", "2")?;
+    cluster.wait_for_node("a").await
+}
+
+/// Lets the tasks that wait for the file `name` continue.
+fn release(cluster: &Cluster, name: &str) -> Result<()> {
+    Ok(fs::write(cluster.path().join("data").join(name), "")?)
+}
+
+#[test]
+fn downstream_jobs_process_the_dates_of_a_backfill() {
+    with_cluster(1, async |cluster| {
+        add_node(cluster).await?;
+        let say = "echo ${run.date} >> LOG";
+        let schedule =
+            r#"schedule: { cron: "30 0 * * *", timezone: Europe/Berlin, not_after: "2026-04-01T00:00:00Z" }"#;
+        apply(cluster, "load", schedule, say)?;
+        apply(cluster, "latest", "after: { jobs: [load], join: latest }\nmax_active_runs: 1", say)?;
+        apply(cluster, "paused", "after: [load]", say)?;
+        let serial = "after: [load]\nmax_active_runs: 1\ndeadline: { after: 6h, cancel: true }";
+        apply(
+            cluster,
+            "serial",
+            serial,
+            &format!("{say}; until test -e DIR/go; do sleep 0.1; done; echo end >> LOG"),
+        )?;
+        berth(cluster, "job pause paused", 0, &[])?;
+
+        let range = "--from 2026-03-09T12:00:00Z --until 2026-03-12T12:00:00Z --wait";
+        let days = ["2026-03-10", "2026-03-11", "2026-03-12"];
+        berth(cluster, &format!("job backfill load {range}"), 0, &[])?;
+        wait_for_log(cluster, "load", &days).await?;
+        wait_for_log(cluster, "latest", &days).await?;
+        wait_for_reason(cluster, "serial", &["max_active_runs: 1"]).await?;
+        release(cluster, "go")?;
+        wait_for_log(cluster, "serial", &days.map(|day| [day, "end"]).concat()).await?;
+
+        berth(cluster, "job resume paused", 0, &[])?;
+        berth(cluster, &format!("job backfill paused {range}"), 0, &[])?;
+        wait_for_log(cluster, "paused", &days).await
+    });
+}
+
+#[test]
+fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
+    with_cluster(3, async |cluster| {
+        add_node(cluster).await?;
+        let schedule = |cron| format!(r#"schedule: {{ cron: "{cron}", not_after: "2026-04-01T00:00:00Z" }}"#);
+        apply(cluster, "part", &schedule("0 */6 * * *"), "test -e DIR/fixed && echo ok >> LOG")?;
+        apply(
+            cluster,
+            "report",
+            &format!("after: [part]\n{}", schedule("0 0 * * *")),
+            "cat DIR/part >> LOG",
+        )?;
+        let day = "--from 2026-03-01T00:00:01Z --until 2026-03-02T00:00:00Z";
+        berth(cluster, &format!("job backfill part {day} --wait"), 20, &[])?;
+        berth(cluster, &format!("job backfill report {day}"), 0, &[])?;
+        let failed = [
+            "2026-03-01T06:00:00Z (failed)",
+            "T12:00:00Z (failed)",
+            "T18:00",
+            "2026-03-02T00:00:00Z (failed)",
+        ];
+        wait_for_reason(cluster, "report", &failed).await?;
+        berth(cluster, "batch show 2", 0, &["upstream job part has not succeeded"])?;
+
+        let leader = cluster.leader().await?;
+        cluster.kill_server(leader)?;
+        release(cluster, "fixed")?;
+        berth(cluster, "batch resume 1", 0, &[])?;
+        berth(cluster, "batch wait 2", 0, &[])?;
+        wait_for_log(cluster, "report", &["ok"; 4]).await
+    });
+}
+
+#[test]
+fn manual_runs_respect_limits_and_count_for_backfills() {
+    with_cluster(1, async |cluster| {
+        add_node(cluster).await?;
+        let schedule = r#"schedule: { cron: "0 3 * * *", overlap: skip, not_after: "2026-04-01T00:00:00Z" }"#;
+        apply(
+            cluster,
+            "daily",
+            schedule,
+            "echo ${run.date} >> LOG; until test -e DIR/go; do sleep 0.1; done",
+        )?;
+        berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-04", 0, &[])?;
+        wait_for_log(cluster, "daily", &["2026-03-01"]).await?;
+        berth(cluster, "job run daily --as-of 2026-03-02T03:00:00Z", 0, &[])?;
+        wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02"]).await?;
+        berth(cluster, "job run daily --as-of 2026-02-01T03:00:00Z", 0, &["overlap: skip"])?;
+        berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", 0, &[])?;
+        wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02", "2026-02-02"]).await?;
+
+        berth(cluster, "job pause daily", 0, &[])?;
+        release(cluster, "go")?;
+        wait_for_reason(cluster, "daily", &["berth job resume daily"]).await?;
+        ensure!(log(cluster, "daily")?.len() == 3, "a paused job started a run");
+        berth(cluster, "job resume daily", 0, &[])?;
+        berth(cluster, "batch wait 1", 0, &[])?;
+        let mut days = until("all runs", TIMEOUT, async || {
+            Ok(Some(log(cluster, "daily")?).filter(|days| days.len() >= 5))
+        })
+        .await?;
+        days.sort();
+        ensure!(days == ["2026-02-01", "2026-02-02", "2026-03-01", "2026-03-02", "2026-03-03"], "{days:?}");
+        Ok(())
+    });
+}
