@@ -93,6 +93,10 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
         job::report_foreign(root, reader);
         return None;
     }
+    if let Some(todo) = root.get(job::TODO) {
+        reader.inside(job::TODO, |reader| job::report_todo(todo, reader));
+        return None;
+    }
     let mut fields = JobFields::read(root, reader)?;
     merge_handlers(&mut fields);
     let graph = check(&fields, reader)?;

@@ -11,9 +11,16 @@ use crate::reader::{Reader, Spanned};
 use crate::shape::Shape;
 use crate::shape::text::Name;
 use crate::syntax::tree::{self, Node};
+use crate::width::truncate;
 
 /// The spec format version that this crate supports.
 pub const API_VERSION: &str = "berth/v1";
+
+/// The top-level key that marks a spec as unfinished. `berth import` lists the settings that it could not
+/// convert under it.
+pub const TODO: &str = "todo";
+/// Maximum width of a `todo` item in a message, in terminal columns.
+const TODO_WIDTH_MAX: usize = 300;
 
 /// The `apiVersion` field. Only one version exists.
 #[derive(Debug)]
@@ -74,6 +81,25 @@ impl Shape for Kind {
 
     fn schema() -> Value {
         json!({ "enum": ["Job"] })
+    }
+}
+
+/// Reports each item of an unfinished spec's `todo` list, or the list itself if it has none.
+pub(crate) fn report_todo(todo: &Node, reader: &mut Reader<'_>) {
+    match &todo.value {
+        tree::Value::List(items) if !items.is_empty() => {
+            for item in items {
+                let text = item.scalar().map_or("an item remains", |scalar| scalar.text.as_str());
+                let message = format!("unresolved `{TODO}`: {}", truncate(text, TODO_WIDTH_MAX));
+                let help = "edit the spec or accept the difference, then delete this item";
+                reader.report(Diagnostic::new(Code::Missing, item.span, message).help(help));
+            }
+        }
+        _ => {
+            let message = format!("the spec is marked as unfinished by `{TODO}`");
+            let help = format!("delete `{TODO}` once the spec is complete");
+            reader.report(Diagnostic::new(Code::Missing, todo.span, message).help(help));
+        }
     }
 }
 
