@@ -3,4 +3,5 @@
 pub(crate) mod command_line;
 pub(crate) mod dev;
 mod guides;
+mod imports;
 mod inspect;

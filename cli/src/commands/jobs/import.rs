@@ -1,10 +1,15 @@
-//! `berth import`: converts jobs from other schedulers to job specs, and reports what could not be converted.
+//! `berth import`: converts jobs from other schedulers to job specs.
+//!
+//! Each importer turns its input into [`Draft`]s, which list whatever it did not convert. Only `outcome`
+//! writes specs. It puts every difference in behavior in the spec's `todo` list, and the parser rejects a
+//! spec that has one (ADR 63).
 
 mod draft;
 mod fields;
 mod files;
 mod job_name;
 mod outcome;
+mod shell;
 
 mod chronos;
 mod crontab;
@@ -28,13 +33,6 @@ use crate::session::Session;
 pub(crate) enum Import {
     /// Convert each crontab entry to a job spec, and report what could not be converted
     Crontab(Crontab),
-    #[command(flatten)]
-    Jobs(Jobs),
-}
-
-/// Import formats that, unlike a crontab, give each job its own name and settings.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Jobs {
     /// Convert Chronos jobs (JSON) to job specs, and report what could not be converted
     Chronos(Files),
     /// Convert a Slurm batch script to a job spec, and report what could not be converted
@@ -45,31 +43,29 @@ pub(crate) enum Jobs {
 
 impl Import {
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        match self {
-            Import::Crontab(crontab) => crontab.run(session),
-            Import::Jobs(jobs) => {
-                let files = jobs.files();
-                outcome::write(&outcome::check(jobs.drafts(&files.read()?)?, files), files, session)
-            }
-        }
+        let files = self.files();
+        outcome::write(&outcome::check(self.drafts(&files.read()?)?, files), files, session)
     }
-}
 
-impl Jobs {
     fn files(&self) -> &Files {
-        let (Jobs::Chronos(files) | Jobs::Slurm(files) | Jobs::Nomad(files)) = self;
-        files
+        match self {
+            Import::Crontab(Crontab { files, .. })
+            | Import::Chronos(files)
+            | Import::Slurm(files)
+            | Import::Nomad(files) => files,
+        }
     }
 
     fn drafts(&self, text: &str) -> Result<Vec<Draft>, Failure> {
         let Files { file, prefix, .. } = self.files();
         let stem = Path::new(file).file_stem().unwrap_or_default().to_string_lossy();
         let (drafts, help) = match self {
-            Jobs::Chronos(_) => {
+            Import::Crontab(crontab) => return crontab.drafts(text),
+            Import::Chronos(_) => {
                 (chronos::read(text, prefix), "pass one job, or the list returned by /scheduler/jobs")
             }
-            Jobs::Slurm(_) => (slurm::read(text, &stem), "pass a single-job script that `sbatch` accepts"),
-            Jobs::Nomad(_) => (nomad::read(text), "nomad job run -output JOB.hcl | berth import nomad -"),
+            Import::Slurm(_) => (slurm::read(text, &stem), "pass a single-job script that `sbatch` accepts"),
+            Import::Nomad(_) => (nomad::read(text), "nomad job run -output JOB.hcl | berth import nomad -"),
         };
         drafts.map_err(|reason| {
             Failure::new(Exit::InvalidSpec, None, format!("cannot import `{file}`: {reason}")).help(help)

@@ -73,6 +73,11 @@ fn every_guide_with_console_blocks_has_a_test() {
 }
 
 fn run_with_dev(guide: &str) {
+    with_dev(async |shell| run_guide(guide, shell).await);
+}
+
+/// Runs `test` with a shell that is connected to `berth dev`, whose tasks can write to the directory `lake`.
+pub(super) fn with_dev(test: impl AsyncFnOnce(&mut Shell) -> Result<()>) {
     with_cluster(0, async |cluster| {
         let (dir, mut command) = unprivileged_dev(cluster, "reader")?;
         let mut shell = prepare(&dir)?;
@@ -84,7 +89,7 @@ fn run_with_dev(guide: &str) {
         until("the banner", READY_TIMEOUT, async || Ok(dev.log()?.contains("/metrics").then_some(())))
             .await?;
         shell.run("export BERTH_SERVER=unix:$PWD/dev.sock").await?;
-        run_guide(guide, &mut shell).await?;
+        test(&mut shell).await?;
         dev.stop().await.map(drop)
     });
 }
@@ -136,7 +141,7 @@ async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
     Ok(())
 }
 
-async fn run_step(step: &str, shell: &mut Shell) -> Result<()> {
+pub(super) async fn run_step(step: &str, shell: &mut Shell) -> Result<()> {
     let (line, expected) = step.split_once('\n').unwrap_or((step, ""));
     let expected_code = line.split_once("exit code ").map_or(Ok(0), |(_, code)| code.parse())?;
     let (code, printed) = shell.run(line).await?;

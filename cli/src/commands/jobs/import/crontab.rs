@@ -1,30 +1,44 @@
-//! `berth import crontab`
+//! Converts each entry of a crontab to a job, following crontab(5) of Vixie cron and cronie.
 
 mod lines;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_client::JobSpec;
-use berth_spec::escape;
 use clap::Args;
 use jiff::tz::TimeZone;
+use nix::unistd::User;
 use serde_json::{Value, json};
 
-use self::lines::{Contents, Entry, Skipped};
-use super::draft::literal;
+use self::lines::{Entry, Line};
+use super::draft::{Draft, NO_FIELD, NOTIFY, USER, Unsupported, literal};
 use super::files::Files;
 use super::job_name;
+use super::shell::{Script, file_name};
 use crate::commands::jobs::schedule::invalid_schedule;
 use crate::failure::Failure;
-use crate::failure::exit::Exit;
-use crate::output::table::Table;
-use crate::session::Session;
+use crate::spec_file::STDIN;
+
+/// Shell commands that take operands and are not programs on the `PATH`.
+#[rustfmt::skip]
+const BUILTINS: [&str; 16] = [
+    "case", "cd", "command", "eval", "exec", "export", "for", "if", "set", "source", "time", "trap", "ulimit",
+    "umask", "until", "while",
+];
+const USER_COLUMN: &str =
+    "it may be a user name rather than a program; if so, import the file with --user-column";
+const START_DIR: &str = "cron starts commands in the user's home directory, but a task starts in an empty one; \
+    use an absolute path or `cd`";
+const BACKGROUND: &str = "a task's processes are killed when its command exits; remove the `&`";
+const LOCK: &str = "runs do not share lock files; limit concurrent runs with `schedule.overlap` or `max_active_runs`";
+const NOT_A_COMMAND: &str =
+    "expected a command; cron's own options and a sixth schedule field are not converted";
+const BACKSLASHES: &str = "some versions of cron reduce it to one backslash; check the command";
 
 #[derive(Debug, Args)]
 pub(crate) struct Crontab {
     #[command(flatten)]
-    files: Files,
+    pub(super) files: Files,
     /// Time zone of the crontab (e.g. Europe/Berlin) [default: this host's time zone]
     #[arg(long, value_name = "ZONE")]
     timezone: Option<String>,
@@ -33,26 +47,30 @@ pub(crate) struct Crontab {
     user_column: bool,
 }
 
-/// A crontab entry and the job converted from it.
-#[derive(Debug)]
-struct Spec {
-    entry: Entry,
-    job: JobSpec,
-}
-
 impl Crontab {
-    pub(super) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (specs, skipped) = self.specs(&self.files.read()?, &self.zone()?);
-        self.write(&specs)?;
-        session.output.data(|| self.table(&specs, &skipped), || self.json(&specs, &skipped))?;
-        session.output.info(match specs.as_slice() {
-            [] => "no specs written",
-            _ => "register each job with `berth job apply FILE`, then remove its line from the crontab",
-        });
-        Ok(Exit::Ok)
+    pub(super) fn drafts(&self, text: &str) -> Result<Vec<Draft>, Failure> {
+        let zone = self.zone()?;
+        let path = Path::new(&self.files.file);
+        let is_system_crontab =
+            path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
+        let has_users = self.user_column || is_system_crontab || lines::has_root_user(text);
+        let file = (self.files.file != STDIN).then(|| file_name(&self.files.file));
+        let mut names = BTreeSet::new();
+        let draft = |Line { number, entry }| {
+            let script = Script::scan(entry.as_ref().map_or("", |entry: &Entry<'_>| &entry.command));
+            let name = job_name::choose(file, &script, number, &names);
+            names.insert(name.clone());
+            let mut unsupported = Vec::new();
+            let fields = entry.map_err(str::to_owned).map(|entry| {
+                unsupported = differences(&entry, &script);
+                fields(&entry, &name, &zone, &mut unsupported)
+            });
+            Draft { source: format!("line {number}"), name, fields, unsupported }
+        };
+        Ok(lines::read(text, has_users).map(draft).collect())
     }
 
-    /// The time zone for entries without `CRON_TZ`.
+    /// The time zone of the host that ran the crontab.
     fn zone(&self) -> Result<String, Failure> {
         let system_zone = || TimeZone::try_system().ok()?.iana_name().map(str::to_owned);
         let name = self.timezone.clone().or_else(system_zone).ok_or_else(|| {
@@ -62,152 +80,99 @@ impl Crontab {
         berth_calendar::time_zone(&name).map_err(|diagnostic| invalid_schedule(vec![diagnostic]))?;
         Ok(name)
     }
-
-    /// Converts every entry that can be converted, and lists the rest.
-    fn specs(&self, text: &str, zone: &str) -> (Vec<Spec>, Vec<Skipped>) {
-        let path = Path::new(&self.files.file);
-        let is_system_crontab =
-            path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
-        let has_users = self.user_column || is_system_crontab || lines::has_root_user(text);
-        let Contents { entries, mut skipped } = lines::read(text, has_users);
-        let mut specs = Vec::new();
-        let mut names = BTreeSet::new();
-        for entry in entries {
-            let name = job_name::choose(&entry.command, entry.line, &names);
-            match self.files.spec(&name, fields(&entry, &format!("{}{name}", self.files.prefix), zone)) {
-                Ok(parsed) => {
-                    names.insert(name);
-                    specs.push(Spec { entry, job: parsed.job });
-                }
-                Err(reason) => skipped.push(Skipped { line: entry.line, what: entry.text, reason }),
-            }
-        }
-        skipped.sort_by_key(|item| item.line);
-        (specs, skipped)
-    }
-
-    fn write(&self, specs: &[Spec]) -> Result<(), Failure> {
-        self.files.write(specs.iter().map(|spec| (&spec.job, spec.text())))
-    }
-
-    fn table(&self, specs: &[Spec], skipped: &[Skipped]) -> String {
-        let mut table = Table::new(["LINE", "SPEC", "SCHEDULE"]).right([0]);
-        for spec in specs {
-            let when = spec.job.schedule.as_ref().map(|schedule| schedule.when.to_string());
-            let path = self.files.path(&spec.job).display().to_string();
-            table.row([spec.entry.line.to_string(), path, when.unwrap_or_default()]);
-        }
-        let mut text = if specs.is_empty() { String::new() } else { table.render() };
-        if !skipped.is_empty() {
-            text.push_str("not converted:\n");
-        }
-        for Skipped { line, what, reason } in skipped {
-            text.push_str(&format!("  line {line}: {}\n    {}\n", escape(what), escape(reason)));
-        }
-        text
-    }
-
-    fn json(&self, specs: &[Spec], skipped: &[Skipped]) -> Value {
-        let spec = |spec: &Spec| {
-            json!({
-                "line": spec.entry.line,
-                "tenant": spec.job.tenant,
-                "job": spec.job.name,
-                "file": self.files.path(&spec.job).display().to_string(),
-            })
-        };
-        let item = |item: &Skipped| json!({ "line": item.line, "what": item.what, "reason": item.reason });
-        json!({
-            "specs": specs.iter().map(spec).collect::<Vec<Value>>(),
-            "not_converted": skipped.iter().map(item).collect::<Vec<Value>>(),
-        })
-    }
-}
-
-impl Spec {
-    fn text(&self) -> String {
-        let Entry { line, text, .. } = &self.entry;
-        format!("# Line {line} of a crontab: {}\n{}", escape(text), berth_spec::to_yaml(&self.job))
-    }
 }
 
 /// Builds a job with cron's semantics: runs may overlap, and scheduled times missed during downtime are
 /// skipped.
-fn fields(entry: &Entry, task: &str, zone: &str) -> Value {
-    let Entry { cron, timezone, shell, command, .. } = entry;
-    let timezone = timezone.as_deref().unwrap_or(zone);
+fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsupported>) -> Value {
+    let mut env: BTreeMap<&str, String> =
+        entry.env.iter().map(|(name, value)| (*name, literal(value))).collect();
+    // Commands such as `date` use the host's time zone, which the node may not share.
+    env.entry("TZ").or_insert_with(|| zone.to_owned());
+    let delay = entry.variable("RANDOM_DELAY").map(str::parse::<u32>);
+    if matches!(delay, Some(Err(_))) {
+        unsupported
+            .push(Unsupported::new("RANDOM_DELAY", "expected a number of minutes; set `schedule.jitter`"));
+    }
+    let schedule = json!({
+        "cron": entry.cron,
+        "timezone": entry.variable("CRON_TZ").unwrap_or(zone),
+        "jitter": delay.and_then(Result::ok).map(|minutes| format!("{minutes}m")),
+        "overlap": "allow_all",
+        "catch_up": "skip",
+    });
+    let files =
+        entry.input.as_ref().map(|input| json!({ "stdin": { "text": literal(input), "executable": false } }));
     json!({
-        "schedule": { "cron": cron, "timezone": timezone, "overlap": "allow_all", "catch_up": "skip" },
-        "tasks": [{ "name": task, "exec": { "command": [literal(shell), "-c", literal(command)] } }],
+        "schedule": schedule,
+        "notify": (entry.env.get("MAILTO") == Some(&"")).then(|| json!([])),
+        "tasks": [{ "name": task, "exec": { "command": command(entry) }, "env": env, "files": files }],
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
+/// The entry's command line. If the entry has input or a `HOME`, an outer shell sets those up first.
+fn command(entry: &Entry<'_>) -> Vec<String> {
+    let input = if entry.input.is_some() { "exec < stdin && " } else { "" };
+    let home = if entry.variable("HOME").is_some() { "cd \"$HOME\" && " } else { "" };
+    let setup = format!("{input}{home}exec \"$@\"");
+    let outer: &[&str] =
+        if input.is_empty() && home.is_empty() { &[] } else { &["/bin/sh", "-c", &setup, "sh"] };
+    let inner = [entry.variable("SHELL").unwrap_or(lines::DEFAULT_SHELL), "-c", &entry.command];
+    outer.iter().chain(&inner).map(|word| literal(word)).collect()
+}
 
-    use super::*;
-    use crate::args::{Cli, Command};
-    use crate::commands::jobs::import::Import;
-
-    const TEXT: &str = "\
-MAILTO=ops
-0 2 * * * /usr/local/bin/backup.sh \"${HOME}\" $(date +\\%F)
-0 3 */2 * 1 sweep
-0 25 * * * sweep
-";
-
-    fn importer(dir: &Path) -> Crontab {
-        let arguments = ["berth", "import", "crontab", "-", "--tenant", "acme", "--dir"].map(Into::into);
-        match Cli::parse_from(arguments.into_iter().chain([dir.as_os_str().to_owned()])).command {
-            Command::Import(Import::Crontab(crontab)) => crontab,
-            other => panic!("{other:?}"),
+/// Reports what the entry relies on that a task does not have.
+fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
+    let mut found = script.unset_variables(|name| name == "TZ" || entry.env.contains_key(name));
+    let mut report = |what: &str, reason: &str| found.push(Unsupported::new(what, reason));
+    let first = entry.command.split_whitespace().next().unwrap_or_default();
+    match entry.user {
+        Some(user) => report(&format!("user {user}"), USER),
+        None if may_start_with_user(entry) => report(first, USER_COLUMN),
+        None => {}
+    }
+    if first.starts_with('-') || first.chars().all(|c| c.is_ascii_digit() || "*?/,-".contains(c)) {
+        report(first, NOT_A_COMMAND);
+    }
+    for (name, reason) in [("MAILTO", NOTIFY), ("MLS_LEVEL", NO_FIELD), ("CRON_WITHIN", NO_FIELD)] {
+        if entry.variable(name).is_some() {
+            report(name, reason);
         }
     }
-
-    #[test]
-    fn converts_entries_and_reports_skipped_lines() {
-        let importer = importer(Path::new("jobs"));
-        let (specs, skipped) = importer.specs(TEXT, "Europe/Berlin");
-        insta::assert_snapshot!(specs[0].text(), @r#"
-        # Line 2 of a crontab: 0 2 * * * /usr/local/bin/backup.sh "${HOME}" $(date +\%F)
-        apiVersion: berth/v1
-        kind: Job
-        name: "backup"
-        tenant: "acme"
-        priority: 50
-        schedule: { cron: "0 2 * * *", timezone: "Europe/Berlin", overlap: allow_all, catch_up: skip }
-        tasks:
-          - name: "backup"
-            exec: { command: ["/bin/sh", "-c", "/usr/local/bin/backup.sh \"$${HOME}\" $(date +%F)"] }
-            resources: { cpu: 100m, memory: 256Mi }
-            stop_grace: 10s
-        "#);
-        insta::assert_snapshot!(importer.table(&specs, &skipped), @r"
-        LINE  SPEC              SCHEDULE
-           2  jobs/backup.yaml  cron 0 2 * * * in Europe/Berlin
-           3  jobs/sweep.yaml   cron 0 3 */2 * +1 in Europe/Berlin
-        not converted:
-          line 1: MAILTO
-            notifications are sent through channels; set `notify: CHANNEL`
-          line 4: 0 25 * * * sweep
-            invalid hour `25`; use 0 to 23; `*`, lists such as `1,2`, ranges such as `1-5` and steps such as `*/5` are also valid
-        ");
+    if let Some(path) = script.relative_path().filter(|_| entry.variable("HOME").is_none()) {
+        report(&format!("the path {path}"), START_DIR);
     }
-
-    #[test]
-    fn written_specs_round_trip_and_never_overwrite() {
-        let dir = tempfile::tempdir().unwrap();
-        let importer = importer(&dir.path().join("new"));
-        let (specs, _) = importer.specs(TEXT, "UTC");
-        importer.write(&specs).unwrap();
-        for spec in &specs {
-            let text = std::fs::read(importer.files.path(&spec.job)).unwrap();
-            assert_eq!(berth_spec::parse(&text, "written").unwrap().job, spec.job);
+    if script.leaves_processes() {
+        report("&", BACKGROUND);
+    }
+    if entry.command.contains("\\\\") {
+        report("\\\\", BACKSLASHES);
+    }
+    for program in script.commands.iter().flat_map(|command| command.argv()).map(|word| file_name(word)) {
+        match program {
+            "flock" | "lockf" | "lockrun" | "run-one" | "setlock" => report(program, LOCK),
+            "su" | "sudo" | "runuser" => report(program, USER),
+            _ => {}
         }
-        std::fs::remove_file(importer.files.path(&specs[0].job)).unwrap();
-        let text = importer.write(&specs).unwrap_err().render(false);
-        assert!(text.contains("sweep.yaml` already exists; nothing was written"), "{text}");
-        assert!(!importer.files.path(&specs[0].job).exists());
     }
+    if entry.input.is_some() {
+        found.push(Unsupported::note("%", "as in cron, the text after it is the command's input"));
+    }
+    found
+}
+
+/// Returns true if the command's first word could be a user name. The line alone cannot tell, so this
+/// consults the programs and users of this host.
+fn may_start_with_user(entry: &Entry<'_>) -> bool {
+    let mut words = entry.command.split_whitespace();
+    let (Some(first), Some(second)) = (words.next(), words.next()) else { return false };
+    let path = entry.variable("PATH").unwrap_or_default();
+    let is_program = |word: &str| {
+        BUILTINS.contains(&word) || path.split(':').any(|dir| Path::new(dir).join(word).is_file())
+    };
+    let is_name = first.starts_with(char::is_alphabetic)
+        && first.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
+    let has_command = second.starts_with(|c: char| c.is_alphabetic() || "/.[({$~".contains(c));
+    let is_user = || User::from_name(first).is_ok_and(|user| user.is_some());
+    is_name && has_command && (!is_program(first) || (is_program(second) && is_user()))
 }

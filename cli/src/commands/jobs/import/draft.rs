@@ -13,12 +13,15 @@ pub(super) const POOL: &str = "put these nodes in a pool, and set `constraints: 
 pub(super) const VOLUMES: &str =
     "tasks can access only their `volumes` and the host paths that the node policy allows";
 pub(super) const NETWORK: &str = "each task has a private network; see `berth explain tasks.network`";
+pub(super) const UNSET: &str = "not set; define it in `env`";
 pub(super) const NO_FIELD: &str =
     "not supported by the importer; run `berth explain` to list the spec fields";
 
 #[derive(Debug)]
 pub(super) struct Draft {
-    /// The job's name in the source scheduler.
+    /// Identifies the job in the input: its original name, or a line number.
+    pub(super) source: String,
+    /// The job's name, which may not be valid in a spec yet.
     pub(super) name: String,
     /// The spec's fields, or the reason the job cannot be converted.
     pub(super) fields: Result<Value, String>,
@@ -26,16 +29,25 @@ pub(super) struct Draft {
 }
 
 /// A feature of the source job that the spec does not reproduce.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Unsupported {
     pub(super) what: String,
     /// Why it is unsupported, and a workaround.
     pub(super) reason: String,
+    /// True if the job would behave differently, so that its spec must not be applied as it is.
+    pub(super) is_blocking: bool,
 }
 
 impl Unsupported {
+    /// A difference in behavior. The spec cannot be applied until someone resolves it.
     pub(super) fn new(what: impl Into<String>, reason: impl Into<String>) -> Unsupported {
-        Unsupported { what: what.into(), reason: reason.into() }
+        Unsupported { what: what.into(), reason: reason.into(), is_blocking: true }
+    }
+
+    /// A difference that is known not to change what runs, when, or with which inputs and outputs. It is only
+    /// reported.
+    pub(super) fn note(what: impl Into<String>, reason: impl Into<String>) -> Unsupported {
+        Unsupported { is_blocking: false, ..Unsupported::new(what, reason) }
     }
 }
 

@@ -7,7 +7,25 @@ use serde_json::Value;
 use super::draft::{NO_FIELD, Unsupported};
 
 /// Groups of field names, each with the reason those fields are unsupported.
-pub(super) type Reasons = [(&'static [&'static str], &'static str)];
+pub(super) type Table = [(&'static [&'static str], &'static str)];
+
+/// Explanations for the fields that an importer does not convert. A field in neither table is blocking.
+#[derive(Debug)]
+pub(super) struct Reasons {
+    pub(super) blocking: &'static Table,
+    /// Fields that do not affect the job's behavior.
+    pub(super) notes: &'static Table,
+}
+
+impl Reasons {
+    /// Reports the field `name` as `what`, if either table lists it.
+    pub(super) fn explain(&self, name: &str, what: &str) -> Option<Unsupported> {
+        let find =
+            |table: &Table| table.iter().find(|(names, _)| names.contains(&name)).map(|(_, reason)| *reason);
+        let blocking = find(self.blocking).map(|reason| Unsupported::new(what, reason));
+        blocking.or_else(|| find(self.notes).map(|reason| Unsupported::note(what, reason)))
+    }
+}
 
 /// Takes the value at a JSON pointer such as `/container/image`. A value of the wrong type is left in place.
 pub(super) fn take<T: DeserializeOwned>(from: &mut Value, pointer: &str) -> Option<T> {
@@ -59,8 +77,8 @@ pub(super) fn leftovers(value: &Value, path: &str, reasons: &Reasons) -> Vec<Uns
     let field = |(name, value): (&String, &Value)| {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let nested = leftovers(value, &path, reasons);
-        match reasons.iter().find(|(names, _)| names.contains(&name.as_str())) {
-            Some((_, reason)) if !nested.is_empty() => vec![Unsupported::new(path, *reason)],
+        match reasons.explain(name, &path) {
+            Some(unsupported) if !nested.is_empty() => vec![unsupported],
             _ => nested,
         }
     };

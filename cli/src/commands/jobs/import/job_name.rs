@@ -1,27 +1,47 @@
 //! Derives valid job names from commands or from the source scheduler's names.
 
 use std::collections::BTreeSet;
+use std::mem;
 
 use berth_types::name::{NAME_MAX, NameKind};
 
-/// Setup commands that are skipped when looking for the main command of a line.
-const SETUP_COMMANDS: [&str; 6] = ["cd", "test", "[", "export", "set", "sleep"];
-/// Script interpreters. A job that runs one is named after the script instead.
-const INTERPRETERS: [&str; 8] = ["sh", "bash", "python", "python3", "perl", "php", "ruby", "node"];
+use super::shell::{Command, Script, file_name};
+
+/// Commands that prepare for the main command of a line, or that feed it.
+#[rustfmt::skip]
+const SETUP_COMMANDS: [&str; 17] = [
+    ".", "[", "[[", "cat", "cd", "command", "echo", "exit", "export", "for", "set", "sleep", "source", "test",
+    "true", "ulimit", "umask",
+];
+/// Programs that run another program or a script. The job is named after that instead.
+#[rustfmt::skip]
+const WRAPPERS: [&str; 19] = [
+    "bash", "chronic", "env", "exec", "flock", "ionice", "nice", "node", "nohup", "perl", "php", "python",
+    "python3", "ruby", "runuser", "sh", "sudo", "time", "timeout",
+];
 /// Used when no name can be derived from the command.
 const FALLBACK_NAME: &str = "job";
 /// Number of characters in a job name that are reserved for a numeric suffix.
 const SUFFIX_LEN: usize = 10;
 
-/// Names a job after the program or script it runs. If that name is taken, appends the first free number
-/// starting at `number`.
-pub(super) fn choose(command: &str, mut number: usize, taken: &BTreeSet<String>) -> String {
-    let commands = command.split(['&', '|', ';', '(', ')', '{', '}']);
-    let program = commands.filter_map(program).find(|program| !SETUP_COMMANDS.contains(program));
-    let base = sanitize_with_limit(
-        program.and_then(|file| file.split('.').next()).unwrap_or_default(),
-        NAME_MAX - SUFFIX_LEN,
-    );
+/// Names a job after the `file` that defines it, if any, and the program or script that it runs. If that name
+/// is taken, appends the first free number starting at `number`.
+pub(super) fn choose(
+    file: Option<&str>,
+    script: &Script,
+    mut number: usize,
+    taken: &BTreeSet<String>,
+) -> String {
+    let commands =
+        script.commands.iter().filter(|command| !command.is_substitution && command.inner_script().is_none());
+    let programs: Vec<&str> = commands.filter_map(program).collect();
+    let program = programs.iter().find(|program| !SETUP_COMMANDS.contains(program)).or(programs.last());
+    let program = sanitize(program.and_then(|file| file.split('.').next()).unwrap_or_default());
+    let base = match file.map(sanitize) {
+        Some(file) if file != program => format!("{file}-{program}"),
+        _ => program,
+    };
+    let base = sanitize_with_limit(&base, NAME_MAX - SUFFIX_LEN);
     let mut name = base.clone();
     while taken.contains(&name) {
         name = format!("{base}-{number}");
@@ -31,12 +51,20 @@ pub(super) fn choose(command: &str, mut number: usize, taken: &BTreeSet<String>)
 }
 
 /// The file name of the program that a simple command runs.
-fn program(command: &str) -> Option<&str> {
-    let mut files = command.split_whitespace().filter_map(|word| word.rsplit('/').next());
-    let is_program = |file: &&str| {
-        !file.is_empty() && !file.starts_with('-') && !file.contains('=') && !INTERPRETERS.contains(file)
-    };
-    files.find(is_program)
+fn program(command: &Command) -> Option<&str> {
+    let (mut previous, mut expects_lock) = ("", false);
+    command.argv().iter().find_map(|word| {
+        let name = file_name(word);
+        let is_user =
+            mem::replace(&mut previous, word) == "-u" && ["sudo", "runuser"].contains(&command.program());
+        let is_option =
+            is_user || word.contains('=') || word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
+        if is_option || name.is_empty() {
+            return None;
+        }
+        let is_lock = mem::replace(&mut expects_lock, name == "flock");
+        (!is_lock && !WRAPPERS.contains(&name)).then_some(name)
+    })
 }
 
 /// Converts `name` to the closest valid job name.
@@ -62,18 +90,28 @@ mod tests {
             ("test -x /usr/sbin/anacron || { cd / && run-parts --report /etc/cron.daily; }", "run-parts"),
             ("LANG=C /usr/bin/python3 -u /opt/etl/load.py", "load"),
             ("(cd /srv/app && ./tidy)", "tidy"),
+            ("if [ -x /usr/bin/vnstat ]; then /usr/bin/vnstat -u; fi", "vnstat"),
+            ("source /etc/profile; sleep $(shuf -n1 -i1-9); cat /a | ingest", "ingest"),
+            ("su - app -c 'cd /srv && ./report.sh'", "report"),
+            ("sudo -u app nice -n 5 flock -w 9 /run/a.lock timeout 1h rotate", "rotate"),
             ("'…'", "job"),
         ] {
-            assert_eq!(choose(command, 1, &BTreeSet::new()), name, "{command}");
+            assert_eq!(choose(None, &Script::scan(command), 1, &BTreeSet::new()), name, "{command}");
         }
+    }
+
+    #[test]
+    fn name_starts_with_the_file_name() {
+        let name = |file| choose(Some(file), &Script::scan("certbot renew"), 1, &BTreeSet::new());
+        assert_eq!(["web.daily", "certbot"].map(name), ["web-daily-certbot", "certbot"]);
     }
 
     #[test]
     fn names_are_unique() {
         let taken = ["sweep", "sweep-7"].map(str::to_owned).into();
-        assert_eq!(choose("sweep", 7, &taken), "sweep-8");
-        let long = "x".repeat(100);
-        let taken = [choose(&long, 1, &taken)].into();
-        assert!(NameKind::Object.is_valid(&choose(&long, 87_000, &taken)));
+        assert_eq!(choose(None, &Script::scan("sweep"), 7, &taken), "sweep-8");
+        let long = Script::scan(&"x".repeat(100));
+        let taken = [choose(None, &long, 1, &taken)].into();
+        assert!(NameKind::Object.is_valid(&choose(None, &long, 87_000, &taken)));
     }
 }

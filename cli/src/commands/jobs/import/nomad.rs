@@ -12,29 +12,39 @@ use super::draft::{DOWNLOAD, Draft, NETWORK, NODES, POOL, USER, Unsupported, VOL
 use super::fields::{Reasons, discard, items, leftovers, take, take_if_equal, text};
 use super::job_name::sanitize;
 
-/// Status fields that Nomad servers add to a job.
-const STATE: [&str; 8] =
-    ["Name", "Status", "Stable", "Version", "SubmitTime", "CreateIndex", "ModifyIndex", "JobModifyIndex"];
-const REASONS: &Reasons = &[
-    (&["Datacenters", "Region", "Constraints", "Affinities"], NODES),
-    (&["NodePool"], POOL),
-    (&["Spreads"], "set `spread` on the tasks"),
-    (&["Artifacts"], DOWNLOAD),
-    (&["User"], USER),
-    (&["Volumes", "VolumeMounts", "volumes", "mount"], VOLUMES),
-    (&["Networks", "Services", "network_mode", "ports"], NETWORK),
-    (&["Namespace"], "jobs belong to a tenant; pass --tenant"),
-    (&["Templates"], "only plain-text templates are converted; use `files` and `env` with spec variables"),
-    (&["Vault"], "store the values with `berth secret set`"),
-    (&["Payload", "DispatchPayload"], "pass a parameter, and write it to a file with `files`"),
-    (
-        &["RestartPolicy", "ReschedulePolicy"],
-        "only the `attempts` and `delay` settings of `restart` are converted, to `retry`",
-    ),
-    (&["EphemeralDisk"], "disk space is not reserved; set a limit with `resources.disk_max`"),
-    (&["LogConfig"], "log retention is configured on the agent"),
-    (&["Periodic"], "the spec has no schedule, because the job is disabled, stopped or parameterized"),
+/// Descriptive fields, and the status fields that Nomad servers add to a job.
+#[rustfmt::skip]
+const STATE: [&str; 11] = [
+    "Status", "StatusDescription", "Stable", "Version", "VersionTag", "SubmitTime", "CreateIndex", "ModifyIndex",
+    "JobModifyIndex", "NomadTokenID", "UI",
 ];
+const REASONS: &Reasons = &Reasons {
+    blocking: &[
+        (&["Datacenters", "Region", "Constraints"], NODES),
+        (&["NodePool"], POOL),
+        (&["Artifacts"], DOWNLOAD),
+        (&["User"], USER),
+        (&["Volumes", "VolumeMounts", "volumes", "mount", "Sticky"], VOLUMES),
+        (&["Networks", "Services", "network_mode", "ports"], NETWORK),
+        (
+            &["Templates"],
+            "only plain-text templates are converted; use `files` and `env` with spec variables",
+        ),
+        (&["Vault"], "store the values with `berth secret set`"),
+        (&["Payload", "DispatchPayload"], "pass a parameter, and write it to a file with `files`"),
+        (
+            &["RestartPolicy", "ReschedulePolicy", "Reschedule"],
+            "only the numbers of attempts and the delay of `restart` are converted; check `retry`",
+        ),
+    ],
+    notes: &[
+        (&["Affinities"], "placement preferences are not converted; use `constraints` to require such nodes"),
+        (&["Spreads"], "placement preferences are not converted; set `spread` on the tasks"),
+        (&["Namespace"], "jobs belong to a tenant; pass --tenant"),
+        (&["SizeMB"], "disk space is not reserved; set a limit with `resources.disk_max`"),
+        (&["MaxFiles", "MaxFileSizeMB"], "log retention is configured on the agent"),
+    ],
+};
 
 /// A task's lifecycle phase within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +62,7 @@ pub(super) fn read(source: &str) -> Result<Vec<Draft>, String> {
     let mut unsupported = Vec::new();
     let fields = fields(&mut job, &name, &mut unsupported);
     unsupported.extend(leftovers(&job, "", REASONS));
-    Ok(vec![Draft { name, fields, unsupported }])
+    Ok(vec![Draft { source: name.clone(), name, fields, unsupported }])
 }
 
 fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Result<Value, String> {
@@ -65,9 +75,9 @@ fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Re
     for (pointer, value) in defaults {
         take_if_equal(job, pointer, value);
     }
-    let mut scope = Scope::for_job(name).nested(job);
-    let is_idle = take(job, "/Stop") == Some(true) || job["ParameterizedJob"].is_object();
-    let schedule = if is_idle { None } else { schedule(job) };
+    let name = text(job, "/Name").unwrap_or_else(|| name.to_owned());
+    let mut scope = Scope::for_job(&name).nested(job, unsupported);
+    let schedule = schedule(job, unsupported);
     let params = params(job, &mut scope, unsupported);
     let has_groups = items(job, "TaskGroups").count() > 1;
     let mut tasks = Vec::new();
@@ -81,7 +91,10 @@ fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Re
 }
 
 fn params(job: &mut Value, scope: &mut Scope, unsupported: &mut Vec<Unsupported>) -> Map<String, Value> {
-    take_if_equal(job, "/ParameterizedJob/Payload", "forbidden");
+    // An optional payload matters only to tasks with a `DispatchPayload`, which is reported.
+    for setting in ["forbidden", "optional"] {
+        take_if_equal(job, "/ParameterizedJob/Payload", setting);
+    }
     let mut params = Map::new();
     for (list, is_optional) in [("MetaRequired", false), ("MetaOptional", true)] {
         for key in take::<Vec<String>>(job, &format!("/ParameterizedJob/{list}")).unwrap_or_default() {
@@ -93,24 +106,41 @@ fn params(job: &mut Value, scope: &mut Scope, unsupported: &mut Vec<Unsupported>
                     "the value is empty or looks like a secret; set a `default`, or pass a value to each run";
                 unsupported.push(Unsupported::new(format!("the default value of {key}"), reason));
             }
-            params.insert(sanitize(&key), json!({ "default": default }));
+            if params.insert(sanitize(&key), json!({ "default": default })).is_some() {
+                let reason = "another parameter maps to the same name; rename one of them";
+                unsupported.push(Unsupported::new(format!("the parameter {key}"), reason));
+            }
         }
     }
     params
 }
 
-fn schedule(job: &mut Value) -> Option<Value> {
-    let periodic =
-        job.get_mut("Periodic").filter(|periodic| periodic.is_object() && periodic["Enabled"] != false)?;
+fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value> {
+    let is_disabled = take(job, "/Stop") == Some(true) || job["Periodic"]["Enabled"] == false;
+    let is_parameterized = job["ParameterizedJob"].is_object();
+    let periodic = job.get_mut("Periodic").filter(|periodic| periodic.is_object())?;
+    if is_disabled || is_parameterized {
+        periodic.take();
+        unsupported.push(if is_disabled {
+            Unsupported::note("Periodic", "the job is disabled or stopped, so its spec has no schedule")
+        } else {
+            Unsupported::new(
+                "Periodic",
+                "each dispatch starts its own schedule; create a scheduled job for each",
+            )
+        });
+        return None;
+    }
     discard(periodic, &["Enabled", "SpecType"]);
     let crons = take::<Vec<String>>(periodic, "/Specs").into_iter().flatten().chain(text(periodic, "/Spec"));
     // With six fields, Nomad reads the last as the year, whereas a spec reads the first as seconds.
     let crons =
         crons.map(|cron| if cron.split_whitespace().count() == 6 { format!("0 {cron}") } else { cron });
     let overlap = if take(periodic, "/ProhibitOverlap") == Some(true) { "skip" } else { "allow_all" };
-    Some(
-        json!({ "cron": crons.collect::<Vec<_>>(), "timezone": text(periodic, "/TimeZone"), "overlap": overlap }),
-    )
+    let timezone = text(periodic, "/TimeZone");
+    // Nomad skips a time that a DST transition skips, and runs a repeated time twice.
+    let dst = timezone.as_ref().filter(|zone| *zone != "UTC").map(|_| "literal");
+    Some(json!({ "cron": crons.collect::<Vec<_>>(), "timezone": timezone, "dst": dst, "overlap": overlap }))
 }
 
 /// Converts each task of a group to a task array that depends on the tasks of earlier phases.
@@ -120,7 +150,8 @@ fn group(
     scope: &Scope,
     unsupported: &mut Vec<Unsupported>,
 ) -> Result<Vec<Value>, String> {
-    let (scope, count) = (scope.nested(group), take::<u32>(group, "/Count").filter(|count| *count != 1));
+    let scope = scope.nested(group, unsupported);
+    let count = take::<u32>(group, "/Count").filter(|count| *count != 1);
     let mut tasks = Vec::new();
     for source in items(group, "Tasks") {
         let name = sanitize(&format!("{prefix}{}", source["Name"].as_str().unwrap_or_default()));

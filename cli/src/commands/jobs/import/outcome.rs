@@ -1,9 +1,9 @@
-//! Validates drafts, writes their specs and reports what was not converted.
+//! Validates the drafts of all importers, writes their specs and reports what was not converted.
 
 use std::collections::BTreeSet;
 
 use berth_client::JobSpec;
-use berth_spec::{Code, Parsed, escape};
+use berth_spec::{Code, Parsed, TODO, escape};
 use serde_json::{Value, json};
 
 use super::draft::{Draft, Unsupported};
@@ -13,28 +13,37 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
 
+/// What applies to every task, whichever scheduler it comes from.
+const SANDBOX: &str =
+    "tasks run on any node, in a sandbox with its own user, files, network and memory limit";
+
 /// The result of converting one job.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    /// The job's name in the source scheduler.
-    name: String,
+    /// Identifies the job in the input.
+    source: String,
     pub(super) job: Option<JobSpec>,
     unsupported: Vec<Unsupported>,
 }
 
 pub(super) fn check(drafts: Vec<Draft>, files: &Files) -> Vec<Outcome> {
     let mut names = BTreeSet::new();
-    let check = |Draft { name, fields, mut unsupported }| {
-        let spec_name = sanitize(&name);
-        let parsed = if names.insert(spec_name.clone()) {
-            fields.and_then(|fields| files.spec(&spec_name, fields))
+    let check = |Draft { source, name, fields, mut unsupported }| {
+        let name = sanitize(&name);
+        let parsed = if names.insert(name.clone()) {
+            fields.and_then(|fields| files.spec(&name, fields))
         } else {
-            Err(format!("an earlier job already maps to the name `{spec_name}`; rename one of them"))
+            Err(format!("an earlier job already maps to the name `{name}`; rename one of them"))
         };
         match parsed {
-            Ok(parsed) => Outcome { name, job: Some(without_secrets(parsed, &mut unsupported)), unsupported },
+            Ok(parsed) => {
+                let job = without_secrets(parsed, &mut unsupported);
+                let mut seen = BTreeSet::new();
+                unsupported.retain(|item| seen.insert(item.clone()));
+                Outcome { source, job: Some(job), unsupported }
+            }
             Err(reason) => {
-                Outcome { name, job: None, unsupported: vec![Unsupported::new("the whole job", reason)] }
+                Outcome { source, job: None, unsupported: vec![Unsupported::new("the whole job", reason)] }
             }
         }
     };
@@ -54,51 +63,64 @@ fn without_secrets(parsed: Parsed, unsupported: &mut Vec<Unsupported>) -> JobSpe
     job
 }
 
-/// Writes the converted specs and prints a report. Returns `Exit::InvalidSpec` if any job could not be
-/// converted.
+/// Writes the converted specs and prints a report. Returns `Exit::InvalidSpec` unless every job has a spec
+/// that can be applied.
 pub(super) fn write(outcomes: &[Outcome], files: &Files, session: &Session) -> Result<Exit, Failure> {
     files.write(outcomes.iter().filter_map(|outcome| Some((outcome.job.as_ref()?, outcome.spec()?))))?;
     let text = || outcomes.iter().map(|outcome| outcome.summary(files)).collect();
     session.output.data(text, || json(outcomes, files))?;
-    if outcomes.iter().any(|outcome| outcome.job.is_some()) {
-        session.output.info("review each spec, then register it with `berth job apply FILE`");
+    let written = || outcomes.iter().filter(|outcome| outcome.job.is_some());
+    if !written().all(Outcome::is_complete) {
+        session
+            .output
+            .warn(&format!("a spec cannot be applied until its `{TODO}` list is resolved and deleted"));
     }
-    Ok(if outcomes.iter().all(|outcome| outcome.job.is_some()) { Exit::Ok } else { Exit::InvalidSpec })
+    session.output.info(&match written().next() {
+        Some(_) => format!("{SANDBOX}\nreview each spec, then register it with `berth job apply FILE`"),
+        None => "no specs written".to_owned(),
+    });
+    Ok(if outcomes.iter().all(Outcome::is_complete) { Exit::Ok } else { Exit::InvalidSpec })
 }
 
 impl Outcome {
-    /// The spec as YAML, preceded by comments that list what was not converted.
+    /// Returns true if the job has a spec that can be applied as it is.
+    pub(super) fn is_complete(&self) -> bool {
+        self.items(true).next().is_none()
+    }
+
+    /// The spec as YAML. It starts with the notes as comments, followed by the `todo` list.
     pub(super) fn spec(&self) -> Option<String> {
-        Some(self.format_unsupported("# ") + &berth_spec::to_yaml(self.job.as_ref()?))
+        let job = berth_spec::to_yaml(self.job.as_ref()?);
+        let notes: String = self.items(false).map(|item| format!("# Note: {item}\n")).collect();
+        let items: String = self.items(true).map(|item| format!("  - {}\n", json!(item))).collect();
+        let todo = if items.is_empty() { items } else { format!("{TODO}:\n{items}\n") };
+        Some(format!("# Imported from {}.\n# Note: {SANDBOX}\n{notes}{todo}{job}", escape(&self.source)))
     }
 
     pub(super) fn summary(&self, files: &Files) -> String {
         let path = self.job.as_ref().map_or("no spec".into(), |job| files.path(job));
-        format!("{}: {}\n{}", escape(&self.name), path.display(), self.format_unsupported("  "))
+        let todo = self.items(true).map(|item| format!("  {TODO}: {item}\n"));
+        let notes = self.items(false).map(|item| format!("  note: {item}\n"));
+        format!("{}: {}\n{}", escape(&self.source), path.display(), todo.chain(notes).collect::<String>())
     }
 
-    fn format_unsupported(&self, indent: &str) -> String {
-        let lines = self
-            .unsupported
-            .iter()
-            .map(|Unsupported { what, reason }| format!("  {}: {}", escape(what), escape(reason)));
-        let heading = (!self.unsupported.is_empty()).then(|| "not converted:".to_owned());
-        heading.into_iter().chain(lines).map(|line| format!("{indent}{line}\n")).collect()
+    /// Describes either the blocking differences or the notes.
+    fn items(&self, is_blocking: bool) -> impl Iterator<Item = String> {
+        let items = self.unsupported.iter().filter(move |item| item.is_blocking == is_blocking);
+        items.map(|item| escape(&format!("{}: {}", item.what, item.reason)))
     }
 }
 
 fn json(outcomes: &[Outcome], files: &Files) -> Value {
     let (mut specs, mut not_converted) = (Vec::new(), Vec::new());
-    for Outcome { name, job, unsupported } in outcomes {
+    for outcome @ Outcome { source, job, unsupported } in outcomes {
         specs.extend(job.iter().map(|job| {
-            let file = files.path(job).display().to_string();
-            json!({ "from": name, "tenant": job.tenant, "job": job.name, "file": file })
+            let (file, complete) = (files.path(job).display().to_string(), outcome.is_complete());
+            json!({ "from": source, "tenant": job.tenant, "job": job.name, "file": file, "complete": complete })
         }));
-        not_converted.extend(
-            unsupported
-                .iter()
-                .map(|Unsupported { what, reason }| json!({ "from": name, "what": what, "reason": reason })),
-        );
+        not_converted.extend(unsupported.iter().map(|Unsupported { what, reason, is_blocking }| {
+            json!({ "from": source, "what": what, "reason": reason, "blocking": is_blocking })
+        }));
     }
     json!({ "specs": specs, "not_converted": not_converted })
 }

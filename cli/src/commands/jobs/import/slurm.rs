@@ -8,13 +8,38 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use self::options::Options;
-use super::draft::{Draft, NO_FIELD, NODES, NOTIFY, POOL, Unsupported, literal, variables};
+use super::draft::{Draft, NO_FIELD, NODES, NOTIFY, POOL, UNSET, Unsupported, literal, variables};
+use super::fields::Reasons;
 use super::job_name::sanitize;
+use super::shell::Script;
 
 const ONE_NODE: &str = "a task runs on one node; `count` with `gang: true` schedules several together, but does not \
      launch MPI";
 const SUBMIT_DIR: &str = "tasks start in their own working directory; send files with --upload, and store results in \
      `volumes`";
+const REASONS: &Reasons = &Reasons {
+    blocking: &[
+        (&["partition"], POOL),
+        (&["constraint", "nodelist", "exclude"], NODES),
+        (&["mail-user", "mail-type"], NOTIFY),
+        (&["nodes", "ntasks", "ntasks-per-node"], ONE_NODE),
+        (
+            &["output", "error"],
+            "the file is not written; use `berth logs`, or redirect the output in the script",
+        ),
+        (&["qos"], "limits and preemption depend on the tenant; pass --tenant"),
+        (&["dependency"], "jobs depend on each other by name; set `after`"),
+        (&["begin"], "set `schedule: { at: TIMESTAMP }`"),
+        (&["chdir"], "tasks start in an empty directory; use `cd` in the script"),
+        (&["export"], "tasks inherit no environment variables; define them in `env`"),
+        (&["gres"], "request the nodes' custom resources in `resources`"),
+    ],
+    notes: &[
+        (&["account", "wckey"], "usage is accounted to the job's tenant; pass --tenant"),
+        (&["comment"], "add it as a comment"),
+        (&["requeue"], "a task whose node is lost is always rescheduled"),
+    ],
+};
 
 /// Converts a batch script. `name` is used as the job name if the script has no `--job-name`.
 pub(super) fn read(script: &str, name: &str) -> Result<Vec<Draft>, String> {
@@ -28,11 +53,41 @@ pub(super) fn read(script: &str, name: &str) -> Result<Vec<Draft>, String> {
     let name = options.take("job-name").unwrap_or_else(|| name.to_owned());
     let mut unsupported = Vec::new();
     let fields = task(script, &name, &mut options, &mut unsupported).map(|task| json!({ "tasks": [task] }));
-    unsupported
-        .extend(options.rest().map(|name| Unsupported::new(format!("--{name}"), unsupported_reason(&name))));
+    // The variables that the script takes from the submitter's environment are reported one by one.
+    options.take_if("export", |value| ["ALL", "NONE"].contains(&value).then_some(()));
+    unsupported.extend(options.rest().map(|name| {
+        let what = format!("--{name}");
+        REASONS.explain(&name, &what).unwrap_or_else(|| Unsupported::new(what, NO_FIELD))
+    }));
     unsupported.extend(commands(script));
-    unsupported.push(Unsupported::new("the submit directory", SUBMIT_DIR));
-    Ok(vec![Draft { name, fields, unsupported }])
+    unsupported.extend(submission(script, fields.as_ref().unwrap_or(&Value::Null)));
+    Ok(vec![Draft { source: name.clone(), name, fields, unsupported }])
+}
+
+/// Reports what the script takes from the `sbatch` command that submits it: variables, arguments, the
+/// directory, and the directives for other schedulers that `sbatch` also reads.
+fn submission(text: &str, fields: &Value) -> Vec<Unsupported> {
+    let script = Script::scan(text);
+    let mut found = script.unset_variables(|name| fields["tasks"][0]["env"].get(name).is_some());
+    found.push(match script.relative_path() {
+        Some(path) => Unsupported::new(format!("the path {path}"), SUBMIT_DIR),
+        None => Unsupported::note("the submit directory", SUBMIT_DIR),
+    });
+    if ["1", "@", "*"].iter().any(|name| script.reads.contains(*name)) {
+        found.push(Unsupported::new("the script's arguments", "append them to `exec.command`"));
+    }
+    for prefix in ["#PBS", "#BSUB"] {
+        if text.lines().any(|line| line.starts_with(prefix)) {
+            found.push(Unsupported::new(
+                prefix,
+                "rewrite these directives as #SBATCH, and import the script again",
+            ));
+        }
+    }
+    if text.lines().any(|line| line.contains("((") && (line.contains("JOB_ID") || line.contains("JOBID"))) {
+        found.push(Unsupported::new("arithmetic on the job ID", "run IDs are not numeric"));
+    }
+    found
 }
 
 fn task(
@@ -44,13 +99,16 @@ fn task(
     let cores_per_task: u64 = options.parse("cpus-per-task", |text| text.parse().ok())?.unwrap_or(1);
     let cores = cores_per_task.saturating_mul(processes(options, unsupported));
     let total_memory = options.parse("mem-per-cpu", |text| values::mebibytes(text)?.checked_mul(cores))?;
-    let memory = options.parse("mem", values::mebibytes)?.or(total_memory).filter(|memory| *memory > 0);
-    if memory.is_none() {
-        unsupported.push(Unsupported::new(
+    let memory = options.parse("mem", values::mebibytes)?.or(total_memory);
+    match memory {
+        Some(0) => unsupported.push(Unsupported::new("all of a node's memory", "set `resources.memory`")),
+        None => unsupported.push(Unsupported::note(
             "memory",
             "the script requests no memory, so the default applies; set `resources.memory`",
-        ));
+        )),
+        Some(_) => {}
     }
+    let memory = memory.filter(|memory| *memory > 0);
     let gpus = gpus(options, unsupported);
     let seconds = options.parse("time", values::seconds)?.filter(|seconds| *seconds > 0);
     let indexes = options.parse("array", |text| {
@@ -77,9 +135,10 @@ fn task(
         env.insert("SLURM_JOB_ID", "${run.id}_${task.index}".to_owned());
         if is_plain { json!(indexes.len()) } else { json!(indexes) }
     });
+    env.insert("SLURM_JOBID", env["SLURM_JOB_ID"].clone());
     let unset = ["SLURM_", "SLURMD_"].into_iter().flat_map(|prefix| variables(script, prefix));
     let unset = unset.filter(|name| !env.contains_key(name));
-    unsupported.extend(unset.map(|name| Unsupported::new(name, "not set; define it in `env`")));
+    unsupported.extend(unset.map(|name| Unsupported::new(name, UNSET)));
     Ok(json!({
         "name": sanitize(name),
         "count": count,
@@ -88,6 +147,8 @@ fn task(
         "env": env,
         "resources": { "cpu": cores, "memory": memory.map(|memory| format!("{memory}Mi")), "gpu": gpus },
         "timeout": seconds.map(|seconds| format!("{}m", seconds.div_ceil(60))),
+        // Slurm's default `KillWait`.
+        "stop_grace": "30s",
     }))
 }
 
@@ -114,23 +175,6 @@ fn gpus(options: &mut Options, unsupported: &mut Vec<Unsupported>) -> Option<u32
     (count > 0).then_some(count)
 }
 
-fn unsupported_reason(option: &str) -> &'static str {
-    match option {
-        "partition" => POOL,
-        "constraint" | "nodelist" | "exclude" => NODES,
-        "mail-user" | "mail-type" => NOTIFY,
-        "nodes" | "ntasks" | "ntasks-per-node" => ONE_NODE,
-        "output" | "error" => "use `berth logs` to view the output",
-        "account" | "qos" => "jobs use their tenant's share of the cluster; pass --tenant",
-        "dependency" => "jobs depend on each other by name; set `after`",
-        "begin" => "set `schedule: { at: TIMESTAMP }`",
-        "chdir" => "tasks start in an empty directory; use `cd` in the script",
-        "export" => "tasks inherit no environment variables; define them in `env`",
-        "gres" => "request the nodes' custom resources in `resources`",
-        _ => NO_FIELD,
-    }
-}
-
 /// Reports commands in the script that depend on Slurm or its environment.
 fn commands(script: &str) -> impl Iterator<Item = Unsupported> {
     (1..).zip(script.lines()).filter_map(|(number, line)| {
@@ -139,7 +183,7 @@ fn commands(script: &str) -> impl Iterator<Item = Unsupported> {
             let reason = match word.rsplit_once("bin/").map_or(word, |(_, program)| program) {
                 "srun" => "run the program directly",
                 "mpirun" | "mpiexec" => ONE_NODE,
-                "sbatch" | "scontrol" | "scancel" => {
+                "sbatch" | "scontrol" | "scancel" | "squeue" | "sacct" | "salloc" | "sbcast" => {
                     "the command requires Slurm; add further steps as tasks with `after`"
                 }
                 "module" | "ml" => {

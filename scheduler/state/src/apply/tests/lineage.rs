@@ -399,7 +399,8 @@ fn limits_writers_per_shared_output() {
 #[test]
 fn repair_supersedes_queued_runs_of_old_version() {
     const HOUR: Millis = Millis::from_secs(3600);
-    let raw = JobSpec { schedule: every(HOUR, Overlap::BufferAll), ..data_job("a/raw", HOURS, &[]) };
+    let schedule = every(HOUR, Overlap::BufferAll);
+    let raw = JobSpec { schedule, max_active_runs: Some(1), ..data_job("a/raw", HOURS, &[]) };
     let mut lake = Lake::with([raw.clone()]);
     for _ in 0..4 {
         lake.cluster.fire_all();

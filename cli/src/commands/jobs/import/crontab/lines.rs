@@ -1,100 +1,85 @@
 //! Crontab parser.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use crate::commands::jobs::import::draft::{NOTIFY, USER};
+pub(super) const DEFAULT_SHELL: &str = "/bin/sh";
+const DEFAULT_PATH: &str = "/usr/bin:/bin";
+/// Every entry gets a copy of the variables, so their number and total size are limited.
+const VARIABLES_MAX: usize = 100;
+const VARIABLE_BYTES_MAX: usize = 16 * 1024;
 
-/// A parsed crontab.
-#[derive(Debug, Default)]
-pub(super) struct Contents {
-    pub(super) entries: Vec<Entry>,
-    pub(super) skipped: Vec<Skipped>,
+const REBOOT: &str = "schedules cannot trigger on boot; run the command from your init system instead";
+const MALFORMED: &str = "expected five schedule fields or a keyword such as `@daily`, followed by a command";
+const TOO_LARGE: &str = "the crontab has too many variables or too large ones; move them to a script";
+
+/// A line that is not a comment or a variable assignment.
+#[derive(Debug)]
+pub(super) struct Line<'a> {
+    /// 1-based line number.
+    pub(super) number: usize,
+    /// The entry, or the reason that it cannot be converted.
+    pub(super) entry: Result<Entry<'a>, &'static str>,
 }
 
-/// A line with a command.
+/// A scheduled command.
 #[derive(Debug)]
-pub(super) struct Entry {
-    /// 1-based line number.
-    pub(super) line: usize,
-    /// The original line.
-    pub(super) text: String,
+pub(super) struct Entry<'a> {
     /// The schedule, as an equivalent cron expression in spec syntax.
     pub(super) cron: String,
-    /// The `CRON_TZ` in effect for this line.
-    pub(super) timezone: Option<String>,
-    pub(super) shell: String,
+    pub(super) user: Option<&'a str>,
     pub(super) command: String,
+    /// The command's standard input.
+    pub(super) input: Option<String>,
+    /// Cron's default variables, overlaid with those of the preceding lines.
+    pub(super) env: BTreeMap<&'a str, &'a str>,
 }
 
-/// A crontab line or setting that cannot be converted.
-#[derive(Debug)]
-pub(super) struct Skipped {
-    /// 1-based line number.
-    pub(super) line: usize,
-    pub(super) what: String,
-    /// Why it cannot be converted, and a workaround.
-    pub(super) reason: String,
+impl Entry<'_> {
+    /// The value of a variable, unless it is unset or empty.
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.env.get(name).copied().filter(|value| !value.is_empty())
+    }
 }
-
-const VARIABLE: &str = "the value may be a secret, and specs are visible to other users; define the variables that \
-            a task needs in its `env`";
-const REBOOT: &str = "schedules cannot trigger on boot; run the command from your init system instead";
-const INPUT: &str = "cron passes the text after `%` to the command's stdin, but tasks have no stdin; use `printf \
- '%s\\n' TEXT | COMMAND` in a spec, or `\\%` in the crontab for a literal `%`";
-const MALFORMED: &str = "expected five schedule fields or a keyword such as `@daily`, followed by a command";
 
 /// Parses a crontab. With `has_users`, each command is preceded by a user name.
-pub(super) fn read(text: &str, has_users: bool) -> Contents {
-    let mut contents = Contents::default();
-    let mut shell = "/bin/sh";
-    let mut timezone = None;
-    let mut users = BTreeSet::new();
-    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
-        if text.is_empty() || text.starts_with('#') {
-            continue;
+pub(super) fn read(text: &str, has_users: bool) -> impl Iterator<Item = Line<'_>> {
+    let mut env = BTreeMap::from([("SHELL", DEFAULT_SHELL), ("PATH", DEFAULT_PATH)]);
+    let lines =
+        (1..).zip(text.lines().map(str::trim)).filter(|(_, text)| !text.is_empty() && !text.starts_with('#'));
+    lines.filter_map(move |(number, text)| match variable(text) {
+        // Cron does not let a crontab override `LOGNAME`.
+        Some(("LOGNAME", _)) => None,
+        Some((name, value)) => {
+            env.insert(name, value);
+            None
         }
-        let mut skip = |what: &str, reason: &str| {
-            contents.skipped.push(Skipped { line, what: what.to_owned(), reason: reason.to_owned() });
-        };
-        match variable(text) {
-            Some(("SHELL", value)) => shell = value,
-            Some(("CRON_TZ", value)) => timezone = Some(value).filter(|value| !value.is_empty()),
-            Some((name @ "MAILTO", _)) => skip(name, NOTIFY),
-            Some((name, _)) => skip(name, VARIABLE),
-            None => {
-                let Some((cron, user, command)) = split(text, has_users) else {
-                    skip(text, MALFORMED);
-                    continue;
-                };
-                if cron == "@reboot" {
-                    skip(text, REBOOT);
-                    continue;
-                }
-                let Some(command) = without_input(command) else {
-                    skip(text, INPUT);
-                    continue;
-                };
-                if let Some(user) = user.filter(|user| users.insert(*user)) {
-                    skip(&format!("user {user}"), USER);
-                }
-                contents.entries.push(Entry {
-                    line,
-                    text: text.to_owned(),
-                    cron,
-                    timezone: timezone.map(str::to_owned),
-                    shell: shell.to_owned(),
-                    command,
-                });
-            }
-        }
+        None => Some(Line { number, entry: entry(text, has_users, &env) }),
+    })
+}
+
+fn entry<'a>(
+    text: &'a str,
+    has_user: bool,
+    env: &BTreeMap<&'a str, &'a str>,
+) -> Result<Entry<'a>, &'static str> {
+    // A leading `-` only turns off cron's own logging.
+    let (cron, user, rest) = split(text.strip_prefix('-').unwrap_or(text), has_user).ok_or(MALFORMED)?;
+    if cron == "@reboot" {
+        return Err(REBOOT);
     }
-    contents
+    let sizes = env.iter().map(|(name, value)| name.len() + value.len());
+    if env.len() > VARIABLES_MAX || sizes.sum::<usize>() > VARIABLE_BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    let (command, input) = split_input(rest);
+    Ok(Entry { cron, user, command, input, env: env.clone() })
 }
 
 /// Returns true if `text` looks like a system crontab, that is, if an entry has `root` where the command
 /// would otherwise start.
 pub(super) fn has_root_user(text: &str) -> bool {
-    text.lines().filter_map(|line| split(line.trim(), true)).any(|(_, user, _)| user == Some("root"))
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#') && variable(line).is_none());
+    lines.filter_map(|line| split(line, true)).any(|(_, user, _)| user == Some("root"))
 }
 
 /// Parses a variable assignment into its name and value.
@@ -143,15 +128,33 @@ fn expression([minute, hour, day, month, weekday]: [&str; 5]) -> String {
     format!("{minute} {hour} {day} {month} {plus}{weekday}")
 }
 
-/// The command as passed to the shell. Returns `None` if the line also supplies stdin with `%`.
-fn without_input(command: &str) -> Option<String> {
-    let has_input = command.replace("\\%", "").contains('%');
-    (!has_input).then(|| command.replace("\\%", "%"))
+/// Splits a command from its standard input. The first unescaped `%` starts the input, and each later one is
+/// a line break.
+fn split_input(text: &str) -> (String, Option<String>) {
+    let mut lines = String::new();
+    let mut chars = text.chars();
+    while let Some(next) = chars.next() {
+        match next {
+            '%' => lines.push('\n'),
+            '\\' => match chars.next() {
+                Some('%') => lines.push('%'),
+                escaped => lines.extend(['\\'].into_iter().chain(escaped)),
+            },
+            _ => lines.push(next),
+        }
+    }
+    let (command, input) = lines.split_once('\n').unwrap_or((&lines, ""));
+    let input = (!input.is_empty()).then(|| format!("{}\n", input.strip_suffix('\n').unwrap_or(input)));
+    (command.to_owned(), input)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn entries(text: &str, has_users: bool) -> Vec<Entry<'_>> {
+        read(text, has_users).map(|line| line.entry.unwrap()).collect()
+    }
 
     #[test]
     fn parses_schedule_and_command() {
@@ -159,51 +162,49 @@ mod tests {
             ("0 2 * * * backup --all", "0 2 * * *", "backup --all"),
             (" 5\t4 * *  sun \techo  'a  b'", "5 4 * * sun", "echo  'a  b'"),
             ("@daily date +\\%F >> days", "@daily", "date +%F >> days"),
+            ("-0 1 * * * quiet", "0 1 * * *", "quiet"),
             ("* * * * * A=b run", "* * * * *", "A=b run"),
             ("0 3 1,15 * 5 either", "0 3 1,15 * 5", "either"),
             ("0 3 */2 * 5 both", "0 3 */2 * +5", "both"),
         ] {
-            let contents = read(line, false);
-            let [entry] = &contents.entries[..] else { panic!("{line}: {contents:?}") };
+            let [entry] = &entries(line, false)[..] else { panic!("{line}") };
             assert_eq!((entry.cron.as_str(), entry.command.as_str()), (cron, command), "{line}");
-            assert!(contents.skipped.is_empty(), "{line}");
         }
     }
 
     #[test]
-    fn shell_and_time_zone_apply_to_following_lines() {
+    fn percent_sign_starts_the_input() {
+        for (text, command, input) in [
+            ("mail joe%Joe,%%100\\% \\done%", "mail joe", Some("Joe,\n\n100% \\done\n")),
+            ("a \\\\%b", "a \\\\", Some("b\n")),
+            ("a%", "a", None),
+        ] {
+            assert_eq!(split_input(text), (command.to_owned(), input.map(str::to_owned)), "{text}");
+        }
+    }
+
+    #[test]
+    fn variables_apply_to_following_lines() {
         let text = "@daily a\nSHELL = \"/bin/bash\"\nCRON_TZ=Asia/Tokyo\n@daily b\nCRON_TZ=\n@daily c\n";
-        let entries = read(text, false).entries;
+        let entries = entries(text, false);
         let found: Vec<_> =
-            entries.iter().map(|entry| (entry.shell.as_str(), entry.timezone.as_deref())).collect();
+            entries.iter().map(|entry| (entry.env["SHELL"], entry.variable("CRON_TZ"))).collect();
         assert_eq!(found, [("/bin/sh", None), ("/bin/bash", Some("Asia/Tokyo")), ("/bin/bash", None)]);
     }
 
     #[test]
-    fn skips_unsupported_lines_with_a_reason() {
-        for (line, what, reason) in [
-            ("MAILTO=ops@example.com", "MAILTO", NOTIFY),
-            ("DB_PASSWORD='hunter2'", "DB_PASSWORD", VARIABLE),
-            ("@reboot start", "@reboot start", REBOOT),
-            ("@daily mail -s a ops%Hello", "@daily mail -s a ops%Hello", INPUT),
-            ("0 2 * * *", "0 2 * * *", MALFORMED),
-        ] {
-            let Contents { entries, skipped } = read(&format!("# a comment\n\n{line}\n"), false);
-            let found: Vec<_> =
-                skipped.iter().map(|item| (item.line, item.what.as_str(), item.reason.as_str())).collect();
-            assert_eq!(found, [(3, what, reason)]);
-            assert!(entries.is_empty(), "{line}");
-        }
+    fn rejects_unsupported_lines_with_a_reason() {
+        let text = format!("# a comment\n\n@reboot start\n0 2 * * *\nA={:20000}b\n@daily a", "a");
+        let found: Vec<_> = read(&text, false).map(|line| (line.number, line.entry.unwrap_err())).collect();
+        assert_eq!(found, [(3, REBOOT), (4, MALFORMED), (6, TOO_LARGE)]);
     }
 
     #[test]
-    fn reports_each_user_once() {
-        let text = "17 * * * * root\tcd / && tidy\n@daily www-data sweep\n@weekly root wash\n";
-        assert!(has_root_user(text) && !has_root_user("@daily sweep root\n"));
-        let Contents { entries, skipped } = read(text, true);
-        let commands: Vec<&str> = entries.iter().map(|entry| entry.command.as_str()).collect();
-        assert_eq!(commands, ["cd / && tidy", "sweep", "wash"]);
-        let skipped: Vec<&str> = skipped.iter().map(|item| item.what.as_str()).collect();
-        assert_eq!(skipped, ["user root", "user www-data"]);
+    fn parses_the_user_column() {
+        let text = "17 * * * * root\tcd / && tidy\n@daily www-data sweep\n";
+        assert!(has_root_user(text) && !has_root_user("@daily sweep root\n#0 1 * * * root a"));
+        let entries = entries(text, true);
+        let found: Vec<_> = entries.iter().map(|entry| (entry.user, entry.command.as_str())).collect();
+        assert_eq!(found, [(Some("root"), "cd / && tidy"), (Some("www-data"), "sweep")]);
     }
 }

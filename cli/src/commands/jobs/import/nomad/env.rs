@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::commands::jobs::import::draft::{Unsupported, literal, variables};
+use crate::commands::jobs::import::draft::{UNSET, Unsupported, literal, variables};
 use crate::commands::jobs::import::fields::{take, text};
+use crate::commands::jobs::import::shell::Script;
 
 const ALLOC_DIR: &str = "all groups and indexes share it, and it has no `data`, `tmp` or `logs` subdirectories; \
             create a subdirectory for each allocation";
@@ -38,7 +39,7 @@ pub(super) fn add_task_env(
             "NOMAD_TASK_DIR" => (Some("local"), Some(TASK_DIR)),
             "NOMAD_TASK_NAME" => (Some(name.as_str()), None),
             _ if env.contains_key(used) => continue,
-            _ => (None, Some("not set; define it in `env`")),
+            _ => (None, Some(UNSET)),
         };
         env.extend(value.map(|value| (used.to_owned(), value.to_owned())));
         if let Some(reason) = caveat {
@@ -55,10 +56,20 @@ pub(super) fn add_task_env(
     }
     env.extend(task_env);
     let config = source["Config"].to_string();
-    for (name, value) in env {
+    for (name, value) in env.iter() {
         let variable = format!("${{{name}}}");
         if is_secret(name, value) && config.contains(&variable) {
             report(&variable, SECRET);
+        }
+    }
+    // A command inherits the Nomad client's variables. In a container, it has those of its image instead.
+    if source["Driver"] != "docker" {
+        let arguments = source["Config"]["args"].as_array().into_iter().flatten();
+        for word in arguments.chain([&source["Config"]["command"]]).filter_map(Value::as_str) {
+            let is_known = |name: &str| name.starts_with("NOMAD_") || env.contains_key(name);
+            for unset in Script::scan(word).unset_variables(is_known) {
+                report(&unset.what, &unset.reason);
+            }
         }
     }
 }

@@ -6,11 +6,16 @@ use serde_json::{Value, json};
 
 use super::env::{EnvMap, add_task_env, interpolate, meta_variable};
 use crate::commands::jobs::import::draft::{Unsupported, literal};
-use crate::commands::jobs::import::fields::{positive, take, take_if_equal, text, translate};
+use crate::commands::jobs::import::fields::{discard, positive, take, text, translate};
 
 /// Conversion factor from Nomad's CPU unit (MHz) to the cores that specs use.
 const MHZ_PER_CORE: u64 = 2_000;
 const NANOS_PER_MILLI: u64 = 1_000_000;
+const NANOS_PER_SECOND: u64 = 1_000 * NANOS_PER_MILLI;
+/// The default period in which a batch job's restarts and reschedules are counted.
+const INTERVAL_NS: u64 = 24 * 3_600 * NANOS_PER_SECOND;
+const RESCHEDULE_DELAY_NS: u64 = 5 * NANOS_PER_SECOND;
+const KILL_TIMEOUT_NS: u64 = 5 * NANOS_PER_SECOND;
 
 /// Settings that can appear at the job, group or task level.
 #[derive(Debug, Clone)]
@@ -19,6 +24,7 @@ pub(super) struct Scope {
     env: EnvMap,
     constraints: Vec<String>,
     restarts: u32,
+    reschedules: u32,
     delay_ns: u64,
 }
 
@@ -27,19 +33,29 @@ impl Scope {
     pub(super) fn for_job(name: &str) -> Scope {
         let env = [("NOMAD_JOB_NAME", literal(name)), ("NOMAD_ALLOC_INDEX", "${task.index}".to_owned())];
         let env = env.map(|(name, value)| (name.to_owned(), value)).into();
-        Scope { env, constraints: Vec::new(), restarts: 3, delay_ns: 15_000 * NANOS_PER_MILLI }
+        Scope { env, constraints: Vec::new(), restarts: 3, reschedules: 1, delay_ns: 15 * NANOS_PER_SECOND }
     }
 
     /// Returns this scope overlaid with the settings of a job, group or task.
-    pub(super) fn nested(&self, part: &mut Value) -> Scope {
+    pub(super) fn nested(&self, part: &mut Value, unsupported: &mut Vec<Unsupported>) -> Scope {
         let mut scope = self.clone();
         for (key, value) in take::<EnvMap>(part, "/Meta").unwrap_or_default() {
+            if value.contains("${") {
+                let reason = "they are not interpolated; write out the full value";
+                unsupported.push(Unsupported::new(format!("variables within meta {key}"), reason));
+            }
             scope.set_meta(&key, literal(&value));
         }
         scope.constraints.extend(translate(part, "Constraints", constraint));
         scope.restarts = take(part, "/RestartPolicy/Attempts").unwrap_or(self.restarts);
         scope.delay_ns = take(part, "/RestartPolicy/Delay").unwrap_or(self.delay_ns);
-        take_if_equal(part, "/RestartPolicy/Mode", "fail");
+        for policy in ["Reschedule", "ReschedulePolicy"] {
+            scope.reschedules = take(part, &format!("/{policy}/Attempts")).unwrap_or(scope.reschedules);
+            if let Some(policy) = part.get_mut(policy).filter(|_| scope.reschedules == 0) {
+                discard(policy, &["Interval", "Delay", "DelayFunction", "MaxDelay"]);
+            }
+        }
+        discard_defaults(part);
         scope
     }
 
@@ -52,25 +68,48 @@ impl Scope {
     }
 }
 
+/// Removes the settings that have their default value, which `nomad job inspect` spells out.
+fn discard_defaults(part: &mut Value) {
+    for (pointer, default) in [
+        ("/RestartPolicy/Mode", json!("fail")),
+        ("/RestartPolicy/Interval", json!(INTERVAL_NS)),
+        ("/ReschedulePolicy/Interval", json!(INTERVAL_NS)),
+        ("/ReschedulePolicy/Delay", json!(RESCHEDULE_DELAY_NS)),
+        ("/ReschedulePolicy/DelayFunction", json!("constant")),
+        ("/Consul/Cluster", json!("default")),
+        ("/Identity/Name", json!("default")),
+        ("/Identity/Audience", json!(["nomadproject.io"])),
+    ] {
+        if let Some(slot) = part.pointer_mut(pointer).filter(|slot| **slot == default) {
+            slot.take();
+        }
+    }
+}
+
 pub(super) fn task(
     source: &mut Value,
     name: &str,
     scope: &Scope,
     unsupported: &mut Vec<Unsupported>,
 ) -> Result<Value, String> {
-    let Scope { mut env, constraints, restarts, delay_ns } = scope.nested(source);
+    let Scope { mut env, constraints, restarts, reschedules, delay_ns } = scope.nested(source, unsupported);
     add_task_env(&mut env, source, name, unsupported);
     let mut files = BTreeMap::from_iter(translate(source, "Templates", file));
-    if source["Driver"] == "docker"
-        && (!files.is_empty() || source["Config"].to_string().contains("\"/local"))
+    let settings = format!("{} {}", source["Config"], json!(env));
+    let mut paths = settings.split(['"', '\'', ' ', '=', '>', '<']).filter_map(|word| word.strip_prefix('/'));
+    if (source["Driver"] == "docker" && !files.is_empty())
+        || paths.any(|path| matches!(path.split('/').next(), Some("local" | "alloc" | "secrets")))
     {
-        let reason = "containers have no /local; see `berth explain tasks.files` for file locations";
+        let reason =
+            "tasks have no /local, /alloc or /secrets; see `berth explain tasks.files` for file locations";
         unsupported.push(Unsupported::new(format!("file paths in task {name}"), reason));
     }
     if env.contains_key("NOMAD_TASK_DIR") {
         files.insert("local/.keep".to_owned(), json!({ "text": "Placeholder that creates NOMAD_TASK_DIR." }));
     }
     let (executor, program) = program(source, name, &env)?;
+    // Each reschedule starts a new allocation with a new allowance of restarts.
+    let attempts = restarts.saturating_add(1).saturating_mul(reschedules.saturating_add(1));
     let duration = |nanos: u64| format!("{}ms", nanos / NANOS_PER_MILLI);
     let backoff = json!({ "initial": duration(delay_ns), "factor": 1, "max": duration(delay_ns) });
     Ok(json!({
@@ -80,8 +119,8 @@ pub(super) fn task(
         "files": files,
         "resources": resources(source, name, unsupported),
         "constraints": (!constraints.is_empty()).then_some(constraints),
-        "retry": (restarts > 0).then(|| json!({ "max_attempts": restarts.saturating_add(1), "backoff": backoff })),
-        "stop_grace": positive(source, "/KillTimeout").map(duration),
+        "retry": (attempts > 1).then(|| json!({ "max_attempts": attempts, "backoff": backoff })),
+        "stop_grace": duration(positive(source, "/KillTimeout").unwrap_or(KILL_TIMEOUT_NS)),
     }))
 }
 
@@ -90,17 +129,25 @@ fn program(source: &mut Value, name: &str, env: &EnvMap) -> Result<(&'static str
     let arguments = take::<Vec<Value>>(source, "/Config/args").into_iter().flatten();
     let arguments = arguments.map(|word| word.as_str().map_or_else(|| word.to_string(), str::to_owned));
     let words = text(source, "/Config/command").into_iter().chain(arguments);
-    let command: Vec<String> = words.map(|word| interpolate(&word, env)).collect();
+    let mut command: Vec<String> = words.map(|word| interpolate(&word, env)).collect();
     match text(source, "/Driver").unwrap_or_default().as_str() {
         "exec" | "exec2" | "raw_exec" => Ok(("exec", json!({ "command": command }))),
         "docker" => {
-            let entrypoint: Option<Vec<String>> = take::<Vec<String>>(source, "/Config/entrypoint")
-                .map(|words| words.iter().map(|word| interpolate(word, env)).collect());
+            let words = take::<Vec<String>>(source, "/Config/entrypoint").unwrap_or_default();
+            let mut entrypoint: Vec<String> = words.iter().map(|word| interpolate(word, env)).collect();
+            let work_dir = text(source, "/Config/work_dir").map(|dir| interpolate(&dir, env));
+            // A spec expands variables only in `command`, so the entrypoint's arguments move there.
+            command.splice(..0, entrypoint.drain(entrypoint.len().min(1)..));
+            if entrypoint.iter().chain(&work_dir).any(|word| word.contains("${")) {
+                return Err(format!(
+                    "task {name} has a variable in its entrypoint or `work_dir`; write out its value"
+                ));
+            }
             let container = json!({
                 "image": text(source, "/Config/image").map(|image| interpolate(&image, env)),
                 "command": (!command.is_empty()).then_some(command),
-                "entrypoint": entrypoint,
-                "work_dir": text(source, "/Config/work_dir"),
+                "entrypoint": (!entrypoint.is_empty()).then_some(entrypoint),
+                "work_dir": work_dir,
                 "writable": take(source, "/Config/readonly_rootfs") != Some(true),
             });
             Ok(("docker", container))
@@ -116,7 +163,7 @@ fn resources(source: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>)
     let cpu = cores.or_else(|| {
         let megahertz = positive(source, "/Resources/CPU")?;
         let reason = format!("converted at {MHZ_PER_CORE} MHz per core; check `resources.cpu`");
-        unsupported.push(Unsupported::new(format!("{megahertz} MHz of task {name}"), reason));
+        unsupported.push(Unsupported::note(format!("{megahertz} MHz of task {name}"), reason));
         Some(format!("{}m", megahertz.saturating_mul(1_000).div_ceil(MHZ_PER_CORE)))
     });
     let memory = positive(source, "/Resources/MemoryMB").unwrap_or(300);
@@ -146,5 +193,6 @@ fn constraint(source: &Value) -> Option<String> {
         "!=" | "not" => "!=",
         _ => return None,
     };
-    Some(format!("{attribute} {operator} {}", source["RTarget"].as_str()?))
+    let value = source["RTarget"].as_str().filter(|value| !value.contains("${"))?;
+    Some(format!("{attribute} {operator} {value}"))
 }

@@ -1,0 +1,310 @@
+//! Finds what a shell script expects of its surroundings: variables, a working directory, and processes that
+//! outlive it. This is a scan of POSIX shell syntax, not a full parser, and it does not look into the programs
+//! that the script starts.
+
+use std::collections::BTreeSet;
+use std::iter::{self, Peekable};
+use std::mem;
+use std::str::Chars;
+
+use super::draft::{UNSET, Unsupported};
+
+/// Words that can precede a command's program.
+const KEYWORDS: [&str; 12] =
+    ["!", "{", "}", "if", "then", "elif", "else", "fi", "while", "until", "do", "done"];
+/// Programs whose `-c` option takes a script.
+const SHELLS: [&str; 6] = ["sh", "bash", "dash", "su", "runuser", "flock"];
+/// Variables that the shell or the sandbox sets.
+#[rustfmt::skip]
+const PROVIDED: [&str; 17] = [
+    "_", "EUID", "FUNCNAME", "HOSTNAME", "IFS", "LINENO", "OLDPWD", "OPTARG", "OPTIND", "PATH", "PIPESTATUS",
+    "PPID", "PWD", "RANDOM", "REPLY", "SECONDS", "TMPDIR",
+];
+/// Commands that take the names of the variables that they set.
+const SETTERS: [&str; 6] = ["for", "read", "local", "declare", "getopts", "mapfile"];
+/// Programs whose operands are all paths.
+const FILE_PROGRAMS: [&str; 13] =
+    [".", "source", "cat", "cd", "cp", "du", "gzip", "ls", "mkdir", "mv", "rm", "rmdir", "touch"];
+#[rustfmt::skip]
+const FILE_EXTENSIONS: [&str; 20] = [
+    "conf", "csv", "dat", "gz", "jar", "js", "json", "log", "out", "php", "pl", "py", "R", "rb", "sh", "sql", "tar",
+    "txt", "yaml", "yml",
+];
+/// Maximum nesting of command substitutions and `sh -c` scripts that is scanned.
+const DEPTH_MAX: usize = 8;
+const HOME: &str =
+    "a task's home is its own empty working directory; use an absolute path, or set it in `env`";
+
+#[derive(Debug, Default)]
+pub(super) struct Script {
+    /// The simple commands, in the order in which they run.
+    pub(super) commands: Vec<Command>,
+    /// The variables and positional parameters that are read without a default value.
+    pub(super) reads: BTreeSet<String>,
+    has_background_command: bool,
+}
+
+/// A simple command. Quotes are removed from its words, and each expansion is reduced to `$`.
+#[derive(Debug, Default)]
+pub(super) struct Command {
+    words: Vec<String>,
+    /// The targets of its redirections.
+    files: Vec<String>,
+    /// True if the command is inside `$(...)` or backquotes.
+    pub(super) is_substitution: bool,
+}
+
+impl Command {
+    /// The program and its arguments, without leading keywords and assignments.
+    pub(super) fn argv(&self) -> &[String] {
+        let is_prefix = |word: &&String| KEYWORDS.contains(&word.as_str()) || assigned_name(word).is_some();
+        &self.words[self.words.iter().take_while(is_prefix).count()..]
+    }
+
+    /// The file name of the program.
+    pub(super) fn program(&self) -> &str {
+        self.argv().first().map_or("", |word| file_name(word))
+    }
+
+    /// The script that the command passes to a shell with `-c`.
+    pub(super) fn inner_script(&self) -> Option<&str> {
+        let mut words = self.words.iter().skip_while(|word| !SHELLS.contains(&file_name(word)));
+        words.find(|word| ["-c", "-lc", "-ec"].contains(&word.as_str()))?;
+        words.next().map(String::as_str)
+    }
+
+    fn relative_path(&self) -> Option<&str> {
+        let (program, argv) = (self.program(), self.argv());
+        let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
+        let path_count =
+            if FILE_PROGRAMS.contains(&program) { argv.len() } else { usize::from(program == "find") };
+        let paths = operands.take(path_count).chain(&self.files).map(String::as_str);
+        let is_text = ["echo", "printf", "sed", "awk", "expr", "date", "find"].contains(&program);
+        let words = argv.iter().skip(usize::from(program == ".")).filter(|_| !is_text);
+        let values = words.filter_map(|word| word.rsplit('=').next()).filter(|word| looks_like_path(word));
+        let is_relative = |path: &&str| !path.is_empty() && !path.starts_with(['/', '$']);
+        paths.chain(values).find(is_relative)
+    }
+}
+
+impl Script {
+    pub(super) fn scan(text: &str) -> Script {
+        let mut script = Script::default();
+        script.scan_nested(text, 0, false);
+        script
+    }
+
+    /// Reports the variables that the script reads, but that neither it nor the task sets.
+    pub(super) fn unset_variables(&self, is_set: impl Fn(&str) -> bool) -> Vec<Unsupported> {
+        let mut assigned = BTreeSet::new();
+        for command in &self.commands {
+            assigned.extend(command.words.iter().filter_map(|word| assigned_name(word)));
+            if SETTERS.contains(&command.program()) {
+                assigned.extend(command.argv().iter().map(String::as_str));
+            }
+        }
+        let is_provided = |name: &str| PROVIDED.contains(&name) || name.starts_with("BASH");
+        let names = self.reads.iter().map(String::as_str).filter(|name| is_name(name) && !is_provided(name));
+        let unset = names.filter(|name| !assigned.contains(name) && !is_set(name));
+        unset.map(|name| Unsupported::new(name, if name == "HOME" { HOME } else { UNSET })).collect()
+    }
+
+    /// The first path that is relative to the directory in which the script starts.
+    pub(super) fn relative_path(&self) -> Option<&str> {
+        for command in &self.commands {
+            let path = command.relative_path();
+            if path.is_some() || command.program() == "cd" {
+                return path;
+            }
+        }
+        None
+    }
+
+    /// Returns true if the script starts a command with `&` and does not wait for it.
+    pub(super) fn leaves_processes(&self) -> bool {
+        self.has_background_command && !self.commands.iter().any(|command| command.program() == "wait")
+    }
+
+    fn scan_nested(&mut self, text: &str, depth: usize, is_substitution: bool) {
+        if depth > DEPTH_MAX {
+            return;
+        }
+        let mut chars = text.chars().peekable();
+        while chars.peek().is_some() {
+            let command = self.scan_command(&mut chars, depth);
+            if let Some(script) = command.inner_script() {
+                self.scan_nested(script, depth + 1, is_substitution);
+            }
+            self.commands.push(Command { is_substitution, ..command });
+        }
+    }
+
+    /// Consumes one simple command and the operator that ends it.
+    fn scan_command(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> Command {
+        let mut command = Command::default();
+        let mut redirection = String::new();
+        while let Some(&next) = chars.peek() {
+            if !is_separator(next) && next != '#' {
+                let word = self.scan_word(chars, depth);
+                let is_descriptor = word.chars().all(|c| c.is_ascii_digit() || c == '-');
+                match mem::take(&mut redirection).as_str() {
+                    "" if is_descriptor && matches!(chars.peek(), Some('<' | '>')) => {}
+                    "" => command.words.push(word),
+                    operator if operator.starts_with("<<") || is_descriptor => {}
+                    _ => command.files.push(word),
+                }
+                continue;
+            }
+            chars.next();
+            match next {
+                '#' => drop(take_while(chars, |c| c != '\n')),
+                '<' | '>' => redirection = format!("{next}{}", take_while(chars, |c| "<>&|".contains(c))),
+                '&' if chars.peek() == Some(&'>') => {}
+                '&' | '|' => {
+                    let is_single = chars.next_if(|c| "&|".contains(*c)).is_none();
+                    self.has_background_command |= next == '&' && is_single;
+                    break;
+                }
+                ';' | '(' | ')' | '\n' => break,
+                _ => {}
+            }
+        }
+        command
+    }
+
+    fn scan_word(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> String {
+        let (mut word, mut is_quoted) = (String::new(), false);
+        while let Some(next) = chars.next_if(|c| is_quoted || !is_separator(*c)) {
+            match next {
+                '"' => is_quoted = !is_quoted,
+                '\'' if !is_quoted => word.extend(chars.by_ref().take_while(|c| *c != '\'')),
+                '\\' => word.extend(chars.next().filter(|c| *c != '\n')),
+                '~' if !is_quoted && (word.is_empty() || (word.ends_with('=') && word != "=")) => {
+                    self.reads.insert("HOME".to_owned());
+                    word.push('$');
+                }
+                '`' => {
+                    let inner: String = chars.by_ref().take_while(|c| *c != '`').collect();
+                    self.scan_nested(&inner, depth + 1, true);
+                    word.push('$');
+                }
+                '$' => {
+                    self.scan_expansion(chars, depth);
+                    word.push('$');
+                }
+                _ => word.push(next),
+            }
+        }
+        word
+    }
+
+    /// Consumes what follows a `$`.
+    fn scan_expansion(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) {
+        if chars.next_if_eq(&'(').is_some() {
+            let inner = take_enclosed(chars, '(', ')');
+            // Arithmetic has no commands, so scan it as a quoted word.
+            let inner = if inner.starts_with('(') { format!("echo \"{inner}\"") } else { inner };
+            self.scan_nested(&inner, depth + 1, true);
+        } else if chars.next_if_eq(&'{').is_some() {
+            let inner = take_enclosed(chars, '{', '}');
+            let (name, rest) = inner.split_at(inner.find(|c| !is_name_char(c)).unwrap_or(inner.len()));
+            if !rest.trim_start_matches(':').starts_with(['-', '=', '+']) || name == "HOME" {
+                self.reads.insert(name.to_owned());
+            }
+        } else {
+            let special = chars.next_if(|c| "@*#?$!".contains(*c));
+            self.reads.insert(special.map_or_else(|| take_while(chars, is_name_char), String::from));
+        }
+    }
+}
+
+pub(super) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
+fn looks_like_path(word: &str) -> bool {
+    let has_extension =
+        word.rsplit_once('.').is_some_and(|(_, extension)| FILE_EXTENSIONS.contains(&extension));
+    let is_other = word.starts_with('-') || word.contains([':', '@']) || word.contains(char::is_whitespace);
+    !is_other && (word == "." || word.contains(['/', '*']) || has_extension)
+}
+
+/// The variable that a word such as `NAME=value` sets.
+fn assigned_name(word: &str) -> Option<&str> {
+    word.split_once('=').map(|(name, _)| name).filter(|name| is_name(name))
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|c: char| !c.is_ascii_digit()) && text.chars().all(is_name_char)
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || ";&|()<>".contains(c)
+}
+
+fn take_while(chars: &mut Peekable<Chars<'_>>, accept: impl Fn(char) -> bool) -> String {
+    iter::from_fn(|| chars.next_if(|c| accept(*c))).collect()
+}
+
+/// Consumes the text up to the `close` that matches an `open` that was already consumed.
+fn take_enclosed(chars: &mut Peekable<Chars<'_>>, open: char, close: char) -> String {
+    let mut level = 1usize;
+    let is_inside = |c: &char| {
+        level = level + usize::from(*c == open) - usize::from(*c == close);
+        level > 0
+    };
+    chars.by_ref().take_while(is_inside).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_variables_that_nothing_sets() {
+        for (text, expected) in [
+            ("du $APP/a \"${DATA}\" $(ls $IN) $(($N + 1))", &["DATA", "IN", "N"][..]),
+            ("~/bin/x; sh -c 'echo $USER'", &["HOME", "USER"]),
+            ("a=1; for f in x; do read -r b; echo $a $b $f $PWD $1 $? ${c:-d} \\$e; done # $g", &[]),
+            ("awk '{ print $NF }' && [[ a =~ b ]]", &[]),
+        ] {
+            let unset = Script::scan(text).unset_variables(|name| name == "APP");
+            assert_eq!(unset.iter().map(|item| item.what.as_str()).collect::<Vec<_>>(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn finds_relative_paths_until_the_directory_changes() {
+        for (text, expected) in [
+            ("bin/backup", Some("bin/backup")),
+            ("/bin/x >> log 2>&1", Some("log")),
+            ("rm -rf cache", Some("cache")),
+            ("find . -delete", Some(".")),
+            ("cd app && /bin/x", Some("app")),
+            ("python3 train.py", Some("train.py")),
+            ("x --input=data/a", Some("data/a")),
+            ("cd /srv && ./x > log", None),
+            (". /etc/profile; find /var -name '*.log' 2>&1 >/var/x-$(date +%F).log", None),
+            ("curl -s https://example.org/a.php &> $LOG", None),
+        ] {
+            assert_eq!(Script::scan(text).relative_path(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn finds_processes_left_in_the_background() {
+        let found = ["a &", "a & b & wait", "a && b 2>&1 |& c &> /x", "a '&'"];
+        assert_eq!(found.map(|text| Script::scan(text).leaves_processes()), [true, false, false, false]);
+    }
+
+    #[test]
+    fn accepts_unbalanced_and_deeply_nested_text() {
+        for part in ["$(", "${", "\"", "'", "`", "\\", "sh -c ", ")", ">", "ü$"] {
+            Script::scan(&part.repeat(10_001)).relative_path();
+        }
+    }
+}
