@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_shim::launch::secrets::{SecretDir, SecretValues, references_secret};
+use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::FailureSource;
 use berth_types::assignment::{FileSource, Launch as LaunchParams};
 use berth_types::id::AttemptHandle;
@@ -182,7 +182,6 @@ fn is_tmpfs(dir: &Path) -> bool {
 }
 
 fn uses_secrets(params: &LaunchParams) -> bool {
-    let in_file = |source: &FileSource| matches!(source, FileSource::Text(text) if references_secret(text));
-    params.env.iter().any(|(_, value)| references_secret(value))
-        || params.files.iter().any(|file| in_file(&file.source))
+    !params.secret_env.is_empty()
+        || params.files.iter().any(|file| matches!(file.source, FileSource::SecretText(_)))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use berth_shim::record::{self, FileSpec};
-use berth_types::assignment::{FileSource, LaunchFile};
+use berth_types::assignment::{FileSource, LaunchFile, Part};
 use berth_types::job_spec::upload::unpack;
 
 /// Directory of the unpacked upload, next to its parts.
@@ -62,12 +62,22 @@ pub(crate) fn file_specs(files: &[LaunchFile]) -> Vec<FileSpec> {
         executable: file.executable,
         source: match file.source.clone() {
             FileSource::Text(text) => record::FileSource::Text(text),
+            FileSource::SecretText(parts) => record::FileSource::SecretText(record_parts(&parts)),
             FileSource::Download { url, sha256, unpack } => {
                 record::FileSource::Download { url, sha256, unpack }
             }
         },
     };
     files.iter().map(to_spec).collect()
+}
+
+/// Converts a string that contains secrets to the shim's format.
+pub(crate) fn record_parts(parts: &[Part]) -> Vec<record::Part> {
+    let convert = |part| match part {
+        Part::Text(text) => record::Part::Text(text),
+        Part::Secret(name) => record::Part::Secret(name),
+    };
+    parts.iter().cloned().map(convert).collect()
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ pub fn wait_kind(wait: &WaitReason) -> &'static str {
         Kind::Dependency => "dependency",
         Kind::Window => "window",
         Kind::Quota => "quota",
+        Kind::MaxParallel => "max_parallel",
         Kind::Placement => "placement",
         Kind::Retry => "retry",
         Kind::Scheduled => "scheduled",

@@ -73,7 +73,8 @@ impl Collector for SchedulerCollector {
         let e = &mut encoder;
         let view = self.log.latest();
         let (index, tables) = (view.state.index(), view.state.tables());
-        let waiting = index.queue.iter().map(|key| u64::from(view.state.step(key.step).ready())).sum();
+        let waiting =
+            index.queue.iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         gauge(e, "active_runs", "Runs that have not finished", count(index.active_runs.len()))?;
         gauge(e, "waiting_tasks", "Tasks waiting for placement", waiting)?;
         gauge(e, "live_attempts", "Attempts that have not finished", count(index.live()))?;

@@ -59,6 +59,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         boot_id,
         command: vec!["true".into()],
         environment: vec![],
+        secret_environment: vec![],
         run_dir: None,
         needs_run_dir: false,
         namespaces: false,

@@ -114,6 +114,8 @@ fn run_remote_job(dir: &Path) -> Result<String, Error> {
     let (id, state) = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
     let result = format!("job {id} finished: {state}");
     log(&result);
+    // A line break in the service's response would add further outputs.
+    let id = id.replace(['\n', '\r'], " ");
     write_outputs(&format!("id={id}\nstate={state}\n"));
     Ok(result)
 }

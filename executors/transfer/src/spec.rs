@@ -156,6 +156,7 @@ fn unescape(value: &str) -> String {
         match character {
             '\\' => match characters.next() {
                 Some('n') => text.push('\n'),
+                Some('r') => text.push('\r'),
                 Some(other) => text.push(other),
                 None => {}
             },

@@ -170,7 +170,11 @@ fn placing(fields: &TaskFields) -> PlacementOptions {
         let shares = spread.shares.value().map(|shares| shares.0.clone()).unwrap_or_default();
         Some(Spread { over: spread.over.value()?.0.clone(), shares })
     });
-    PlacementOptions { gang: fields.gang.value().is_some_and(|gang| gang.0).then_some(timeout), spread }
+    PlacementOptions {
+        gang: fields.gang.value().is_some_and(|gang| gang.0).then_some(timeout),
+        spread,
+        max_parallel: fields.max_parallel.value().and_then(|limit| u32::try_from(limit.0).ok()),
+    }
 }
 
 fn program(fields: &TaskFields) -> Option<ProgramSpec> {

@@ -28,6 +28,10 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     }
     let graph = Graph::check(list, reader)?;
     outputs::check(list, &graph, reader);
+    for (position, task) in list.tasks.iter().enumerate() {
+        let upstream = graph.after(position).map(|before| &list.tasks[before].value);
+        task::check_partial_success(&task.value, upstream, reader);
+    }
     Some(graph)
 }
 

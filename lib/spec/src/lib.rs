@@ -26,6 +26,7 @@ mod fields;
 
 mod build;
 mod check;
+mod injection;
 
 mod parse;
 mod schema;

@@ -13,6 +13,7 @@ use crate::code::Code;
 use crate::diagnostic::wording::quote;
 use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
+use crate::injection;
 use crate::reader::Reader;
 use crate::shape::{Shape, job};
 use crate::syntax::source::{self, Source, Span};
@@ -46,7 +47,10 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
     let report = Report::new(source, diagnostics);
     match (job, documents.roots.into_iter().next()) {
         (Some(job), Some(root)) if !failed => {
-            let parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root };
+            let mut parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root };
+            parsed.warnings.extend(injection::warnings(&parsed));
+            let Report { source, diagnostics: warnings, .. } = Report::new(parsed.source, parsed.warnings);
+            let parsed = Parsed { source, warnings, ..parsed };
             let exposed: Vec<_> =
                 parsed.job.tasks.iter().filter_map(|task| parsed.check_secret_exposure(task)).collect();
             if exposed.is_empty() { Ok(parsed) } else { Err(parsed.report(exposed)) }

@@ -115,6 +115,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
                 some("count", double_quote(&format!("${{tasks.{}.outputs.{key}}}", name(*task))))
             }
         },
+        task.placement.max_parallel.map(|limit| ("max_parallel", limit.to_string())),
         Some(program(task)),
         some("resources", resources(task)),
         (!task.env.is_empty()).then(|| {

@@ -251,6 +251,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         one_per_node: rng.index(4) == 0,
         placement: berth_types::job_spec::PlacementOptions {
             gang: None,
+            max_parallel: length_of.and(rng.maybe(|_| 2)),
             spread: (rng.index(4) == 0).then(|| berth_types::job_spec::Spread {
                 over: "dc".into(),
                 shares: [("a b".into(), 7)].into(),

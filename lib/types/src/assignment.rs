@@ -12,9 +12,6 @@ use crate::time::Millis;
 
 pub use crate::model::Labels;
 
-/// Delimits a secret's name where a rendered template refers to that secret. This character cannot occur
-/// anywhere else in a rendered template.
-pub const SECRET_DELIMITER: char = '\0';
 /// The directory, relative to the working directory, that holds the spec of a transfer.
 pub const TRANSFER_DIR: &str = ".transfer";
 
@@ -45,6 +42,8 @@ pub struct Launch {
     pub program: Program,
     /// Berth's standard environment variables, followed by the spec's in declaration order.
     pub env: Vec<(String, String)>,
+    /// The spec's environment variables that contain secrets. Only `exec` tasks and transfers have any.
+    pub secret_env: Vec<(String, Vec<Part>)>,
     pub limits: Limits,
     /// The run's directory on the node, if the attempt uses it.
     pub run_dir: Option<String>,
@@ -111,7 +110,19 @@ canonical!(Launch {
     15: resources,
     16: tenant_user,
     17: origin,
+    18: secret_env,
 });
+
+/// A part of a string that contains secrets. The node concatenates the parts and never searches them, so no
+/// text can refer to a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Part {
+    Text(String),
+    /// The value of the secret with this name.
+    Secret(String),
+}
+
+canonical!(enum Part { 1: Text(text), 2: Secret(name) });
 
 /// A file to create before the attempt starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,9 +146,11 @@ pub enum FileSource {
         sha256: String,
         unpack: bool,
     },
+    /// Text that contains secrets. The node keeps the file in memory.
+    SecretText(Vec<Part>),
 }
 
-canonical!(enum FileSource { 1: Text(text), 2: Download { 1: url, 2: sha256, 3: unpack } });
+canonical!(enum FileSource { 1: Text(text), 2: Download { 1: url, 2: sha256, 3: unpack }, 3: SecretText(parts) });
 
 /// A directory on the node that outlives the attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,7 +213,7 @@ impl Program {
     }
 }
 
-/// Formats one `berth-transfer` setting as a line, escaping backslashes and newlines.
+/// Formats one `berth-transfer` setting as a line, escaping backslashes and line breaks.
 pub fn format_setting(name: &str, value: &str) -> String {
-    format!("{name} {}\n", value.replace('\\', "\\\\").replace('\n', "\\n"))
+    format!("{name} {}\n", value.replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r"))
 }

@@ -109,6 +109,9 @@ codes! {
     /// The hard memory limit is lower than the memory request.
     MemoryMax = "E208", "memory limit below the memory request",
         "Remove or raise `memory_max`.";
+    /// A parameter or an output is substituted into a script, so its value can run commands.
+    Injection = "E209", "data substituted into a script",
+        "Pass the value in an environment variable or as a separate argument. This is only a warning.";
     /// The schedule expression cannot be parsed.
     Schedule = "E301", "invalid schedule",
         "Test the expression with `berth schedule preview`.";
@@ -202,7 +205,7 @@ pub fn catalog() -> impl Iterator<Item = (Code, &'static str)> {
 impl Code {
     /// Returns the default severity of diagnostics with this code.
     pub fn severity(self) -> Severity {
-        if matches!(self, Code::LiteralSecret | Code::LocalTime | Code::QuotaQueued) {
+        if matches!(self, Code::LiteralSecret | Code::Injection | Code::LocalTime | Code::QuotaQueued) {
             Severity::Warning
         } else {
             Severity::Error

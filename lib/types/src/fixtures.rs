@@ -85,6 +85,7 @@ pub fn test_launch(program: Program) -> Launch {
     Launch {
         program,
         env: Vec::new(),
+        secret_env: Vec::new(),
         limits: Limits {
             cpu_milli: Some(100),
             memory_max: Some(256 << 20),

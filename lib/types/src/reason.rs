@@ -197,6 +197,8 @@ pub enum WaitReason {
     Window { what: String },
     /// The tenant has reached a limit. The text gives the limit and the current usage.
     Quota { what: String },
+    /// The array already has as many running tasks as its `max_parallel` allows.
+    MaxParallel { limit: u32 },
     /// No node can run the task now. The text groups the nodes by the reason why they cannot.
     Placement { what: String },
     /// The task failed with the end reason `after` and will be retried at `at`. `message` is the last status
@@ -217,6 +219,7 @@ impl WaitReason {
             WaitReason::Dependency { .. } => "dependency",
             WaitReason::Window { .. } => "window",
             WaitReason::Quota { .. } => "quota",
+            WaitReason::MaxParallel { .. } => "max_parallel",
             WaitReason::Placement { .. } => "placement",
             WaitReason::Retry { .. } => "retry",
             WaitReason::Fire { .. } => "scheduled",
@@ -235,6 +238,12 @@ impl fmt::Display for WaitReason {
             | WaitReason::Placement { what }
             | WaitReason::Overlap { what }
             | WaitReason::Paused { what } => f.write_str(what),
+            WaitReason::MaxParallel { limit } => {
+                write!(
+                    f,
+                    "the array has reached its `max_parallel` of {limit}; a running task must finish first"
+                )
+            }
             WaitReason::Retry { at, after, message } if message.is_empty() => {
                 write!(f, "{after}, retrying at {}", at.rfc3339())
             }

@@ -94,6 +94,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
         },
         WaitReason::Window { what: detail } => message(Kind::Window, detail.clone()),
         WaitReason::Quota { what: detail } => message(Kind::Quota, detail.clone()),
+        WaitReason::MaxParallel { .. } => message(Kind::MaxParallel, wait.to_string()),
         WaitReason::Placement { what: detail } => message(Kind::Placement, detail.clone()),
         WaitReason::Retry { at, after, message: note } => {
             let note = if note.is_empty() { String::new() } else { format!(": {note}") };

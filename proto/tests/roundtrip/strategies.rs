@@ -1,7 +1,7 @@
 //! Proptest strategies that generate valid `berth-types` values.
 
 use berth_types::assignment::{
-    Assignment, FileSource, Intent, Labels, Launch, LaunchFile, Limits, Program, Volume,
+    Assignment, FileSource, Intent, Labels, Launch, LaunchFile, Limits, Part, Program, Volume,
 };
 use berth_types::command::reply::Rejection;
 use berth_types::command::{AttemptReport, AttemptUpdate};
@@ -153,6 +153,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 ProgramSpec::Docker { .. } => sample_container(),
                 _ => Container::default(),
             };
+            let max_parallel = (index != 2 && count != Count::Single).then_some(2);
             let in_container = container != Container::default();
             TaskSpec {
                 name: format!("task-{index}"),
@@ -172,6 +173,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 files: files(index, in_container),
                 one_per_node: index == 1,
                 placement: berth_types::job_spec::PlacementOptions {
+                    max_parallel,
                     gang: (index == 2).then_some(Millis(90_000)),
                     spread: (index == 1).then(|| berth_types::job_spec::Spread {
                         over: "dc".into(),
@@ -543,6 +545,9 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 )| Launch {
                     origin: None,
                     program,
+                    secret_env: Vec::from_iter(
+                        user.map(|_| ("PW".to_owned(), vec![Part::Secret("db".into())])),
+                    ),
                     env,
                     limits,
                     run_dir,

@@ -91,16 +91,18 @@ pub fn tasks_ahead(state: &State, tenant: TenantHandle, priority: u8) -> u64 {
     let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
     let last = QueueKey { tenant, rank: u8::MAX - 1 - priority, step: StepHandle(u64::MAX) };
     let steps = state.index().queue.range(first..=last);
-    steps.map(|key| u64::from(state.step(key.step).ready())).sum()
+    steps.map(|key| u64::from(state.placeable(state.step(key.step)))).sum()
 }
 
 fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     let tasks = &state.spec(run.spec).tasks;
-    let steps = tasks[usize::from(step.position)]
-        .after
+    let after = &tasks[usize::from(step.position)].after;
+    let steps = after
         .iter()
-        .filter(|&&before| !state.step(run.step(before)).is_ended())
-        .map(|&before| tasks[usize::from(before)].name.clone())
+        .copied()
+        .filter(|&before| !state.step(run.step(before)).is_ended())
+        .chain(state.unfinished_sources(step).filter(|source| !after.contains(source)))
+        .map(|before| tasks[usize::from(before)].name.clone())
         .collect();
     WaitReason::Dependency { steps }
 }
@@ -108,6 +110,9 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
 fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
     if state.is_frozen() {
         return WaitReason::Placement { what: AWAITING_RESUME.to_owned() };
+    }
+    if let Some(limit) = state.task_spec(step).placement.max_parallel.filter(|_| state.placeable(step) == 0) {
+        return WaitReason::MaxParallel { limit };
     }
     let handle = run.step(step.position);
     if let Some(what) =

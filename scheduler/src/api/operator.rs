@@ -257,7 +257,8 @@ impl Operator for Api {
         let index = view.state.index();
         let ready =
             view.state.tables().nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).count();
-        let waiting = index.queue.iter().map(|key| u64::from(view.state.step(key.step).ready())).sum();
+        let waiting =
+            index.queue.iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         let header = view.state.tables().header;
         let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
         let disk = log.disk_space().alarm().map(str::to_owned);

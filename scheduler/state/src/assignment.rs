@@ -2,6 +2,7 @@
 
 mod transfer;
 mod context;
+mod syntax;
 #[cfg(test)]
 mod tests;
 
@@ -10,7 +11,7 @@ use berth_types::id::AttemptHandle;
 use berth_types::model::AttemptState;
 use berth_types::time::Timestamp;
 
-use crate::State;
+use crate::{State, outputs};
 use context::LaunchContext;
 
 /// Maximum number of processes and threads per attempt.
@@ -22,26 +23,29 @@ pub const TEXT_BYTES_MAX: usize = 128 * 1024;
 pub const ASSIGNMENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The reason an assignment cannot be built. The attempt then fails with `EndReason::StartFailed` and this
-/// message. Building cannot fail for a live attempt that uses no outputs, parameters or uploads.
+/// message. Building cannot fail for a live attempt that uses no outputs, parameters or uploads, unless
+/// `berth-transfer` runs it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("the attempt has already finished")]
     Over,
-    #[error("task `{task}` wrote no output `{key}`")]
-    NoOutput { task: String, key: String },
+    #[error(transparent)]
+    Output(#[from] outputs::Error),
     #[error("cannot expand a window variable: the run has no time window")]
     NoWindow,
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
     #[error("`task.value` is undefined: the `count` of task `{task}` is not a list")]
     NoTaskValue { task: String },
-    #[error("output `{key}` of task `{task}` has no value at index {index} (length {values})")]
-    NoValue { task: String, key: String, index: u32, values: usize },
     #[error(
         "the run's uploaded directory has been deleted; start a new run with `berth job run FILE \
          --upload`"
     )]
     NoDir,
+    #[error("cannot substitute `{variable}`: its value {problem}")]
+    Unsafe { variable: String, problem: &'static str },
+    #[error("secret `{name}` can be used only in `env` and in the text of a file")]
+    MisplacedSecret { name: String },
     #[error("an argument or variable exceeds {TEXT_BYTES_MAX} bytes after substituting outputs")]
     TextTooLong,
     #[error(

@@ -7,7 +7,7 @@
 //!                           State (replicated tables + derived index)
 //!                             │
 //!                             v
-//!        queries: admission, due, outcomes, assignment, event_queue, lineage, metering, quota, forecast
+//!        queries: admission, due, outcomes, assignment, outputs, event_queue, lineage, metering, quota, forecast
 //! ```
 //!
 //! [`apply`] maps `(state, command)` to `(state, reply, events)`, and [`invariants`] lists what must hold afterwards.
@@ -28,6 +28,7 @@ pub mod event_queue;
 pub mod lineage;
 pub mod metering;
 pub mod outcomes;
+pub mod outputs;
 pub mod quota;
 
 pub mod injected_bugs;

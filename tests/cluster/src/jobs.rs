@@ -1,6 +1,7 @@
 //! End-to-end tests of job spec features.
 
 mod admission;
+mod arrays;
 mod lineage;
 mod notifications;
 mod remote;

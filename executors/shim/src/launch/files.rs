@@ -7,8 +7,8 @@ use std::path::Path;
 
 use nix::unistd::{Gid, Uid, fchown};
 
-use crate::launch::secrets::{SecretDir, references_secret};
-use crate::record::{FileSource, FileSpec};
+use crate::launch::secrets::SecretDir;
+use crate::record::{FileSource, FileSpec, Part};
 
 /// Writes the inline files into `dir`, which must not be in use yet. A file that contains secrets is stored
 /// on tmpfs and symlinked. Scripts are made executable. `owner` is `(uid, gid)`; `None` keeps this process's
@@ -27,7 +27,15 @@ pub fn write_inline(
         None => Ok(()),
     };
     for file in files {
-        let FileSource::Text(text) = &file.source else { continue };
+        // For a file with secrets, this is the text before the first one.
+        let text = match &file.source {
+            FileSource::Text(text) => text.as_str(),
+            FileSource::SecretText(parts) => match parts.first() {
+                Some(Part::Text(text)) => text,
+                Some(Part::Secret(_)) | None => "",
+            },
+            FileSource::Download { .. } => continue,
+        };
         let path = dir.join(&file.path);
         let parent: Vec<&Path> = path.ancestors().skip(1).take_while(|parents| *parents != dir).collect();
         for parent in parent.into_iter().rev().filter(|parent| !parent.exists()) {
@@ -35,8 +43,9 @@ pub fn write_inline(
             chown(&File::open(parent)?)?;
         }
         let executable = file.executable || text.starts_with("#!");
-        if let Some(secrets) = secrets.filter(|_| references_secret(text)) {
-            secrets.write_file(&path, text, executable, owner)?;
+        if let FileSource::SecretText(parts) = &file.source {
+            let secrets = secrets.ok_or_else(|| io::Error::other("the task's secrets were not fetched"))?;
+            secrets.write_file(&path, parts, executable, owner)?;
             continue;
         }
         let mut written = OpenOptions::new().write(true).create_new(true).open(&path)?;

@@ -12,10 +12,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::launch::run_dir::chown_to;
+use crate::record::Part;
 use crate::record::format::{Error, Fields, Record};
 
-/// Marks the start and the end of a secret placeholder, which contains the secret's name.
-pub const DELIMITER: char = '\0';
 /// Secret values shorter than this many bytes are not masked.
 const MASK_MIN_LEN: usize = 4;
 const VALUES: &str = "values";
@@ -49,17 +48,20 @@ impl Record for SecretValues {
     }
 }
 
-/// Returns true if `text` contains a secret placeholder.
-pub fn references_secret(text: &str) -> bool {
-    text.contains(DELIMITER)
-}
-
 impl SecretValues {
-    /// Replaces the placeholders in `text`. Unknown names become empty strings.
-    pub fn substitute(&self, text: &str) -> String {
-        let value = |name: &str| self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        let parts = text.split(DELIMITER).enumerate();
-        parts.map(|(at, part)| if at % 2 == 0 { part } else { value(part).unwrap_or_default() }).collect()
+    /// Concatenates `parts`, with the value of each secret in its place.
+    pub(crate) fn substitute(&self, parts: &[Part]) -> io::Result<String> {
+        let mut text = String::new();
+        for part in parts {
+            text.push_str(match part {
+                Part::Text(text) => text,
+                Part::Secret(name) => {
+                    let missing = || io::Error::other(format!("the servers did not send secret `{name}`"));
+                    &self.0.iter().find(|(key, _)| key == name).ok_or_else(missing)?.1
+                }
+            });
+        }
+        Ok(text)
     }
 
     /// Masks the secrets in `text`. Each line of a value is masked separately, because programs print line by
@@ -106,7 +108,7 @@ impl SecretDir {
     pub(crate) fn write_file(
         &self,
         at: &Path,
-        text: &str,
+        parts: &[Part],
         executable: bool,
         owner: Option<(u32, u32)>,
     ) -> io::Result<()> {
@@ -114,7 +116,7 @@ impl SecretDir {
         chown_to(&self.files(), user)?;
         let number = fs::read_dir(self.files())?.count();
         let file = self.files().join(number.to_string());
-        write(&file, self.values()?.substitute(text).as_bytes(), if executable { 0o500 } else { 0o400 })?;
+        write(&file, self.values()?.substitute(parts)?.as_bytes(), if executable { 0o500 } else { 0o400 })?;
         chown_to(&file, user)?;
         symlink(&file, at)
     }
@@ -131,7 +133,9 @@ mod tests {
     #[test]
     fn substitutes_and_masks_values() {
         let values = SecretValues(vec![("db/pw".into(), "a\nb\0c".into()), ("x".into(), String::new())]);
-        assert_eq!(values.substitute("postgres://u:\0db/pw\0@h\0x\0\0unknown\0!"), "postgres://u:a\nb\0c@h!");
+        let parts = [Part::Text("\0db/pw\0:".into()), Part::Secret("db/pw".into()), Part::Secret("x".into())];
+        assert_eq!(values.substitute(&parts).unwrap(), "\0db/pw\0:a\nb\0c");
+        assert!(values.substitute(&[Part::Secret("unknown".into())]).is_err());
         assert_eq!(SecretValues::decode(&values.encode()).unwrap(), values);
         assert!(!format!("{values:?}").contains('a'));
         let values = SecretValues(vec![("a".into(), "pass\nwords".into()), ("b".into(), "password".into())]);
@@ -144,7 +148,8 @@ mod tests {
         let secrets = SecretDir(home.path().join("s"));
         secrets.create(&SecretValues(vec![("k".into(), "v".into())])).unwrap();
         let path = home.path().join("key.pem");
-        secrets.write_file(&path, "-\0k\0-", false, None).unwrap();
+        let parts = [Part::Text("-".into()), Part::Secret("k".into()), Part::Text("-".into())];
+        secrets.write_file(&path, &parts, false, None).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "-v-");
         assert!(fs::read_link(&path).unwrap().starts_with(secrets.files()));
     }

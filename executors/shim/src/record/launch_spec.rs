@@ -33,8 +33,10 @@ pub struct LaunchSpec {
     pub boot_id: String,
     /// Program and arguments; never empty.
     pub command: Vec<String>,
-    /// The task's complete environment.
+    /// The task's environment, except for the variables that contain secrets.
     pub environment: Vec<(String, String)>,
+    /// The variables that contain secrets. The shim adds them to `environment` in memory only.
+    pub secret_environment: Vec<(String, Vec<Part>)>,
     /// The run's directory; `None` if the task does not use it. The shim creates it if necessary, so that a
     /// hung mount blocks only this task.
     pub run_dir: Option<PathBuf>,
@@ -74,7 +76,43 @@ pub struct FileSpec {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileSource {
     Text(String),
+    SecretText(Vec<Part>),
     Download { url: String, sha256: String, unpack: bool },
+}
+
+/// A part of a string that contains secrets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Part {
+    Text(String),
+    /// The value of the secret with this name.
+    Secret(String),
+}
+
+impl Part {
+    /// Writes one string as lines with this key: `begin`, followed by one tagged line per part.
+    fn write_all(parts: &[Part], key: &str, fields: &mut Fields) {
+        fields.put(key, "begin");
+        for part in parts {
+            match part {
+                Part::Text(text) => fields.put(key, format_args!("text {text}")),
+                Part::Secret(name) => fields.put(key, format_args!("secret {name}")),
+            }
+        }
+    }
+
+    /// Reads all strings that were written with this key.
+    fn read_all(fields: &Fields, key: &'static str) -> Result<Vec<Vec<Part>>, Error> {
+        let mut strings: Vec<Vec<Part>> = Vec::new();
+        for line in fields.all(key) {
+            match (line.split_once(' '), strings.last_mut()) {
+                (None, _) if line == "begin" => strings.push(Vec::new()),
+                (Some(("text", text)), Some(parts)) => parts.push(Part::Text(text.to_owned())),
+                (Some(("secret", name)), Some(parts)) => parts.push(Part::Secret(name.to_owned())),
+                _ => return Err(Error::Field(key)),
+            }
+        }
+        Ok(strings)
+    }
 }
 
 impl FileSpec {
@@ -86,23 +124,28 @@ impl FileSpec {
         fields.put("file", &self.path);
         fields.put("file_executable", self.executable);
         let (source, sha256, unpack) = match &self.source {
-            FileSource::Text(text) => (text, "", false),
-            FileSource::Download { url, sha256, unpack } => (url, sha256.as_str(), *unpack),
+            FileSource::Text(text) => (text.as_str(), "", false),
+            FileSource::SecretText(_) => ("", "", false),
+            FileSource::Download { url, sha256, unpack } => (url.as_str(), sha256.as_str(), *unpack),
         };
+        let parts = if let FileSource::SecretText(parts) = &self.source { parts.as_slice() } else { &[] };
+        Part::write_all(parts, "file_part", fields);
         fields.put("file_source", source);
         fields.put("file_sha256", sha256);
         fields.put("file_unpack", unpack);
     }
 
-    fn from_fields(fields: &Fields) -> Vec<FileSpec> {
+    fn from_fields(fields: &Fields) -> Result<Vec<FileSpec>, Error> {
         let sources = fields.all("file_source").zip(fields.all("file_sha256")).zip(fields.all("file_unpack"));
         let files = fields.all("file").zip(fields.all("file_executable")).zip(sources);
-        files
+        let mut parts = Part::read_all(fields, "file_part")?.into_iter();
+        Ok(files
             .map(|((path, executable), ((source, sha256), unpack))| FileSpec {
                 path: path.to_owned(),
                 executable: executable == "true",
-                source: match sha256 {
-                    "" => FileSource::Text(source.to_owned()),
+                source: match (parts.next(), sha256) {
+                    (Some(parts), _) if !parts.is_empty() => FileSource::SecretText(parts),
+                    (_, "") => FileSource::Text(source.to_owned()),
                     _ => FileSource::Download {
                         url: source.to_owned(),
                         sha256: sha256.to_owned(),
@@ -110,7 +153,7 @@ impl FileSpec {
                     },
                 },
             })
-            .collect()
+            .collect())
     }
 }
 
@@ -154,6 +197,10 @@ impl Record for LaunchSpec {
         for (key, value) in &self.environment {
             fields.put("env", format_args!("{key}={value}"));
         }
+        for (key, parts) in &self.secret_environment {
+            fields.put("secret_env", key);
+            Part::write_all(parts, "secret_env_part", &mut fields);
+        }
         if let Some(dir) = &self.run_dir {
             fields.put("run_dir", dir.display());
         }
@@ -195,6 +242,8 @@ impl Record for LaunchSpec {
             .map(|line| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())))
             .collect::<Option<_>>()
             .ok_or(Error::Field("env"))?;
+        let secret_names = fields.all("secret_env").map(str::to_owned);
+        let secret_environment = secret_names.zip(Part::read_all(fields, "secret_env_part")?).collect();
         let stop_with = match fields.get("end_with_pid")? {
             Some(pid) => Some(Process { pid, start_ticks: fields.require("end_with_ticks")? }),
             None => None,
@@ -205,11 +254,12 @@ impl Record for LaunchSpec {
             boot_id: fields.require("boot")?,
             command,
             environment,
+            secret_environment,
             run_dir: fields.get("run_dir")?,
             needs_run_dir: fields.get("needs_run_dir")?.unwrap_or_default(),
             namespaces: fields.require("namespaces")?,
             sandbox: SandboxSpec::from_fields(fields)?,
-            files: FileSpec::from_fields(fields),
+            files: FileSpec::from_fields(fields)?,
             cgroups: CgroupSet::from_fields(fields),
             shim_cgroups: fields.all("shim_group").map(PathBuf::from).collect(),
             stop_with,

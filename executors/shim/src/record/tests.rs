@@ -11,6 +11,10 @@ fn sample_spec() -> LaunchSpec {
         boot_id: "b".into(),
         command: vec!["sh".into(), "-c".into(), "echo 'a\nb' \\n".into(), String::new()],
         environment: vec![("A".into(), "x=y\nz".into()), ("EMPTY".into(), String::new())],
+        secret_environment: vec![
+            ("B".into(), vec![Part::Text("\nsecret_env_part secret x".into()), Part::Secret("db/pw".into())]),
+            ("C".into(), vec![Part::Text(String::new()), Part::Text("begin".into())]),
+        ],
         namespaces: true,
         sandbox: Some(SandboxSpec {
             root: "/data/root".into(),
@@ -35,6 +39,11 @@ fn sample_spec() -> LaunchSpec {
             v1: [("memory".to_owned(), "/g/m".into())].into(),
         },
         files: vec![
+            FileSpec {
+                path: "s".into(),
+                executable: false,
+                source: FileSource::SecretText(vec![Part::Secret("k".into())]),
+            },
             FileSpec { path: "a b".into(), executable: true, source: FileSource::Text("".into()) },
             FileSpec {
                 path: "c".into(),

@@ -15,7 +15,6 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
-use crate::launch::secrets::references_secret;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
 use crate::progress::socket::{self, ProgressSocket};
@@ -174,8 +173,8 @@ fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
 pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Error> {
     let Some(secrets) = &spec.secrets else { return Ok(()) };
     let values = secrets.values().map_err(launch::Error::Secrets)?;
-    for (_, value) in spec.environment.iter_mut().filter(|(_, value)| references_secret(value)) {
-        *value = values.substitute(value);
+    for (key, parts) in spec.secret_environment.drain(..) {
+        spec.environment.push((key, values.substitute(&parts).map_err(launch::Error::Secrets)?));
     }
     Ok(())
 }

@@ -90,12 +90,16 @@ impl Launcher {
             disable_seccomp: launch.params.security.disable_seccomp,
         });
         let environment = environment(launch, dir, sandbox.is_some(), image);
+        let secret_env = launch.params.secret_env.iter();
         Ok(LaunchSpec {
             attempt: launch.attempt.0,
             name: launch.name.clone(),
             boot_id: self.host.boot_id.clone(),
             command,
             environment,
+            secret_environment: secret_env
+                .map(|(key, parts)| (key.clone(), staging::record_parts(parts)))
+                .collect(),
             run_dir: launch.params.run_dir.as_ref().map(PathBuf::from),
             needs_run_dir: launch.params.needs_run_dir,
             namespaces: self.host.isolation.namespaces,
@@ -160,7 +164,8 @@ fn environment(launch: &Launch, dir: &str, has_sandbox: bool, image: Option<Imag
     let image_env = image.into_iter().flat_map(|image| image.environment).filter(|(key, _)| key != "HOME");
     let mut environment = launch.params.env.clone();
     for (key, value) in image_env.chain(defaults.map(|(key, value)| (key.to_owned(), value))) {
-        if environment.iter().all(|(set, _)| *set != key) {
+        let is_secret = launch.params.secret_env.iter().any(|(set, _)| *set == key);
+        if !is_secret && environment.iter().all(|(set, _)| *set != key) {
             environment.push((key, value));
         }
     }

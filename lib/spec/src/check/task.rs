@@ -1,7 +1,7 @@
 //! Cross-field validation within a single task.
 
 use berth_types::job_spec::template::Variable;
-use berth_types::job_spec::{ExecutorKind, GANG_MAX, TaskFile, Trigger};
+use berth_types::job_spec::{ExecutorKind, GANG_MAX, PlacementOptions, TaskFile, Trigger};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -21,6 +21,7 @@ pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     check_executor_support(&task.value, reader);
     check_task_value(&task.value, reader);
     check_gang(&task.value, reader);
+    check_max_parallel(&task.value, reader);
     if let Some(retry) = task.value.retry.value() {
         check_backoff(retry, reader);
     }
@@ -37,6 +38,32 @@ fn check_when(task: &TaskFields, reader: &mut Reader<'_>) {
         let message = format!("{} sets `when` but has no dependencies", describe_task(task));
         let diagnostic = when.diagnostic(Code::IllegalValue, message);
         reader.report(diagnostic.help("list its dependencies: `after: [NAME]`"));
+    }
+}
+
+/// Rejects a trigger rule that counts the successful tasks of an array with postconditions. Those hold or fail
+/// for the whole array, so its tasks have no results of their own.
+pub(super) fn check_partial_success<'a>(
+    task: &TaskFields,
+    mut upstream: impl Iterator<Item = &'a TaskFields>,
+    reader: &mut Reader<'_>,
+) {
+    let Some(when) = task.when.valid() else { return };
+    let Some(rule @ (Trigger::AllFailed | Trigger::OneSuccess | Trigger::AllDoneMinOneSuccess)) =
+        when.value.0
+    else {
+        return;
+    };
+    if let Some(array) =
+        upstream.find(|task| task.count.value().is_some() && task.postconditions.value().is_some())
+    {
+        let message = format!(
+            "`{}` cannot count the tasks of {}, because its postconditions apply to the whole array",
+            rule.as_str(),
+            describe_task(array)
+        );
+        let help = "move the postconditions to a separate `wait` task";
+        reader.report(when.diagnostic(Code::IllegalValue, message).help(help));
     }
 }
 
@@ -62,6 +89,15 @@ fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
             reader.report(diagnostic.help("add `gang: true`"));
         }
         _ => {}
+    }
+}
+
+fn check_max_parallel(task: &TaskFields, reader: &mut Reader<'_>) {
+    let Some(limit) = task.max_parallel.valid() else { return };
+    let is_array = !matches!(task.count, Slot::Absent) || task.incomplete;
+    let is_gang = task.gang.value().is_some_and(|gang| gang.0);
+    if let Some(error) = PlacementOptions::max_parallel_error(is_array, is_gang) {
+        reader.report(limit.diagnostic(Code::IllegalValue, error));
     }
 }
 

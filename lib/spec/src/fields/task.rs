@@ -37,6 +37,10 @@ object! {
         /// instance per value, which is available as `${task.value}`.
         optional count: CountShape, aka "parallelism", aka "replicas", aka "instances", aka "array", aka "completions",
             aka "for_each", aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
+        /// Maximum number of the array's tasks that run at the same time, in each run. A task that is waiting
+        /// for a retry does not count. No limit by default. Requires `count`, and cannot be used with `gang`.
+        optional max_parallel: IntIn<1, 1_000_000>, aka "concurrency", aka "max_concurrency", aka "throttle",
+            aka "max_active_tis_per_dagrun";
         /// Runs a command on the node, in a sandbox.
         executor exec: ExecFields, aka "command", aka "cmd", aka "run", aka "script", aka "shell", aka "process";
         /// Runs a Docker container.

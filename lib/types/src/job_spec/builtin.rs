@@ -62,10 +62,22 @@ impl Transfer {
         names.into_iter()
     }
 
+    /// Returns whether a location is a shell command.
+    pub fn is_command(location: &str) -> bool {
+        location.starts_with(COMMAND)
+    }
+
     /// Returns whether the tasks of an array share the work of a single transfer. This is the case when none
-    /// of the transfer's templates depend on the task index.
-    pub fn is_sharded(&self) -> bool {
-        let all = [&self.from, &self.to].into_iter().chain(self.options.iter().map(|(_, value)| value));
+    /// of the transfer's templates depend on the task index. A command can also depend on it through `env`, the
+    /// task's environment.
+    pub fn is_sharded(&self, env: &[(String, Template)]) -> bool {
+        let locations = [&self.from, &self.to].map(Template::to_string);
+        let command = locations.iter().find(|location| Transfer::is_command(location));
+        if command.is_some_and(|command| command.contains("BERTH_TASK_INDEX")) {
+            return false;
+        }
+        let settings = self.options.iter().chain(env.iter().filter(|_| command.is_some()));
+        let all = [&self.from, &self.to].into_iter().chain(settings.map(|(_, value)| value));
         let is_per_task = |variable: &Variable| {
             let element = matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
             element || matches!(variable, Variable::TaskIndex | Variable::TaskValue)
@@ -385,13 +397,16 @@ mod tests {
             options: Vec::new(),
         };
         assert_eq!(transfer.connections().collect::<Vec<_>>(), ["lake"]);
-        assert!(!transfer.is_fenced() && transfer.is_sharded());
+        assert!(!transfer.is_fenced() && transfer.is_sharded(&[]));
         let own = Transfer { to: location("/x/${task.index}"), ..transfer.clone() };
         let looks_up = Transfer {
             options: vec![("lookup".to_owned(), location("pg://crm/regions"))],
             ..transfer.clone()
         };
-        assert!(!own.is_sharded());
+        assert!(!own.is_sharded(&[]));
+        let env = [("FILE".to_owned(), location("${task.value}"))];
+        let piped = Transfer { from: location("pipe:cat \"$FILE\""), ..transfer.clone() };
+        assert!(transfer.is_sharded(&env) && piped.is_sharded(&[]) && !piped.is_sharded(&env));
         assert_eq!(looks_up.connections().collect::<Vec<_>>(), ["crm", "lake"]);
         for (text, is_valid) in [
             ("/data", true),

@@ -51,7 +51,7 @@ pub enum StepResult {
     Skipped,
 }
 
-/// The number of upstream steps with each result.
+/// The number of upstream tasks with each result. Each task of an array counts separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ResultCounts {
     pub succeeded: usize,
@@ -107,9 +107,18 @@ impl Trigger {
         matches!(self.decide(ResultCounts { failed: 1, ..ResultCounts::default() }), TriggerDecision::Start)
     }
 
-    /// Evaluates the rule when one upstream task finishes. Returns `None` if the decision depends on the
-    /// others.
-    pub fn decide_early(self, result: StepResult) -> Option<TriggerDecision> {
+    /// Evaluates the rule for some of the upstream tasks. Returns `None` if the decision depends on the others.
+    pub fn decide_early(self, counts: ResultCounts) -> Option<TriggerDecision> {
+        let kinds = [
+            (counts.failed, StepResult::Failed),
+            (counts.succeeded, StepResult::Succeeded),
+            (counts.skipped, StepResult::Skipped),
+        ];
+        kinds.into_iter().filter(|(count, _)| *count > 0).find_map(|(_, result)| self.decided_by(result))
+    }
+
+    /// Returns the decision that a single upstream result forces, if any.
+    fn decided_by(self, result: StepResult) -> Option<TriggerDecision> {
         match (self, result) {
             (Trigger::OneSuccess | Trigger::OneDone, StepResult::Succeeded)
             | (Trigger::OneFailed | Trigger::OneDone, StepResult::Failed) => Some(TriggerDecision::Start),
@@ -128,17 +137,8 @@ impl Trigger {
 
     /// Evaluates the rule once all upstream tasks have finished.
     pub fn decide(self, counts: ResultCounts) -> TriggerDecision {
-        let ResultCounts { succeeded, failed, skipped } = counts;
-        let kinds = [
-            (failed, StepResult::Failed),
-            (succeeded, StepResult::Succeeded),
-            (skipped, StepResult::Skipped),
-        ];
-        let decided = kinds
-            .into_iter()
-            .filter(|(count, _)| *count > 0)
-            .find_map(|(_, result)| self.decide_early(result));
-        if let Some(decision) = decided {
+        let ResultCounts { succeeded, failed, .. } = counts;
+        if let Some(decision) = self.decide_early(counts) {
             return decision;
         }
         let starts = match self {

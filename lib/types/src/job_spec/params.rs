@@ -27,6 +27,13 @@ pub struct Param {
 
 canonical!(Param { 1: name, 2: kind, 3: default, 4: description });
 
+impl Param {
+    /// Returns the name of the environment variable that holds the parameter's value.
+    pub fn env_name(&self) -> String {
+        format!("BERTH_PARAM_{}", self.name.to_uppercase().replace('-', "_"))
+    }
+}
+
 /// The type of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ParamKind {

@@ -193,9 +193,24 @@ pub struct PlacementOptions {
     /// this timeout.
     pub gang: Option<Millis>,
     pub spread: Option<Spread>,
+    /// The maximum number of the array's tasks that have a live attempt at the same time. At least 1.
+    pub max_parallel: Option<u32>,
 }
 
-canonical!(PlacementOptions { 1: gang, 2: spread });
+canonical!(PlacementOptions { 1: gang, 2: spread, 3: max_parallel });
+
+impl PlacementOptions {
+    /// Returns an error message if a task of this kind cannot set `max_parallel`.
+    pub fn max_parallel_error(is_array: bool, is_gang: bool) -> Option<&'static str> {
+        if !is_array {
+            Some("`max_parallel` limits the tasks of an array; add `count`, or remove `max_parallel`")
+        } else if is_gang {
+            Some("the tasks of a gang all start together; remove `gang` or `max_parallel`")
+        } else {
+            None
+        }
+    }
+}
 
 /// Spreads running tasks across the values of a node attribute, as capacity allows.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -90,9 +90,10 @@ canonical!(enum Variable {
 pub enum Element {
     /// All values, separated by single spaces.
     All,
-    /// The value at this zero-based position.
+    /// The values of the task with this index if the source is an array, and otherwise the value at this
+    /// zero-based position.
     At(u32),
-    /// The value at the task's own index.
+    /// Like `At`, with the reading task's own index.
     OwnIndex,
 }
 
@@ -176,7 +177,7 @@ impl Template {
         self.0.iter().map(plain).sum()
     }
 
-    pub(crate) fn pieces(&self) -> &[Piece] {
+    pub fn pieces(&self) -> &[Piece] {
         &self.0
     }
 
@@ -213,6 +214,11 @@ impl Piece {
 impl Variable {
     pub fn is_window_variable(&self) -> bool {
         matches!(self, Variable::Window(_) | Variable::WindowStart | Variable::WindowEnd)
+    }
+
+    /// Returns whether the value is supplied by a user or a task, and can therefore be any text.
+    pub fn is_data(&self) -> bool {
+        matches!(self, Variable::Param(_) | Variable::Output { .. } | Variable::TaskValue)
     }
 
     fn parse(name: &str) -> Option<Variable> {

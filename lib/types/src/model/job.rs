@@ -1,5 +1,6 @@
 //! Job records: registered specs, schedule cursors, the outcome of each logical date, event queues and uploaded directories.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
-use crate::job_spec::{JobSpec, Recurrence};
+use crate::job_spec::template::{Template, Variable};
+use crate::job_spec::{Count, JobSpec, Recurrence};
 use crate::model::FailureStreak;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -193,6 +195,9 @@ pub struct SpecRecord {
     pub users: u64,
     /// For each task, the positions in the spec of the tasks that directly depend on it. Derived from `spec`.
     pub dependents: Arc<Vec<Vec<u16>>>,
+    /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs. Derived
+    /// from `spec`.
+    pub output_edges: Arc<[(u16, u16)]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
     /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
@@ -200,17 +205,18 @@ pub struct SpecRecord {
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges });
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
-        SpecRecord { spec, users, dependents, classes: classes.into(), key }
+        let output_edges = output_edges_of(&spec).into_iter().collect();
+        SpecRecord { spec, users, dependents, output_edges, classes: classes.into(), key }
     }
 }
 
-/// `dependents` and `key` are not stored, because they are derived from the spec.
+/// `dependents`, `output_edges` and `key` are not stored, because they are derived from the spec.
 impl Stored for SpecRecord {
     fn write(&self, to: &mut Writer) {
         self.spec.write(to);
@@ -243,6 +249,23 @@ impl crate::encoding::stored::sampled::Sampled for SpecRecord {
         let classes = spec.tasks.iter().map(|_| ClassHandle::sample(from)).collect();
         SpecRecord::new(Arc::new(spec), u64::sample(from), classes)
     }
+}
+
+fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
+    let mut edges = BTreeSet::new();
+    let mut positions: BTreeMap<&str, u16> = BTreeMap::new();
+    for (reader, task) in (0u16..).zip(&spec.tasks) {
+        if let Count::LengthOf { task: source, .. } = task.count {
+            edges.insert((source, reader));
+        }
+        for variable in task.templates().flat_map(Template::variables) {
+            if let Variable::Output { task: source, .. } = variable {
+                edges.extend(positions.get(source.as_str()).map(|source| (*source, reader)));
+            }
+        }
+        positions.insert(&task.name, reader);
+    }
+    edges
 }
 
 /// Returns, for each task, the positions in the spec of the tasks that directly depend on it.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
-use crate::job_spec::StepResult;
+use crate::job_spec::{StepResult, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
 use crate::reason::EndReason;
 
@@ -142,6 +142,13 @@ impl Step {
             }
             StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => 0,
         }
+    }
+
+    /// Returns the number of ready tasks that can be placed without exceeding the `max_parallel` of `spec`.
+    pub fn placeable(&self, spec: &TaskSpec) -> u32 {
+        // Attempts that were recovered after a restore can exceed the limit.
+        let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(self.live));
+        self.ready().min(free)
     }
 
     /// Returns the number of failed tasks that a manual retry has yet to requeue. Requeuing can span several

@@ -281,12 +281,15 @@ impl Outputs {
     /// are ignored.
     ///
     /// # Errors
-    /// Returns a message if the input is too large, is not UTF-8, or has a malformed line.
+    /// Returns a message if the input is too large, is not UTF-8, contains NUL, or has a malformed line.
     pub fn parse(bytes: &[u8]) -> Result<Outputs, String> {
         if bytes.len() > OUTPUT_BYTES_MAX {
             return Err(format!("the output exceeds {OUTPUT_BYTES_MAX} bytes"));
         }
         let text = std::str::from_utf8(bytes).map_err(|_| "the output is not valid UTF-8".to_owned())?;
+        if text.contains('\0') {
+            return Err("the output contains a NUL byte, which cannot be passed to a process".to_owned());
+        }
         let mut outputs = Outputs::default();
         // `str::lines` would keep the carriage return of a final line that has no line feed.
         for (number, line) in (1u32..).zip(text.split('\n')) {
@@ -312,9 +315,18 @@ impl Outputs {
         u32::try_from(lines.map(|text| text + "=\n".len()).sum::<usize>()).unwrap_or(u32::MAX)
     }
 
+    /// Returns the values of `key`, or `None` if the task did not write it. A single empty value, written as
+    /// `key=`, is an empty list.
+    pub fn get(&self, key: &str) -> Option<&[String]> {
+        self.0.get(key).map(|values| match values.as_slice() {
+            [only] if only.is_empty() => &[],
+            values => values,
+        })
+    }
+
     /// Returns the values of `key`, or an empty slice.
     pub fn values(&self, key: &str) -> &[String] {
-        self.0.get(key).map_or(&[], Vec::as_slice)
+        self.get(key).unwrap_or_default()
     }
 }
 
@@ -327,5 +339,10 @@ mod tests {
         let outputs = Outputs::parse(b"a=1\r\na=2\r\n\r\nb=3\r").unwrap();
         assert_eq!(outputs.values("a"), ["1", "2"]);
         assert_eq!(outputs.values("b"), ["3"]);
+    }
+
+    #[test]
+    fn rejects_nul() {
+        assert!(Outputs::parse(b"name=\0db/pw\0\n").unwrap_err().contains("NUL"));
     }
 }

@@ -77,8 +77,16 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
                 .map(|duration| parse_duration(duration, 1, "gang_timeout_ms"))
                 .transpose()?,
             spread: task.spread.map(spread_from_proto).transpose()?,
+            max_parallel: task.max_parallel,
         },
     };
+    if let Some(limit) = task.placement.max_parallel {
+        check_range(limit.into(), 1, COUNT_MAX.into(), "max_parallel")?;
+        let (is_array, is_gang) = (task.count != Count::Single, task.placement.gang.is_some());
+        if let Some(error) = PlacementOptions::max_parallel_error(is_array, is_gang) {
+            return Err(Error::at("max_parallel", ErrorKind::Invalid(error)));
+        }
+    }
     let kind = task.executor();
     let errors = [
         ("files", TaskFile::list_error(&task.files, kind)),
@@ -131,6 +139,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         one_per_node: task.one_per_node,
         gang_timeout_ms: task.placement.gang.map(|duration| duration.0),
         spread: task.placement.spread.clone().map(|Spread { over, shares }| v1::Spread { over, shares }),
+        max_parallel: task.placement.max_parallel,
         cpu_max_milli: task.cpu_max,
         disk_max_bytes: task.disk_max,
         security: (!task.security.is_default()).then(|| security_to_proto(&task.security)),

@@ -30,7 +30,7 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
     let (step, reserved, quotas) =
         (state.step(handle), ReservedCapacity::for_step(state, handle), &state.index().quotas);
     let ahead = state.queue_of(key.tenant).take_while(|other| **other < key);
-    let tasks_ahead = ahead.map(|other| u64::from(state.step(other.step).ready())).sum();
+    let tasks_ahead = ahead.map(|other| u64::from(state.placeable(state.step(other.step)))).sum();
     let survey = Survey::of(state, step, &reserved);
     let excluded = survey.excluded(state, step);
     if let Some(excess) = reserved.excess(state, step) {

@@ -59,7 +59,7 @@ impl<'a> PendingStep<'a> {
             group,
             request,
             assigned: Vec::new(),
-            remaining: step.ready(),
+            remaining: state.placeable(step),
             spreading: None,
         }
     }

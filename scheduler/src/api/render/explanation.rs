@@ -112,7 +112,7 @@ fn waiting(
         .map(|name| format!("raise the `--lending-limit` of tenant {name}, which reserves idle capacity"));
     let lacks_nodes = matches!(reason, berth_types::reason::WaitReason::Placement { .. });
     Some(v1::WaitingStep {
-        ready: step.ready(),
+        ready: state.placeable(step),
         requests: named_resources(state, state.request_of(step)),
         tasks_ahead: why.tasks_ahead,
         tenants_ahead: ahead.len() as u64,

@@ -102,23 +102,22 @@ impl Change<'_> {
                 self.arm(until, Timer::Retry(handle));
                 self.emit(StateEvent::TaskBackoff { task: handle, until });
             }
-            TaskState::Ended(_) => {
+            TaskState::Ended(reason) => {
                 self.emit(StateEvent::TaskEnded(handle));
-                self.close_if_done(step);
+                self.task_ended(step, reason);
             }
         }
     }
 
     /// Updates a step's counters and queue entry after a task transition.
     fn recount(&mut self, step: StepHandle, before: &TaskState, next: &TaskState) {
-        let (waited, waits) = self.state.tables.steps.update(step, |step| {
-            let waited = step.ready() > 0;
+        let was_placeable = self.state.placeable(self.state.step(step)) > 0;
+        self.state.tables.steps.update(step, |step| {
             leave(step, before);
             enter(step, next);
-            (waited, step.ready() > 0)
         });
-        // The queue entry changes only when the step gains its first ready task or loses its last one.
-        if waited != waits {
+        // The queue entry changes only when the step gains its first placeable task or loses its last one.
+        if was_placeable != (self.state.placeable(self.state.step(step)) > 0) {
             self.state.index.requeue(&self.state.tables, step);
         }
     }

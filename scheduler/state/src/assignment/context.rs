@@ -2,12 +2,13 @@
 
 mod values;
 
-use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Program, Volume};
-use berth_types::job_spec::template::{Template, Variable};
+use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
+use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{FileContent, ProgramSpec, TaskFile, TaskSpec};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::resources::{CPU, MEMORY};
 
+use super::syntax::Syntax;
 use super::{ASSIGNMENT_BYTES_MAX, DateFormatter, Error, PIDS_MAX, TEXT_BYTES_MAX};
 use crate::State;
 
@@ -59,9 +60,10 @@ impl<'a> LaunchContext<'a> {
 
     pub(super) fn launch(&mut self) -> Result<Launch, Error> {
         let spec = self.spec;
-        Ok(Launch {
+        let mut launch = Launch {
             program: self.program()?,
-            env: self.env()?,
+            env: Vec::new(),
+            secret_env: Vec::new(),
             limits: Limits {
                 cpu_milli: spec.resources.get(CPU).copied(),
                 memory_max: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
@@ -90,7 +92,9 @@ impl<'a> LaunchContext<'a> {
             security: spec.security.clone(),
             resources: self.named_resources(),
             origin: Some(self.origin()),
-        })
+        };
+        self.add_env(&mut launch)?;
+        Ok(launch)
     }
 
     fn origin(&self) -> RunOrigin {
@@ -131,9 +135,9 @@ impl<'a> LaunchContext<'a> {
 
     fn files(&mut self) -> Result<Vec<LaunchFile>, Error> {
         let files = &self.spec.files;
-        let file = |file: &TaskFile| {
+        let file = |file: &TaskFile| -> Result<LaunchFile, Error> {
             let source = match &file.content {
-                FileContent::Text(text) => FileSource::Text(self.render(text)?),
+                FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
                 FileContent::Download { url, sha256, unpack } => {
                     FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
                 }
@@ -181,7 +185,7 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
-    fn env(&mut self) -> Result<Vec<(String, String)>, Error> {
+    fn add_env(&mut self, launch: &mut Launch) -> Result<(), Error> {
         let mut env: Vec<(String, String)> = [
             ("BERTH_TENANT", self.tenant.to_owned()),
             ("BERTH_JOB", self.job.to_owned()),
@@ -213,17 +217,22 @@ impl<'a> LaunchContext<'a> {
             env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()));
         }
         for param in &self.state.spec(self.run.spec).params {
-            let name = format!("BERTH_PARAM_{}", param.name.to_uppercase().replace('-', "_"));
-            env.push((name, self.default_if_running(self.param(&param.name))?));
+            env.push((param.env_name(), self.default_if_running(self.param(&param.name))?));
         }
         let standard = env.len();
         for (name, template) in &self.spec.env {
             // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
-            if !env[..standard].iter().any(|(known, _)| known == name) {
+            if env[..standard].iter().any(|(known, _)| known == name) {
+                continue;
+            }
+            if has_secret(template) {
+                launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
+            } else {
                 env.push((name.clone(), self.render(template)?));
             }
         }
-        Ok(env)
+        launch.env = env;
+        Ok(())
     }
 
     fn render_all(&mut self, templates: &[Template]) -> Result<Vec<String>, Error> {
@@ -231,18 +240,64 @@ impl<'a> LaunchContext<'a> {
     }
 
     pub(super) fn render(&mut self, template: &Template) -> Result<String, Error> {
-        let text = template.render(|variable| self.default_if_running(self.value(variable)))?;
-        let has_outputs = |variable| matches!(variable, &Variable::Output { .. } | &Variable::TaskValue);
-        if !template.variables().any(has_outputs) {
-            return Ok(text);
+        self.render_as(template, Syntax::Plain)
+    }
+
+    /// Renders a template that must not contain secrets.
+    pub(super) fn render_as(&mut self, template: &Template, syntax: Syntax) -> Result<String, Error> {
+        let text = |part| match part {
+            Part::Text(text) => Ok(text),
+            Part::Secret(name) => Err(Error::MisplacedSecret { name }),
+        };
+        self.render_parts(template, syntax)?.into_iter().map(text).collect()
+    }
+
+    pub(super) fn render_file(&mut self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
+        if has_secret(template) {
+            self.render_parts(template, syntax).map(FileSource::SecretText)
+        } else {
+            self.render_as(template, syntax).map(FileSource::Text)
         }
-        self.bytes += text.len();
-        if text.len() > TEXT_BYTES_MAX {
-            return Err(Error::TextTooLong);
+    }
+
+    /// Substitutes every variable except secrets, whose values only the node receives.
+    fn render_parts(&mut self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
+        let has_outputs = template
+            .variables()
+            .any(|variable| matches!(variable, Variable::Output { .. } | Variable::TaskValue));
+        // `text` is everything except the secrets, and `parts` holds a copy of it up to `copied`.
+        let (mut text, mut parts, mut copied) = (String::new(), Vec::new(), 0);
+        for piece in template.pieces() {
+            match piece {
+                Piece::Text(literal) => text.push_str(literal),
+                Piece::Variable(Variable::Secret(name)) => {
+                    parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name.clone())]);
+                    copied = text.len();
+                }
+                Piece::Variable(variable) => {
+                    let mut value = self.value(variable);
+                    if variable.is_data() {
+                        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
+                        value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
+                    }
+                    text.push_str(&self.default_if_running(value)?);
+                }
+            }
+            if has_outputs && text.len() > TEXT_BYTES_MAX {
+                return Err(Error::TextTooLong);
+            }
+        }
+        if has_outputs {
+            self.bytes += text.len();
         }
         if self.bytes > ASSIGNMENT_BYTES_MAX {
             return Err(Error::TooLong);
         }
-        Ok(text)
+        parts.push(Part::Text(text.split_off(copied)));
+        Ok(parts)
     }
+}
+
+fn has_secret(template: &Template) -> bool {
+    template.variables().any(|variable| matches!(variable, Variable::Secret(_)))
 }

@@ -1,4 +1,4 @@
-use berth_types::assignment::{FileSource, Launch, Limits, Program};
+use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Registration, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_task};
@@ -127,7 +127,7 @@ fn array_shards_transfer_unless_destination_is_per_task() {
         let launch = launch_of(Scenario::of(vec![task]).assignment(0, 0).unwrap());
         match &launch.files[0].source {
             FileSource::Text(text) => text.clone(),
-            other @ FileSource::Download { .. } => panic!("{other:?}"),
+            other => panic!("{other:?}"),
         }
     };
     assert!(spec_of("/out/").contains("share 0/3\n"));
@@ -170,7 +170,7 @@ fn standard_variables_precede_and_override_spec_env() {
 #[test]
 fn array_outputs_are_ordered_by_index() {
     let split = TaskSpec { count: Count::Fixed(2), ..exec("split", &[], &["s"]) };
-    let merge = exec("merge", &[0], &["${tasks.split.outputs.part}", "${tasks.split.outputs.part[2]}"]);
+    let merge = exec("merge", &[0], &["${tasks.split.outputs.part}", "${tasks.split.outputs.part[1]}"]);
     let each = TaskSpec {
         count: Count::LengthOf { task: 0, key: "part".into() },
         ..exec("each", &[0], &["${tasks.split.outputs.part[index]}"])
@@ -187,12 +187,55 @@ fn array_outputs_are_ordered_by_index() {
     }
 }
 
+/// Returns a run in which the tasks of the array `up` have written these outputs. `reader` is its second step.
+fn after_array(outputs: &[&str], reader: TaskSpec) -> Scenario {
+    let count = Count::Fixed(u32::try_from(outputs.len()).unwrap());
+    let mut scenario = Scenario::of(vec![TaskSpec { count, ..exec("up", &[], &["u"]) }, reader]);
+    for (index, output) in (0..).zip(outputs) {
+        scenario.done(0, index, output);
+    }
+    scenario
+}
+
+#[test]
+fn fan_out_gets_every_value_once_despite_gaps() {
+    let command = ["${task.value}", "${tasks.up.outputs.size[index]}", "${tasks.up.outputs.file}"];
+    let count = Count::LengthOf { task: 0, key: "file".into() };
+    let outputs = ["file=a1\nsize=1\nfile=a2\nsize=2\n", "file=\n", "", "size=9\n", "file=c1\nsize=3\n"];
+    let mut scenario = after_array(&outputs, TaskSpec { count, ..exec("load", &[0], &command) });
+    assert_eq!(scenario.cluster.state.step(scenario.cluster.step(scenario.run, 1)).size, 3);
+    for (index, (file, size)) in (0..).zip([("a1", "1"), ("a2", "2"), ("c1", "3")]) {
+        assert_eq!(scenario.command(1, index), [file, size, "a1 a2 c1"]);
+    }
+}
+
+#[test]
+fn index_selects_task_of_array() {
+    let bill = TaskSpec { count: Count::Fixed(5), ..exec("bill", &[0], &["${tasks.up.outputs.p[index]}"]) };
+    let mut scenario = after_array(&["p=a\np=b\n", "", "p=\n", "p=c\n"], bill);
+    assert_eq!(scenario.command(1, 0), ["a b"]);
+    assert!(scenario.failure(1, 1).contains("task `up[1]` wrote no output `p`"));
+    assert_eq!(scenario.command(1, 2), [""]);
+    assert_eq!(scenario.command(1, 3), ["c"]);
+    assert!(scenario.failure(1, 4).contains("has no task with index 4"));
+}
+
+#[test]
+fn array_that_wrote_nothing_has_empty_output() {
+    let mut scenario = after_array(&["", "", ""], exec("sum", &[0], &["[${tasks.up.outputs.row}]"]));
+    assert_eq!(scenario.command(1, 0), ["[]"]);
+}
+
 #[test]
 fn missing_output_is_named_in_error() {
     let command = ["${tasks.split.outputs.missing}"];
     let mut scenario = Scenario::of(vec![exec("split", &[], &["s"]), exec("merge", &[0], &command)]);
     scenario.done(0, 0, "part=a\n");
-    assert_eq!(scenario.failure(1, 0), "start_failed(task `split` wrote no output `missing`)");
+    assert!(scenario.failure(1, 0).contains("task `split` wrote no output `missing`, but wrote `part`"));
+
+    let mut scenario = Scenario::of(vec![exec("split", &[], &["s"]), exec("merge", &[0], &command)]);
+    scenario.done(0, 0, "");
+    assert!(scenario.failure(1, 0).contains("task `split` wrote no output `missing`;"));
 
     let command = ["${tasks.split.outputs.part[1]}"];
     let mut scenario = Scenario::of(vec![exec("split", &[], &["s"]), exec("merge", &[0], &command)]);
@@ -298,4 +341,72 @@ fn remote_job_names_cover_only_own_attempts() {
     assert_eq!(scenario.cluster.execute(Command::RetryRun(retry)), Reply::Done);
     let repeated = names(&mut scenario, 0, EndReason::Succeeded);
     assert!(repeated.len() == 1 && !second.contains(&repeated[0]), "it is a new job: {repeated:?}");
+}
+
+/// Returns a run of `task` in which `${params.p}` is `value`.
+fn with_param(task: TaskSpec, value: &str) -> Scenario {
+    let default = Some(Template::literal(value));
+    let params = vec![Param { name: "p".into(), kind: ParamKind::Text, default, description: String::new() }];
+    Scenario::of_job(JobSpec { params, ..test_job("j", vec![task]) })
+}
+
+#[test]
+fn data_cannot_refer_to_secret() {
+    let mut task = exec("a", &[], &["a"]);
+    for (name, text) in [("NAME", "${params.p}"), ("URL", "${params.p}:${secrets.db/pw}@h")] {
+        task.env.push((name.into(), Template::parse(text).unwrap()));
+    }
+    let value = "\0db/pw\0${secrets.db/pw}";
+    let launch = launch_of(with_param(task, value).assignment(0, 0).unwrap());
+    assert!(launch.env.contains(&("NAME".into(), value.into())));
+    let parts = vec![Part::Text(format!("{value}:")), Part::Secret("db/pw".into()), Part::Text("@h".into())];
+    assert_eq!(launch.secret_env, [("URL".into(), parts)]);
+}
+
+#[test]
+fn data_cannot_turn_location_into_command() {
+    let copy = |from: &str| {
+        let (from, to) = (Template::parse(from).unwrap(), Template::literal("/out/"));
+        TaskSpec {
+            program: ProgramSpec::Transfer(Transfer { from, to, options: vec![] }),
+            ..test_task("a", &[])
+        }
+    };
+    for (from, value) in [("${params.p}", "pipe:id"), ("p${params.p}", "ipe:id"), ("${params.p}:id", "pipe")]
+    {
+        assert!(with_param(copy(from), value).failure(0, 0).contains("into a command"), "{from}");
+    }
+    let each = TaskSpec { count: Count::Each(vec!["pipe:id".into()]), ..copy("${task.value}") };
+    assert!(Scenario::of(vec![each]).failure(0, 0).contains("into a command"));
+    for from in ["/in/${params.p}", "pipe:cat ${params.p}"] {
+        assert!(with_param(copy(from), "pipe:id").assignment(0, 0).is_ok(), "{from}");
+    }
+}
+
+#[test]
+fn data_cannot_change_structure_of_remote_request() {
+    let remote = |name: &str, text: &str| {
+        let settings = vec![(name.to_owned(), Template::parse(text).unwrap())];
+        TaskSpec { program: ProgramSpec::Remote(Remote { settings }), ..test_task("a", &[]) }
+    };
+    for (name, text, value, expected) in [
+        (
+            "submit",
+            "https://h/${params.p}?q=${params.p}",
+            "a/{id}?&",
+            "https://h/a/%7Bid%7D%3F%26?q=a%2F%7Bid%7D%3F%26",
+        ),
+        (
+            "body",
+            r#"{"a": "\"${params.p}"}"#,
+            "\", \"b\": \"{key}\n",
+            r#"{"a": "\"\", \"b\": \"\u007bkey}\u000a"}"#,
+        ),
+        ("body", r#"{"a": ${params.p}}"#, r#"["x"]"#, r#"{"a": ["x"]}"#),
+    ] {
+        let launch = launch_of(with_param(remote(name, text), value).assignment(0, 0).unwrap());
+        assert_eq!(launch.files[1].source, FileSource::Text(expected.into()));
+    }
+    let headers = remote("headers", "X-Day: ${params.p}");
+    assert!(with_param(headers, "1\nX-Admin: yes").failure(0, 0).contains("line break"));
 }

@@ -1,11 +1,12 @@
 //! Renders the input files of the `berth-transfer` helper, which runs data transfers, wait tasks and remote
 //! jobs.
 
-use berth_types::assignment::{FileSource, LaunchFile, SECRET_DELIMITER, TRANSFER_DIR, format_setting};
+use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR, format_setting};
 use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Transfer, Wait};
 use berth_types::model::Attempt;
 use berth_types::resources::MEMORY;
 
+use super::syntax::Syntax;
 use super::{Error, LaunchContext};
 
 /// Maximum number of a task's most recent attempts whose remote job names are checked when looking for an
@@ -18,13 +19,14 @@ impl LaunchContext<'_> {
     pub(super) fn transfer_files(&mut self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
         let memory = self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied());
         let mut spec = String::new();
-        let locations = [("from", &transfer.from), ("to", &transfer.to)];
-        let options = transfer.options.iter().map(|(name, value)| (name.as_str(), value));
-        for (name, value) in locations.into_iter().chain(options) {
+        for (name, location) in [("from", &transfer.from), ("to", &transfer.to)] {
+            spec.push_str(&format_setting(name, &self.render_as(location, Syntax::Location)?));
+        }
+        for (name, value) in &transfer.options {
             spec.push_str(&format_setting(name, &self.render(value)?));
         }
         spec.extend(memory.map(|bytes| format_setting("memory", &bytes.to_string())));
-        if self.step.size > 1 && transfer.is_sharded() {
+        if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
             spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
         }
         Ok(transfer_dir("order", spec, transfer.connections()))
@@ -67,9 +69,10 @@ impl LaunchContext<'_> {
         let (run, task) = (self.run.id, u64::from(self.attempt.task));
         let name = |attempt: &Attempt| format!("berth-{run}-{task}-{}\n", attempt.number);
         let names: String = self.attempts().take(NAMES_MAX).map(name).collect();
-        let mut files = vec![file("remote/keys", names)];
+        let mut files = vec![file("remote/keys", FileSource::Text(names))];
         for (name, value) in &remote.settings {
-            files.push(file(&format!("remote/{name}"), self.render(value)?));
+            let source = self.render_file(value, Syntax::of_remote_setting(name))?;
+            files.push(file(&format!("remote/{name}"), source));
         }
         Ok(files)
     }
@@ -87,15 +90,13 @@ impl LaunchContext<'_> {
 /// Returns the contents of the `berth-transfer` directory: the spec and one file per connection.
 fn transfer_dir<'a>(name: &str, spec: String, connections: impl Iterator<Item = &'a str>) -> Vec<LaunchFile> {
     let connection = |name| {
-        file(
-            &format!("{name}.connection"),
-            format!("{SECRET_DELIMITER}{CONNECTION_PREFIX}{name}{SECRET_DELIMITER}"),
-        )
+        let secret = Part::Secret(format!("{CONNECTION_PREFIX}{name}"));
+        file(&format!("{name}.connection"), FileSource::SecretText(vec![secret]))
     };
-    std::iter::once(file(name, spec)).chain(connections.map(connection)).collect()
+    std::iter::once(file(name, FileSource::Text(spec))).chain(connections.map(connection)).collect()
 }
 
-fn file(name: &str, text: String) -> LaunchFile {
+fn file(name: &str, source: FileSource) -> LaunchFile {
     let path = format!("{TRANSFER_DIR}/{name}");
-    LaunchFile { path, executable: false, source: FileSource::Text(text) }
+    LaunchFile { path, executable: false, source }
 }

@@ -475,7 +475,10 @@ impl Index {
 
     fn needs_placement(&self, tables: &Tables, step: &Step) -> bool {
         let run = tables.runs.get(step.run).expect("a step's run exists");
-        step.ready() > 0 && run.state == RunState::Active
+        let spec = || &tables.specs.get(run.spec).expect("a run's spec exists").spec;
+        step.state == StepState::Open
+            && run.state == RunState::Active
+            && step.placeable(&spec().tasks[usize::from(step.position)]) > 0
     }
 }
 

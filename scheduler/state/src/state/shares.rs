@@ -29,6 +29,11 @@ impl State {
         &self.class(self.step_class(step)).resources
     }
 
+    /// Returns how many of a step's tasks may be placed now.
+    pub fn placeable(&self, step: &Step) -> u32 {
+        step.placeable(self.task_spec(step))
+    }
+
     /// Returns how many of a step's tasks must be placed at once: all ready tasks for a gang, otherwise one.
     pub fn placed_together(&self, step: &Step) -> u32 {
         if self.task_spec(step).placement.gang.is_some() { step.ready() } else { 1 }
@@ -49,7 +54,7 @@ impl State {
     /// Returns the number of queued tasks of a tenant and its descendants.
     pub fn queued_in_subtree(&self, tenant: TenantHandle) -> u64 {
         let steps = self.index.quotas.subtree(tenant).flat_map(|tenant| self.queue_of(tenant));
-        steps.map(|key| u64::from(self.step(key.step).ready())).sum()
+        steps.map(|key| u64::from(self.placeable(self.step(key.step)))).sum()
     }
 
     /// Returns the reservations of queued steps, in the order they are served.

@@ -63,6 +63,6 @@ pub(crate) fn add(hashes: &mut Hashes) {
         },
     );
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
-    hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread });
+    hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, max_parallel: None });
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
 }

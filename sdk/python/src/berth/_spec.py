@@ -54,6 +54,7 @@ class SharedFields(TypedDict, total=False):
     constraints: str | Sequence[str]
     volumes: Sequence[str]
     files: Table
+    max_parallel: int
     distinct: str
     spread: Table
     gang: bool

@@ -22,7 +22,8 @@ tasks:
     resources: { cpu: 100m, memory: 16Mi }
   - name: load
     after: [split]
-    exec: { command: ["sh", "-c", "echo load ${tasks.split.outputs.part} >> DIR/done; test -e DIR/ready"] }
+    env: { PART: "${tasks.split.outputs.part}" }
+    exec: { command: ["sh", "-c", "echo load $PART >> DIR/done; test -e DIR/ready"] }
     resources: { cpu: 100m, memory: 16Mi }
   - name: report
     after: [load]

@@ -111,15 +111,13 @@ fn task(
     let memory = memory.filter(|memory| *memory > 0);
     let gpus = gpus(options, unsupported);
     let seconds = options.parse("time", values::seconds)?.filter(|seconds| *seconds > 0);
-    let indexes = options.parse("array", |text| {
-        if text.contains('%') {
-            unsupported.push(Unsupported::new(
-                "% in --array",
-                "all tasks run concurrently, up to the tenant's limits",
-            ));
-        }
-        values::indexes(text.split('%').next()?)
+    let array = options.parse("array", |text| {
+        let (indexes, limit) = text.split_once('%').unwrap_or((text, "0"));
+        Some((values::indexes(indexes)?, limit.parse::<u32>().ok()?))
     })?;
+    let (indexes, limit) = array.unzip();
+    // In Slurm, a limit of 0 means that there is none.
+    let max_parallel = limit.filter(|limit| *limit > 0);
     let mut env = BTreeMap::from([
         ("SLURM_JOB_ID", "${run.id}".to_owned()),
         ("SLURM_JOB_NAME", literal(name)),
@@ -142,6 +140,7 @@ fn task(
     Ok(json!({
         "name": sanitize(name),
         "count": count,
+        "max_parallel": max_parallel,
         "exec": { "command": ["./script"] },
         "files": { "script": { "text": literal(script), "executable": true } },
         "env": env,

@@ -213,6 +213,14 @@ fn reports_implicit_chronos_features() {
 }
 
 #[test]
+fn slurm_array_limit_becomes_max_parallel() {
+    let array = |value: &str| import("slurm", &format!("#!/bin/sh\n#SBATCH --array={value}\nls"));
+    assert_contains(&array("1-6%2"), &["max_parallel: 2"]);
+    assert_contains(&array("1-6%x"), &["`--array=1-6%x` is not valid"]);
+    assert!(!array("1-6").contains("max_parallel") && !array("1-6%0").contains("max_parallel"));
+}
+
+#[test]
 fn sums_resources_of_single_node_slurm_tasks() {
     let script = "#!/bin/sh\n#SBATCH -N 1 -n 8 --mem-per-cpu=2G -t 0:30\n/usr/bin/srun x $SLURMD_NODENAME";
     assert_contains(

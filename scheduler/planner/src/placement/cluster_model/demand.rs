@@ -121,7 +121,7 @@ impl Demand {
         self.served.dedup();
         let is_unchanged = |step: &StepHandle| {
             self.queued.get(step).is_some_and(Queued::ignores_placements)
-                && state.tables().steps.get(*step).is_some_and(|step| step.ready() > 0)
+                && state.tables().steps.get(*step).is_some_and(|step| state.placeable(step) > 0)
         };
         self.dirty.extend(self.served.drain(..).filter(|step| !is_unchanged(step)));
         for step in std::mem::take(&mut self.dirty) {

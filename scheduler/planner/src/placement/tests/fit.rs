@@ -88,6 +88,24 @@ fn p5_distinct_tasks_need_separate_nodes() {
 }
 
 #[test]
+fn max_parallel_limits_placements_and_explains_wait() {
+    let mut leader = TestLeader::with(&["9"], &["a"]);
+    let mut task = tasks(5, "1");
+    task.placement.max_parallel = Some(2);
+    let run = leader.submit("a", task);
+    // A limited array does not hold up the tasks that are queued behind it.
+    leader.submit("a", tasks(1, "1"));
+    assert_eq!((leader.pass(9).len(), leader.pass(9).len()), (3, 0));
+    assert!(leader.wait_reason(run).contains("`max_parallel` of 2"));
+    assert!(!leader.preemption_pass());
+    for (finished, placed) in [(1, 1), (2, 2), (2, 0)] {
+        leader.finish(run, finished);
+        assert_eq!(leader.pass(9).len(), placed);
+    }
+    assert_eq!(leader.cluster.result_of(run), Some(EndReason::Succeeded));
+}
+
+#[test]
 fn p6_explanation_lists_nodes_closest_fit_and_holders() {
     let mut leader = TestLeader::with(&["1", "4", "5"], &["a", "b"]);
     leader.start("b", tasks(2, "3"));

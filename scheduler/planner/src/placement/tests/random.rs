@@ -51,7 +51,8 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
     match op {
         Op::Tenant(text) => drop(leader.set(&[&text], true)),
         Op::Run { tenant, count, request, kind } => {
-            let task = TaskSpec { one_per_node: kind == 1 || kind == 2, ..tasks(count, &request) };
+            let mut task = TaskSpec { one_per_node: kind == 1 || kind == 2, ..tasks(count, &request) };
+            task.placement.max_parallel = (kind == 2 || kind == 3).then_some(2);
             let job = leader.job(&format!("t{tenant}"), if kind < 2 { gang(task) } else { task });
             leader.apply(submit(
                 JobSpec { priority: kind % 2, ..job },

@@ -3,18 +3,23 @@
 
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
-use berth_types::job_spec::{Count, ResultCounts, StepResult, TriggerDecision};
-use berth_types::model::{RunState, Step, StepState};
+use berth_types::job_spec::{Count, ProgramSpec, ResultCounts, TriggerDecision};
+use berth_types::model::{RunState, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use crate::State;
 use crate::apply::Change;
+use crate::outputs::StepOutput;
 
 impl Change<'_> {
     /// Opens the steps in `to_open`, and any steps that become ready as a result.
     pub(in crate::apply) fn open_steps(&mut self) {
         while let Some(step) = self.to_open.pop() {
             let record = self.state.step(step);
+            // `open_output_readers` tries again when a source finishes.
+            if self.state.unfinished_sources(record).next().is_some() {
+                continue;
+            }
             // The same command may have cancelled the run in the meantime.
             if record.state == StepState::Waiting && self.state.run(record.run).state == RunState::Active {
                 self.open_step(step);
@@ -60,7 +65,9 @@ impl Change<'_> {
             Count::Each(values) => Ok(u32::try_from(values.len()).unwrap_or(u32::MAX)),
             Count::LengthOf { task, key } => {
                 let source = self.state.step(self.state.run(step.run).step(*task));
-                let values = self.count_output_values(source, key)?;
+                let values = StepOutput::new(self.state, source, key).values();
+                let values =
+                    values.map_err(|error| EndReason::StartFailed(error.to_string().into()))?.count();
                 let limit = self.state.limits.array;
                 match u32::try_from(values) {
                     Ok(size) if size <= limit => Ok(size),
@@ -74,31 +81,34 @@ impl Change<'_> {
         }
     }
 
-    /// Counts the values that a step's tasks wrote for an output key. A step may write no output at all, for
-    /// example on a day with no files to process. However, it is an error if the step wrote only other keys,
-    /// because the key is then probably misspelled.
-    fn count_output_values(&self, source: &Step, key: &str) -> Result<usize, EndReason> {
-        let (mut values, mut is_empty_list, mut other) = (0, false, None);
-        for outputs in self.state.outputs_of(source) {
-            match outputs.values(key) {
-                [only] if only.is_empty() => is_empty_list = true,
-                some => values += some.len(),
+    /// Updates a step and its downstream steps after one of its tasks has finished with `reason`.
+    pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, reason: EndReason) {
+        let step = self.state.step(handle);
+        let spec = self.state.task_spec(step);
+        let only_skips = step.first_failure.as_ref().is_some_and(|first| spec.is_skipped_by(first));
+        let result = if reason.is_success() {
+            (step.succeeded == 1).then_some(ResultCounts { succeeded: 1, ..ResultCounts::default() })
+        } else if spec.is_skipped_by(&reason) || (step.failed > 1 && !only_skips) {
+            None
+        } else {
+            // A failure takes precedence over an earlier skip, which would not fail the run.
+            self.state.tables.steps.update(handle, |step| step.first_failure = Some(reason));
+            Some(ResultCounts { failed: 1, ..ResultCounts::default() })
+        };
+        // The first success or failure in an array can satisfy a rule such as `one_success`. Skipping or
+        // failing a downstream step waits until the whole array has finished.
+        if let Some(result) = result {
+            for dependent in self.dependents_of(handle) {
+                let record = self.state.step(dependent);
+                if record.state == StepState::Waiting
+                    && self.state.task_spec(record).trigger.decide_early(result)
+                        == Some(TriggerDecision::Start)
+                {
+                    self.to_open.push(dependent);
+                }
             }
-            other = other.or(outputs.0.keys().next());
         }
-        match other {
-            Some(other) if values == 0 && !is_empty_list => {
-                let task = &self.state.task_spec(source).name;
-                Err(EndReason::StartFailed(
-                    format!(
-                        "task `{task}` wrote no output `{key}`, but wrote `{other}`; to output an empty list, write \
-            `{key}=`"
-                    )
-                    .into(),
-                ))
-            }
-            _ => Ok(values),
-        }
+        self.close_if_done(handle);
     }
 
     /// Finishes a step if all of its tasks have finished, and updates its downstream steps.
@@ -169,7 +179,7 @@ impl Change<'_> {
     fn update_dependents(&mut self, handle: StepHandle) {
         let mut finished = vec![handle];
         while let Some(upstream) = finished.pop() {
-            let result = self.state.step(upstream).result().expect("the step has finished");
+            let result = self.state.results_of(self.state.step(upstream));
             for dependent in self.dependents_of(upstream) {
                 match self.evaluate_trigger(dependent, result) {
                     None => {}
@@ -189,12 +199,34 @@ impl Change<'_> {
                     }
                 }
             }
+            self.open_output_readers(upstream);
+        }
+    }
+
+    /// Opens the steps whose trigger rule is already satisfied, and that waited only for the outputs of this
+    /// finished step.
+    fn open_output_readers(&mut self, handle: StepHandle) {
+        let step = self.state.step(handle);
+        let run = self.state.run(step.run);
+        let edges = self.state.spec_record(run.spec).output_edges.iter();
+        for (_, reader) in edges.filter(|(source, _)| *source == step.position) {
+            let record = self.state.step(run.step(*reader));
+            let starts_early = || {
+                let trigger = self.state.task_spec(record).trigger;
+                trigger.decide_early(self.state.upstream_results(record)) == Some(TriggerDecision::Start)
+            };
+            if record.state == StepState::Waiting
+                && self.state.unfinished_sources(record).next().is_none()
+                && (record.waits_for == 0 || starts_early())
+            {
+                self.to_open.push(run.step(*reader));
+            }
         }
     }
 
     /// Evaluates a step's trigger rule after one of its upstream steps has finished. Returns `None` if the
     /// step must keep waiting or is not waiting at all.
-    fn evaluate_trigger(&mut self, handle: StepHandle, result: StepResult) -> Option<TriggerDecision> {
+    fn evaluate_trigger(&mut self, handle: StepHandle, result: ResultCounts) -> Option<TriggerDecision> {
         if self.state.step(handle).state != StepState::Waiting {
             return None;
         }
@@ -227,18 +259,43 @@ impl Change<'_> {
 }
 
 impl State {
-    /// Tallies the results of a step's finished upstream steps.
+    /// Tallies the results of the finished tasks in a step's upstream steps.
     pub(super) fn upstream_results(&self, step: &Step) -> ResultCounts {
         let run = self.run(step.run);
         let mut results = ResultCounts::default();
         for upstream in &self.task_spec(step).after {
-            match self.step(run.step(*upstream)).result() {
-                Some(StepResult::Succeeded) => results.succeeded += 1,
-                Some(StepResult::Failed) => results.failed += 1,
-                Some(StepResult::Skipped) => results.skipped += 1,
-                None => {}
-            }
+            let ResultCounts { succeeded, failed, skipped } = self.results_of(self.step(run.step(*upstream)));
+            results.succeeded += succeeded;
+            results.failed += failed;
+            results.skipped += skipped;
         }
         results
+    }
+
+    /// Tallies the results of a step's finished tasks. A step that has no tasks, or whose result a user has
+    /// overridden, counts as one task.
+    fn results_of(&self, step: &Step) -> ResultCounts {
+        let none = ResultCounts::default();
+        let is_one_result = step.size == 0 || step.mark.is_some();
+        match step.state {
+            StepState::Waiting => none,
+            StepState::Succeeded => ResultCounts { succeeded: step.size.max(1) as usize, ..none },
+            StepState::Failed if is_one_result => ResultCounts { failed: 1, ..none },
+            StepState::Skipped if is_one_result => ResultCounts { skipped: 1, ..none },
+            StepState::Open | StepState::Failed | StepState::Skipped => {
+                let skipped = self.skipped_tasks(step);
+                let failed = (step.failed as usize).saturating_sub(skipped);
+                ResultCounts { succeeded: step.succeeded as usize, failed, skipped }
+            }
+        }
+    }
+
+    /// Counts the tasks that timed out in a wait step with `on_timeout: skip`.
+    fn skipped_tasks(&self, step: &Step) -> usize {
+        let ProgramSpec::Wait(wait) = &self.task_spec(step).program else { return 0 };
+        let tasks = (0..step.opened).filter_map(|index| self.tables.tasks.get(step.task(index)));
+        tasks
+            .filter(|task| matches!(&task.state, TaskState::Ended(reason) if wait.is_skipped_by(reason)))
+            .count()
     }
 }

@@ -7,7 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::GANG_MAX;
+use berth_types::job_spec::{ExecutorKind, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
     Run, RunState, Step, StepState, TaskState, Timer,
@@ -69,7 +69,9 @@ impl Change<'_> {
         self.check_ready(placement, step, run)?;
         let (spec, position) = (self.state.spec_record(run.spec), usize::from(step.position));
         let class = self.state.class(spec.classes[position]);
+        // The values of an array can be invalid in the settings of a transfer or a remote job.
         let may_lack_values = spec.spec.tasks[position].uses_outputs()
+            || class.executor == ExecutorKind::Transfer
             || !spec.spec.params.is_empty()
             || spec.spec.upload.is_some();
         self.check_node(placement, class, step)?;
@@ -159,7 +161,7 @@ impl Change<'_> {
         // Tasks that were never placed have no record, so only the step and run show whether they have ended.
         let open =
             step.state == StepState::Open && run.state == RunState::Active && !self.is_step_timed_out(step);
-        if open && waits { Ok(()) } else { Err(Rejection::NotReady) }
+        if open && waits && self.state.placeable(step) > 0 { Ok(()) } else { Err(Rejection::NotReady) }
     }
 
     fn check_node(&self, placement: &Placement, class: &RequestClass, step: &Step) -> Result<(), Rejection> {
@@ -222,7 +224,7 @@ impl Change<'_> {
             quotas = after;
             let record = self.state.step(step);
             let for_run = self.state.run(record.run).id;
-            reservation.nodes.truncate(record.ready() as usize);
+            reservation.nodes.truncate(self.state.placeable(record) as usize);
             self.state.tables.reservations.insert(step, reservation);
             for (victim, cause) in victims {
                 self.preempt(victim, Preemption { for_tenant: key.tenant, for_run, cause, at: self.now });

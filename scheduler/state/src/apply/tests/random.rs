@@ -93,11 +93,12 @@ fn tenant_name(tenant: u8) -> String {
 
 fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     let retry = Retry { max_attempts: 1 + u32::from(shape % 3), initial: Millis(1000), ..Retry::default() };
-    let first = TaskSpec {
+    let mut first = TaskSpec {
         count: if shape & 4 == 0 { Count::Single } else { Count::Fixed(u32::from(shape % 5) + 1) },
         retry,
         ..test_task("a", &[])
     };
+    first.placement.max_parallel = (shape & 68 == 68).then_some(2);
     let listed = Count::LengthOf { task: 0, key: "k".into() };
     let second = TaskSpec {
         count: if shape & 8 == 0 { Count::Single } else { listed },

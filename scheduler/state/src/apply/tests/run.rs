@@ -1,6 +1,7 @@
 //! Tests of the run lifecycle.
 
 mod admission;
+mod arrays;
 mod queue;
 mod retries;
 mod trigger_rules;

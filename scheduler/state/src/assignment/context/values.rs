@@ -1,12 +1,12 @@
 //! Resolves template variables for one attempt.
 
-use berth_types::assignment::SECRET_DELIMITER;
 use berth_types::job_spec::Count;
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::time::window::Grid;
 
 use super::LaunchContext;
 use crate::assignment::{Error, TEXT_BYTES_MAX};
+use crate::outputs::{self, StepOutput};
 
 impl LaunchContext<'_> {
     pub(super) fn value(&self, variable: &Variable) -> Result<String, Error> {
@@ -29,7 +29,7 @@ impl LaunchContext<'_> {
             Variable::Attempt => self.attempt.number.to_string(),
             Variable::NodeName => self.node.name.clone(),
             Variable::Param(name) => self.param(name)?,
-            Variable::Secret(name) => format!("{SECRET_DELIMITER}{name}{SECRET_DELIMITER}"),
+            Variable::Secret(name) => return Err(Error::MisplacedSecret { name: name.clone() }),
             Variable::Output { task, key, element } => self.output(task, key, *element)?,
         })
     }
@@ -48,8 +48,8 @@ impl LaunchContext<'_> {
                 value.cloned().ok_or_else(missing)
             }
             Count::LengthOf { task, key } => {
-                let source = &self.state.spec(self.run.spec).tasks[usize::from(*task)].name;
-                self.output(source, key, Element::OwnIndex)
+                let output = self.step_output(*task, key);
+                Ok(output.value_at(output.position(self.task.index)?)?.clone())
             }
             Count::Single | Count::Fixed(_) => Err(missing()),
         }
@@ -70,40 +70,41 @@ impl LaunchContext<'_> {
         })
     }
 
-    /// Resolves an output of an upstream task. If that task is an array, the values from all its indexes are
-    /// concatenated in order.
+    /// Resolves an output of an upstream task.
     fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
-        let missing = || Error::NoOutput { task: task.to_owned(), key: key.to_owned() };
-        let (position, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
-        let source = self.state.step(self.run.step(position));
-        let mut values = self.state.outputs_of(source).flat_map(|outputs| outputs.values(key));
-        let at = match element {
-            Element::All => {
-                // An upstream array of size 0 has no tasks, so its missing output is not an error.
-                let Some(first) = values.next() else {
-                    return if source.size == 0 { Ok(String::new()) } else { Err(missing()) };
-                };
-                let mut text = first.clone();
-                for value in values {
-                    text.push(' ');
-                    text.push_str(value);
-                    // A run may have megabytes of outputs, so stop copying at the limit.
-                    if text.len() > TEXT_BYTES_MAX {
-                        return Err(Error::TextTooLong);
-                    }
-                }
-                return Ok(text);
+        let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
+        let (source, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
+        let output = self.step_output(source, key);
+        match (element, &self.spec.count) {
+            (Element::All, _) => join(output.values_for_text()?),
+            (Element::At(index), _) => join(output.select(index)?),
+            // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
+            // value, and to the same position in its list.
+            (Element::OwnIndex, Count::LengthOf { task, key: counted }) if *task == source => {
+                let position = self.step_output(source, counted).position(self.task.index)?;
+                Ok(output.value_at(position)?.clone())
             }
-            Element::At(at) => at,
-            Element::OwnIndex => self.task.index,
-        };
-        let skipped = usize::try_from(at).unwrap_or(usize::MAX);
-        if let Some(value) = values.nth(skipped) {
-            return Ok(value.clone());
-        }
-        match self.state.outputs_of(source).map(|outputs| outputs.values(key).len()).sum() {
-            0 => Err(missing()),
-            values => Err(Error::NoValue { task: task.to_owned(), key: key.to_owned(), index: at, values }),
+            (Element::OwnIndex, _) => join(output.select(self.task.index)?),
         }
     }
+
+    fn step_output<'a>(&'a self, position: u16, key: &'a str) -> StepOutput<'a> {
+        StepOutput::new(self.state, self.state.step(self.run.step(position)), key)
+    }
+}
+
+/// Joins values with single spaces.
+fn join<'a>(values: impl IntoIterator<Item = &'a String>) -> Result<String, Error> {
+    let mut text = String::new();
+    for (position, value) in values.into_iter().enumerate() {
+        if position > 0 {
+            text.push(' ');
+        }
+        text.push_str(value);
+        // A run may have megabytes of outputs, so stop copying at the limit.
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(Error::TextTooLong);
+        }
+    }
+    Ok(text)
 }

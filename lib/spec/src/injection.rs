@@ -1,0 +1,286 @@
+//! Warns about data that is substituted into code: shell scripts, other inline scripts and SQL queries. The
+//! interpreter parses the value, so whoever controls it can run commands.
+
+use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{
+    ConditionKind, Count, FileContent, JobSpec, ParamKind, ProgramSpec, TaskFile, TaskSpec, Transfer,
+};
+
+use crate::code::Code;
+use crate::diagnostic::Diagnostic;
+use crate::limits::DIAGNOSTICS_MAX;
+use crate::parse::Parsed;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Language {
+    Shell,
+    /// Another scripting language.
+    Other,
+    Sql,
+}
+
+const SHELLS: [&str; 12] =
+    ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "su", "runuser"];
+/// Other interpreters, with the letters of their options that take code, and the extension of their scripts.
+const INTERPRETERS: [(&str, &str, &str); 6] = [
+    ("python", "c", "py"),
+    ("perl", "eE", "pl"),
+    ("ruby", "e", "rb"),
+    ("node", "ep", "js"),
+    ("php", "r", "php"),
+    ("Rscript", "e", "R"),
+];
+
+/// A template that an interpreter runs.
+struct Script<'a> {
+    template: &'a Template,
+    language: Language,
+    /// The path of the field within its task.
+    field: String,
+}
+
+/// Returns a warning for each variable in a script whose value can be arbitrary text.
+pub(crate) fn warnings(parsed: &Parsed) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    for task in &parsed.job.tasks {
+        for script in scripts(task) {
+            let mut reported = Vec::new();
+            for variable in script.template.variables().filter(|used| is_unchecked(&parsed.job, task, used)) {
+                if warnings.len() < DIAGNOSTICS_MAX && !reported.contains(&variable) {
+                    reported.push(variable);
+                    warnings.push(warning(parsed, task, &script, variable));
+                }
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns true if the value comes from outside the spec, and no type restricts it.
+fn is_unchecked(job: &JobSpec, task: &TaskSpec, variable: &Variable) -> bool {
+    match variable {
+        Variable::Param(name) => {
+            job.params.iter().any(|param| param.name == *name && param.kind == ParamKind::Text)
+        }
+        Variable::TaskValue => matches!(task.count, Count::LengthOf { .. }),
+        other => other.is_data(),
+    }
+}
+
+fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
+    let mut scripts = Vec::new();
+    let mut add = |template, language, field: &str| {
+        scripts.push(Script { template, language, field: field.to_owned() })
+    };
+    let mut words = task.container.entrypoint.clone();
+    match &task.program {
+        ProgramSpec::Exec { command, .. } | ProgramSpec::Docker { command, .. } => {
+            let first = words.len();
+            words.extend(command.iter().map(Template::to_string));
+            for (position, language) in inline_scripts(&words) {
+                if let Some(index) = position.checked_sub(first) {
+                    add(&command[index], language, &format!("{}.command[{index}]", task.executor().as_str()));
+                }
+            }
+        }
+        ProgramSpec::Transfer(transfer) => {
+            for (location, field) in [(&transfer.from, "transfer.from"), (&transfer.to, "transfer.to")] {
+                if Transfer::is_command(&location.to_string()) {
+                    add(location, Language::Shell, field);
+                }
+            }
+            for (_, query) in transfer.options.iter().filter(|(name, _)| name == "query") {
+                add(query, Language::Sql, "transfer.query");
+            }
+        }
+        ProgramSpec::Wait(wait) => {
+            for condition in
+                wait.conditions.iter().filter(|condition| condition.kind == ConditionKind::Command)
+            {
+                add(&condition.subject, Language::Shell, "wait");
+            }
+        }
+        ProgramSpec::Remote(_) | ProgramSpec::Fake(_) => {}
+    }
+    for file in &task.files {
+        if let FileContent::Text(text) = &file.content
+            && let Some(language) = file_language(file, &words)
+        {
+            add(text, language, &format!("files.{}", file.path));
+        }
+    }
+    scripts
+}
+
+/// If `program` is an interpreter, returns its language and the letters of its options that take code.
+fn interpreter(program: &str) -> Option<(Language, &'static str)> {
+    let name = program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    if SHELLS.contains(&name) {
+        return Some((Language::Shell, "c"));
+    }
+    INTERPRETERS.iter().find(|(known, ..)| *known == name).map(|(_, options, _)| (Language::Other, *options))
+}
+
+/// Returns the positions of the arguments that are code, as in `sh -ec CODE`. The interpreter need not come
+/// first, because wrappers such as `env` and `timeout` can start it.
+fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
+    let mut scripts = Vec::new();
+    // The interpreter whose options are being read, and whether one of them announced code.
+    let (mut current, mut expects_code) = (None, false);
+    for (position, word) in words.iter().enumerate() {
+        let Some((language, letters)) = current else {
+            current = interpreter(word);
+            continue;
+        };
+        let before = words[position - 1].as_str();
+        let is_option_value = before.starts_with(['-', '+']) && before.ends_with(['o', 'O', 'W', 'X']);
+        if let Some(options) = word.strip_prefix(['-', '+']) {
+            expects_code |= !options.starts_with('-') && options.contains(|letter| letters.contains(letter));
+        } else if expects_code && !is_option_value {
+            scripts.push((position, language));
+            (current, expects_code) = (None, false);
+        } else if !is_option_value && !matches!(before, "su" | "runuser") {
+            // This is a script file, so the remaining options are its own.
+            current = interpreter(word);
+        }
+    }
+    scripts
+}
+
+/// Returns the language of a file that is a script, judging by its first line, its name, its mode, and how the
+/// command `words` uses it.
+fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
+    let text = file.template().to_string();
+    if let Some(shebang) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
+        return Some(
+            shebang.split_whitespace().find_map(interpreter).map_or(Language::Other, |found| found.0),
+        );
+    }
+    let words = words.iter().flat_map(|word| word.split([' ', '\n', ';', '&', '|', '<', '"', '\'']));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty() && !word.starts_with('-')).collect();
+    let mut uses = words.windows(2).filter(|pair| pair[1].trim_start_matches("./") == file.path);
+    let by_use = uses.find_map(|pair| match pair[0] {
+        "." | "source" => Some(Language::Shell),
+        program => Some(interpreter(program)?.0),
+    });
+    by_use.or_else(|| match file.path.rsplit_once('.').map(|(_, extension)| extension) {
+        Some("sh" | "bash") => Some(Language::Shell),
+        Some("sql") => Some(Language::Sql),
+        Some(extension) if INTERPRETERS.iter().any(|(.., known)| *known == extension) => {
+            Some(Language::Other)
+        }
+        _ => file.executable.then_some(Language::Shell),
+    })
+}
+
+fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Variable) -> Diagnostic {
+    let text = format!("${{{variable}}}");
+    let own_path = parsed.task_path(&task.name, &script.field);
+    let is_generated = own_path.is_none();
+    // The tasks for preconditions and postconditions are not in the source, so use the task that has them.
+    let path = own_path.or_else(|| {
+        let (parent, purpose) = task.name.rsplit_once('-')?;
+        parsed
+            .task_path(parent, if purpose.starts_with("ready") { "preconditions" } else { "postconditions" })
+    });
+    let (what, effect) = match script.language {
+        Language::Shell => ("a shell script", "a value such as `$(command)` would run as a command"),
+        Language::Other => ("a script", "a value that contains a quote could run as code"),
+        Language::Sql => ("a SQL query", "a value that contains a quote could change the query"),
+    };
+    let message = format!("`{text}` is substituted into {what}");
+    let mut diagnostic = parsed.diagnostic_at(Code::Injection, &path.unwrap_or_default(), message);
+    diagnostic.span = parsed.source.find_from(diagnostic.span, &text).unwrap_or(diagnostic.span);
+    diagnostic.why(effect).help(safe_form(&parsed.job, script.language, variable, is_generated))
+}
+
+/// Describes how to pass the value as data. A generated task has no `env` of its own.
+fn safe_form(job: &JobSpec, language: Language, variable: &Variable, is_generated: bool) -> String {
+    let read = |name: &str| match language {
+        Language::Shell => format!("write `\"${name}\"` in the script"),
+        Language::Other | Language::Sql => format!("read the environment variable `{name}` in the script"),
+    };
+    let param =
+        job.params.iter().find(|param| matches!(variable, Variable::Param(name) if *name == param.name));
+    match (language, param) {
+        (Language::Sql, Some(_)) => "set the parameter's `type` to `integer`, `date` or `bool`".to_owned(),
+        (Language::Sql, None) => "pass the value to a program that binds it as a query parameter".to_owned(),
+        (_, Some(param)) => read(&param.env_name()),
+        (_, None) => {
+            let name = match variable {
+                Variable::Output { key, .. } => format!("OUTPUT_{}", key.to_uppercase().replace('-', "_")),
+                _ => "VALUE".to_owned(),
+            };
+            let add = if is_generated { "use a separate `wait` task with" } else { "add" };
+            format!("{add} `env: {{ {name}: \"${{{variable}}}\" }}`, and {}", read(&name))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::parse;
+
+    /// Returns the suggestions for a task with these fields. `DATA` stands for `variable`.
+    fn suggestions(fields: &str, variable: &str) -> Vec<String> {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: j\nevents: {{ names: [order] }}\n\
+             params: {{ who: {{ default: x }}, n: {{ type: integer, default: 1 }} }}\ntasks:\n  \
+             - {{ name: up, exec: {{ command: [x] }} }}\n  - {{ name: t, after: [up], {} }}\n",
+            fields.replace("DATA", &format!("${{{variable}}}"))
+        );
+        let parsed =
+            parse(text.as_bytes(), "job.yaml").unwrap_or_else(|report| panic!("{}", report.render(false)));
+        assert!(parsed.warnings.iter().all(|warning| warning.span.line == 8), "{:?}", parsed.warnings);
+        parsed.warnings.into_iter().filter_map(|warning| warning.help).collect()
+    }
+
+    #[test]
+    fn warns_wherever_data_becomes_code() {
+        for fields in [
+            "exec: { command: [sh, -c, 'echo DATA DATA'] }",
+            "exec: { command: [/bin/bash, -euo, pipefail, -c, 'echo DATA'] }",
+            "exec: { command: [timeout, '5', env, bash, -lc, --, 'echo DATA'] }",
+            "exec: { command: [su, app, -c, 'echo DATA'] }",
+            "exec: { command: [python3.12, -u, -c, 'print(\"DATA\")'] }",
+            "docker: { image: a, entrypoint: [sh, -c], command: ['echo DATA'] }",
+            "exec: { command: [./run] }, files: { run: \"#!/bin/sh\\necho DATA\" }",
+            "exec: { command: [sh, -c, 'cd . && sh ./run'] }, files: { run: 'echo DATA' }",
+            "exec: { command: [make] }, files: { run.sh: 'echo DATA' }",
+            "transfer: { from: 'pipe:cat DATA', to: /out }",
+            "transfer: { from: 'pg://db/t', to: /out.csv, query: 'select DATA' }",
+            "wait: { command: 'test -e DATA' }",
+            "exec: { command: [x] }, preconditions: { command: 'test -e DATA' }",
+        ] {
+            for variable in ["params.who", "params.events", "tasks.up.outputs.file[0]"] {
+                assert_eq!(suggestions(fields, variable).len(), 1, "{fields}");
+            }
+            assert!(suggestions(fields, "params.n").is_empty(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn accepts_data_outside_code() {
+        for fields in [
+            "exec: { command: [sh, -c, 'echo \"$1\"', sh, 'DATA'] }",
+            "exec: { command: [sh, run.sh, -c, 'DATA'] }",
+            "exec: { command: [grep, -c, 'DATA'] }",
+            "exec: { command: [sh, -c, 'echo \"$A\"'] }, env: { A: 'DATA' }",
+            "exec: { command: [python3, run.py, input] }, files: { input: 'DATA' }",
+            "transfer: { from: '/in/DATA', to: /out/ }",
+        ] {
+            assert!(suggestions(fields, "params.who").is_empty(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn shows_safe_form() {
+        let script = "exec: { command: [sh, -c, 'echo DATA'] }";
+        assert_eq!(suggestions(script, "params.events"), ["write `\"$BERTH_PARAM_EVENTS\"` in the script"]);
+        assert_eq!(
+            suggestions(&format!("count: '${{tasks.up.outputs.file}}', {script}"), "task.value"),
+            ["add `env: { VALUE: \"${task.value}\" }`, and write `\"$VALUE\"` in the script"]
+        );
+        assert!(suggestions(&format!("count: [a, b], {script}"), "task.value").is_empty());
+    }
+}
