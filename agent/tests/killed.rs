@@ -246,7 +246,12 @@ fn assignment(attempt: u64, dir: &Path) -> Assignment {
     let command = ["/bin/sh", "-c", &script].map(str::to_owned).to_vec();
     let launch = Launch {
         env: vec![("PATH".into(), "/usr/bin:/bin".into())],
-        runtime: RuntimeOptions { timeout: None, stop_grace: Millis(100), network: None },
+        runtime: RuntimeOptions {
+            timeout: None,
+            stop_grace: Millis(100),
+            network: None,
+            stop: Default::default(),
+        },
         disconnect_timeout: (attempt == WITH_DISCONNECT_TIMEOUT).then_some(STOP_AFTER_MIN),
         ..test_launch(Program::Exec { command, image: None })
     };

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::{StopOptions, StopScope, StopSignal};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
@@ -30,6 +31,8 @@ pub enum Work {
     Output(&'static str),
     /// Prints this text to standard output.
     Print(&'static str),
+    /// Runs this shell script.
+    Script(&'static str),
     /// Tries to run the nonexistent command `no-such-program`.
     Missing,
 }
@@ -48,6 +51,11 @@ pub trait Harness {
 
     /// Returns the attempt's stdout log so far.
     fn log(&self, launch: &Launch) -> Vec<u8>;
+
+    /// Returns the environment variables of every task.
+    fn env(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
 
     /// Returns `true` if attempts keep running after their executor is dropped.
     fn outlives_executor(&self) -> bool;
@@ -70,6 +78,11 @@ macro_rules! contract_suite {
             missing_command_is_start_failure,
             stops_task_within_grace_period,
             kills_task_after_grace_period,
+            stop_signals_and_awaits_every_process,
+            stop_can_signal_only_main_process,
+            kills_remaining_processes_after_grace_period,
+            sends_stop_signal_once,
+            task_that_is_not_stopped_ends_with_main_process,
             ignores_stop_of_unknown_attempt,
             rejects_duplicate_start,
             rejects_duplicate_start_after_restart,
@@ -112,7 +125,7 @@ impl<'h> Fixture<'h> {
             dir,
             boot_id: berth_shim::process::boot_id().expect("/proc is mounted"),
             contact: PathBuf::new(),
-            params: test_launch(program),
+            params: berth_types::assignment::Launch { env: self.harness.env(), ..test_launch(program) },
         })
     }
 
@@ -158,6 +171,26 @@ impl<'h> Fixture<'h> {
             assert!(Instant::now() < deadline, "timed out waiting for `{text}` in the log");
             std::thread::sleep(Duration::from_millis(5));
         }
+    }
+
+    /// Starts a script and waits until it has printed `ready`. Returns `None` if the executor does not support
+    /// scripts.
+    fn start_script(&mut self, script: &'static str, stop: StopOptions) -> Option<Launch> {
+        let mut launch = self.launch(Work::Script(script))?;
+        launch.params.runtime.stop = stop;
+        self.executor.start(launch.clone());
+        self.wait_started(&launch);
+        self.wait_printed(&launch, "ready");
+        Some(launch)
+    }
+
+    /// Returns the words that the task has printed, sorted.
+    fn printed(&self, launch: &Launch) -> Vec<String> {
+        let log = self.harness.log(launch);
+        let mut words: Vec<String> =
+            String::from_utf8_lossy(&log).split_whitespace().map(str::to_owned).collect();
+        words.sort();
+        words
     }
 
     fn stop_and_wait(&mut self, launch: &Launch) {
@@ -229,6 +262,80 @@ pub fn kills_task_after_grace_period(harness: &dyn Harness) {
     let end = run.wait_ended(&launch);
     assert!(stopped.elapsed() >= Duration::from_millis(300));
     assert_eq!(end.reason, EndReason::FailedSignal(9));
+}
+
+/// A grace period that never expires during a test.
+const LONG_GRACE: Millis = Millis::from_secs(600);
+
+/// The stop signal reaches a child of the main process and an orphan in another session. Both can finish
+/// their cleanup although the main process exits at once, and the attempt ends as soon as they have.
+pub fn stop_signals_and_awaits_every_process(harness: &dyn Harness) {
+    const SCRIPT: &str = r#"
+        worker='trap "sleep 0.3; echo $0-saved; exit" $1; echo $0-ready; while :; do sleep 0.1; done'
+        (setsid sh -c "$worker" orphan "TERM USR1" &)
+        sh -c "$worker" child "TERM USR1"
+        echo unreachable"#;
+    let mut run = Fixture::new(harness);
+    for (signal, number) in [(StopSignal::Term, 15), (StopSignal::Usr1, 10)] {
+        let Some(launch) = run.start_script(SCRIPT, StopOptions { signal, scope: StopScope::All }) else {
+            return;
+        };
+        run.wait_printed(&launch, "child-ready");
+        run.wait_printed(&launch, "orphan-ready");
+        run.executor.stop(launch.attempt, LONG_GRACE);
+        let end = run.wait_ended(&launch);
+        assert_eq!((end.reason, end.stopped), (EndReason::FailedSignal(number), true));
+        assert_eq!(run.printed(&launch), ["child-ready", "child-saved", "orphan-ready", "orphan-saved"]);
+    }
+}
+
+/// With the scope `main`, the main process stops its worker itself. The grace period still covers the worker.
+pub fn stop_can_signal_only_main_process(harness: &dyn Harness) {
+    const SCRIPT: &str = r#"
+        trap 'kill -USR2 $!; exit 0' HUP
+        sh -c 'trap "echo signaled" HUP; trap "sleep 0.3; echo saved; exit" USR2; echo ready
+               while :; do sleep 0.1; done' &
+        wait"#;
+    let mut run = Fixture::new(harness);
+    let stop = StopOptions { signal: StopSignal::Hup, scope: StopScope::Main };
+    let Some(launch) = run.start_script(SCRIPT, stop) else { return };
+    run.executor.stop(launch.attempt, LONG_GRACE);
+    let end = run.wait_ended(&launch);
+    assert_eq!((end.reason, end.stopped), (EndReason::Succeeded, true));
+    assert_eq!(run.printed(&launch), ["ready", "saved"]);
+}
+
+/// The grace period also bounds the processes that outlive the main process.
+pub fn kills_remaining_processes_after_grace_period(harness: &dyn Harness) {
+    const SCRIPT: &str = "(trap '' TERM; echo ready; exec sleep 300) & wait";
+    let mut run = Fixture::new(harness);
+    let Some(launch) = run.start_script(SCRIPT, StopOptions::default()) else { return };
+    let stopped = Instant::now();
+    run.executor.stop(launch.attempt, Millis(300));
+    let end = run.wait_ended(&launch);
+    assert!(stopped.elapsed() >= Duration::from_millis(300));
+    assert_eq!(end.reason, EndReason::FailedSignal(9));
+}
+
+/// A second stop request does not interrupt the task's cleanup.
+pub fn sends_stop_signal_once(harness: &dyn Harness) {
+    const SCRIPT: &str = r#"
+        trap 'sh -c "echo saving; exec sleep 1" && echo saved; exit' TERM
+        echo ready; while :; do sleep 0.1; done"#;
+    let mut run = Fixture::new(harness);
+    let Some(launch) = run.start_script(SCRIPT, StopOptions::default()) else { return };
+    run.executor.stop(launch.attempt, LONG_GRACE);
+    run.wait_printed(&launch, "saving");
+    run.executor.stop(launch.attempt, Millis::from_secs(300));
+    run.wait_ended(&launch);
+    assert_eq!(run.printed(&launch), ["ready", "saved", "saving"]);
+}
+
+/// Without a stop request there is no grace period: the exit of the main process kills the others.
+pub fn task_that_is_not_stopped_ends_with_main_process(harness: &dyn Harness) {
+    if let Some(end) = Fixture::new(harness).run_to_completion(Work::Script("sleep 300 & exit 3")) {
+        assert_eq!((end.reason, end.stopped), (EndReason::FailedExit(3), false));
+    }
 }
 
 /// Stopping an unknown attempt has no effect and sends no event.

@@ -12,7 +12,7 @@
 //! appends a newline to an unterminated last line.
 //!
 //! A missing image is pulled once for all attempts that need it. Containers join a dedicated network, from
-//! which they can reach other hosts but not each other. Every container runs under an init process, with no
+//! which they can reach other hosts but not each other. Every container runs under Berth's own init, with no
 //! capabilities, `no-new-privileges`, a read-only root and a private `/tmp`. It runs as the run's user,
 //! regardless of the image's `USER`. It can write to the run directory and to its own directory, which
 //! contains the working directory unless the image sets one.

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use berth_shim::record::DisconnectSpec;
+use berth_shim::record::{DisconnectSpec, StopSpec};
 use berth_types::id::{AttemptHandle, ClusterId, NodeEpoch};
+use berth_types::job_spec::{StopOptions, StopScope, StopSignal};
 use berth_types::model::{Progress, UserIds};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
+use nix::sys::signal::Signal;
 use nix::unistd::Uid;
 
 use crate::inspect::Inspector;
@@ -79,6 +81,22 @@ impl Launch {
     /// which case it writes as that user.
     pub(crate) fn files_user(&self) -> Option<u32> {
         self.params.tenant_user.filter(|_| self.user().is_some() && self.params.security.user.is_none())
+    }
+
+    /// Returns how the attempt is asked to stop.
+    pub(crate) fn stop_spec(&self) -> StopSpec {
+        let StopOptions { signal, scope } = self.params.runtime.stop;
+        let signal = match signal {
+            StopSignal::Term => Signal::SIGTERM,
+            StopSignal::Int => Signal::SIGINT,
+            StopSignal::Hup => Signal::SIGHUP,
+            StopSignal::Quit => Signal::SIGQUIT,
+            StopSignal::Usr1 => Signal::SIGUSR1,
+            StopSignal::Usr2 => Signal::SIGUSR2,
+            StopSignal::Winch => Signal::SIGWINCH,
+        };
+        // `berth-transfer` stops its own child processes, and would report their death as a failure.
+        StopSpec { signal, main_only: scope == StopScope::Main || self.params.program == Program::Transfer }
     }
 
     /// Returns the parameters for enforcing the attempt's disconnect timeout, if it has one.
@@ -214,7 +232,9 @@ pub trait Executor: Send {
     /// Starts an attempt. This emits `Started` followed by `Ended`, or only `Ended`.
     fn start(&mut self, launch: Launch);
 
-    /// Stops an attempt gracefully, and kills it after `grace`. Unknown attempts are ignored.
+    /// Stops an attempt. Its stop signal is sent once, to the processes that its [`StopOptions`] select. The
+    /// attempt ends when its last process has exited, and any that remain after `grace` are killed. A later
+    /// call can only shorten the grace period. Unknown attempts are ignored.
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis);
 
     /// Releases the resources that an attempt holds outside its directory. Called once its result has been

@@ -57,7 +57,7 @@ impl DisconnectTimeout {
         self.next_check
     }
 
-    /// Returns the grace period between SIGTERM and SIGKILL after the timeout expires.
+    /// Returns the grace period between the stop signal and SIGKILL after the timeout expires.
     pub(crate) fn grace(&self) -> Duration {
         Duration::from_millis(self.spec.grace_ms)
     }

@@ -29,7 +29,7 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
 
 use crate::disconnect::DisconnectTimeout;
-use crate::record::{FailureSource, FileSpec, LaunchSpec};
+use crate::record::{FailureSource, FileSpec, LaunchSpec, StopSpec};
 use crate::sandbox::warm::WarmSandbox;
 use crate::sandbox::{self, Sandbox, Step, init};
 use crate::supervisor::control::{Reply, Request, Server};
@@ -160,6 +160,7 @@ struct Prepared<'a> {
     stderr: OwnedFd,
     failure: OwnedFd,
     status: Option<OwnedFd>,
+    stop: StopSpec,
     open_files: Option<u64>,
     /// The `tasks` files of the v1 cgroups that the child joins.
     v1_tasks_files: Vec<File>,
@@ -214,6 +215,7 @@ pub(crate) fn launch(
         stderr: stderr_end,
         failure: failure_end,
         status: status_end,
+        stop: spec.stop,
         open_files: spec.open_files,
         v1_tasks_files: open_v1_tasks_files(spec).map_err(prepare("open the cgroup"))?,
         sandbox,
@@ -301,7 +303,7 @@ impl Prepared<'_> {
             127
         })
         .map_err(fork)?;
-        Ok(init::run(Pid::from_raw(task), status.as_fd(), self.null.as_fd()))
+        Ok(init::run(Pid::from_raw(task), self.stop, status.as_fd(), self.null.as_fd()))
     }
 
     /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
@@ -490,6 +492,7 @@ mod tests {
             stderr: null().into(),
             failure: failure_end,
             status: None,
+            stop: StopSpec::default(),
             open_files: None,
             v1_tasks_files: Vec::new(),
             sandbox: None,

@@ -25,7 +25,7 @@ use crate::record::{LaunchSpec, LogEnds, Outcome};
 use crate::sandbox::init;
 use crate::sys::{self, ExitStatus};
 use control::Server;
-use termination::Termination;
+use termination::{TaskProcesses, Termination};
 
 pub mod control;
 pub mod fork_server;
@@ -43,6 +43,8 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval for checking for OOM kills and for retrying to bind the control socket.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval for checking whether the processes that outlive the main process of a stopped task have exited.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay after a poll(2) error.
 const POLL_ERROR_DELAY: Duration = Duration::from_millis(50);
 /// Initial size of the read buffer. It grows the first time that a read fills it.
@@ -122,7 +124,12 @@ impl<'a> Supervisor<'a> {
         };
         let mut supervisor = Supervisor {
             spec,
-            termination: Termination::new(task.child),
+            termination: Termination::new(TaskProcesses {
+                child: task.child,
+                has_init: task.status.is_some(),
+                cgroups: spec.cgroups.clone(),
+                stop: spec.stop,
+            }),
             status: task.status,
             outputs: [output(task.stdout, Stream::Stdout), output(task.stderr, Stream::Stderr)],
             control,
@@ -148,7 +155,12 @@ impl<'a> Supervisor<'a> {
     /// exited and was reaped.
     pub(crate) fn exits_within(&mut self, duration: Duration) -> bool {
         self.event_loop(Some(Instant::now() + duration));
-        self.exit_status.is_some()
+        self.has_finished()
+    }
+
+    /// Returns true once the child has exited, unless the grace period goes on for other processes.
+    fn has_finished(&self) -> bool {
+        self.exit_status.is_some() && !self.termination.awaits_other_processes()
     }
 
     /// Checks for OOM kills and binds the control socket if necessary. A failed bind is retried later.
@@ -165,17 +177,24 @@ impl<'a> Supervisor<'a> {
     }
 
     fn event_loop(&mut self, until: Option<Instant>) {
-        while self.exit_status.is_none() && until.is_none_or(|until| Instant::now() < until) {
+        while !self.has_finished() && until.is_none_or(|until| Instant::now() < until) {
             let next_check = self.timeout.as_ref().map(DisconnectTimeout::next_check);
             let next_save = self.progress.due_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms));
-            let times = [self.termination.kill_at(), next_check, next_save, self.next_periodic_check, until];
+            let exit_check = self.exit_status.map(|_| Instant::now() + EXIT_CHECK_INTERVAL);
+            let times = [
+                self.termination.kill_at(),
+                exit_check,
+                next_check,
+                next_save,
+                self.next_periodic_check,
+                until,
+            ];
             let owner_gone = self.wait(times.into_iter().flatten().min());
             self.reap();
             self.copy_output();
             self.progress.receive();
             self.progress.save(false);
-            if self.exit_status.is_some() {
-                // The child has been reaped, so its PID may be reused and must not be signaled.
+            if self.has_finished() {
                 break;
             }
             self.control.serve(|request| self.termination.handle(request));
@@ -192,6 +211,8 @@ impl<'a> Supervisor<'a> {
                 let _ = self.periodic_check();
             }
             if self.termination.kill_is_due() {
+                // Report the task as killed even if its main process exited in time, as an init would.
+                self.exit_status = self.exit_status.map(|_| ExitStatus::Signaled(libc::SIGKILL));
                 self.kill_all();
             }
         }
@@ -271,7 +292,7 @@ impl<'a> Supervisor<'a> {
     fn reap(&mut self) {
         while let Ok(Some(_)) = self.signals.read_signal() {}
         while let Some((pid, status)) = sys::reap() {
-            if pid == self.termination.child() {
+            if self.termination.on_reaped(pid) {
                 self.exit_status = Some(status);
             }
         }
@@ -285,9 +306,8 @@ impl<'a> Supervisor<'a> {
                 Ok(0) => output.pipe = None,
                 Ok(count) => {
                     if self.watchdog.is_none() && self.exit_status.is_none() {
-                        let (child, cgroups) = (self.termination.child(), &self.spec.cgroups);
                         self.watchdog = disconnect_timeout_of(self.spec)
-                            .map(|timeout| Watchdog::start(timeout, child, cgroups.clone()));
+                            .map(|timeout| Watchdog::start(timeout, self.termination.processes().clone()));
                     }
                     output.log.write(&self.buffer[..count]);
                     if output.stream == Stream::Stdout {

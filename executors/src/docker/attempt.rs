@@ -20,6 +20,7 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::container::init::STOP_REQUEST;
 use super::engine::phase::{Exit, Phase, parse_phase};
 use super::output_log::OutputLog;
 use super::{Shared, engine};
@@ -109,7 +110,7 @@ impl Attempt {
     /// exists.
     async fn wait_for_exit(&mut self, started_at: Option<Timestamp>) -> Option<Phase> {
         let mut kill_at: Option<Instant> = None;
-        // `delivered` is the last stop request for which SIGTERM was sent. `timed` is the last stop request
+        // `delivered` is the last stop request that the init has received. `timed` is the last stop request
         // for which a kill deadline was set.
         let (mut delivered, mut timed) = (None, None);
         loop {
@@ -126,7 +127,7 @@ impl Attempt {
                     self.stopped = true;
                     self.container_record(started_at).update(&self.launch.dir);
                 }
-                match signal(&self.shared.engine, &self.container, "SIGTERM").await {
+                match signal(&self.shared.engine, &self.container, STOP_REQUEST).await {
                     SignalOutcome::Delivered => delivered = requested,
                     SignalOutcome::NotRunning if delivered.is_none() => {
                         (self.stopped, delivered) = (false, requested)

@@ -1,6 +1,6 @@
 //! Builds the configuration of a container, with the options that are always set.
 //!
-//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`) and its `ports`, and validate its image
+//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`), its `init` and its `ports`, and validate its image
 //! (`path_checks`, `program`).
 
 use std::collections::HashMap;
@@ -18,6 +18,7 @@ use crate::executor::{Launch, Program};
 use permissions::{User, Writable};
 
 pub(super) mod host_paths;
+pub(super) mod init;
 pub(super) mod path_checks;
 pub(super) mod permissions;
 pub(super) mod ports;
@@ -116,13 +117,17 @@ pub(super) fn body(
         labels.push(format!("berth.image={image}"));
     }
     let labels = labels.iter().filter_map(|label| label.split_once('='));
+    let command: Vec<String> = program::command_line(command, image_config).cloned().collect();
+    let paths =
+        command.first().map_or_else(Vec::new, |name| program::search_paths(name, launch, image_config));
     Ok(ContainerCreateBody {
         image: Some(image_id.to_owned()),
-        cmd: (!command.is_empty()).then(|| command.to_vec()),
+        cmd: Some(command),
         env: Some(env),
         user: Some(format!("{}:{}", user.id, user.group)),
         working_dir: options.work_dir.clone().or((!has_dir).then_some(work)),
-        entrypoint: (!options.entrypoint.is_empty()).then(|| options.entrypoint.clone()),
+        entrypoint: Some(init::entrypoint(launch.stop_spec(), paths)),
+        stop_signal: Some(init::STOP_REQUEST.to_owned()),
         labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
         host_config: Some(host_config(config, launch, user, mounts)),
         ..Default::default()
@@ -168,7 +173,7 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
         readonly_rootfs: Some(!launch.params.container.writable),
         tmpfs: Some(tmpfs.collect()),
         shm_size: launch.params.container.shared_memory.map(saturating_i64),
-        init: Some(true),
+        init: Some(false),
         pids_limit: Some(saturating_i64(launch.params.limits.pids)),
         cpu_shares: Some(saturating_i64(shares.clamp(SHARES_RANGE.0, SHARES_RANGE.1))),
         memory,

@@ -37,7 +37,7 @@ impl Harness for Fake {
             Work::Exit(code) => Some(program(Millis(5), code, "")),
             Work::Sleep => Some(program(Millis::from_secs(600), 0, "")),
             Work::Output(text) => Some(program(Millis(5), 0, text)),
-            Work::KillItself | Work::IgnoreTerm | Work::Print(_) | Work::Missing => None,
+            Work::KillItself | Work::IgnoreTerm | Work::Print(_) | Work::Script(_) | Work::Missing => None,
         }
     }
 

@@ -462,7 +462,7 @@ fn container_is_confined_to_its_writable_paths() {
     );
     let nothing = "0000000000000000";
     let expected = format!(
-        "65534\nwritten\nread-only\nCapEff:\t{nothing}\nCapBnd:\t{nothing}\nNoNewPrivs:\t1\neth0\nlo\ndocker-init\n{}\n700\n",
+        "65534\nwritten\nread-only\nCapEff:\t{nothing}\nCapBnd:\t{nothing}\nNoNewPrivs:\t1\neth0\nlo\ninit\n{}\n700\n",
         launch.dir.join("task/work").display()
     );
     assert_eq!(stdout(&fixture, &launch), expected);
@@ -475,7 +475,7 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!((host.pids_limit, host.cpu_shares), (Some(64), Some(102)));
     assert_eq!((host.auto_remove, host.privileged), (Some(false), Some(false)));
     let Program::Docker { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
-    assert_eq!((host.readonly_rootfs, host.init), (Some(true), Some(true)));
+    assert_eq!((host.readonly_rootfs, host.init), (Some(true), Some(false)));
     assert_eq!(host.network_mode.as_deref(), Some("berth"));
     assert_eq!(host.security_opt.unwrap(), ["no-new-privileges:true"]);
     assert_eq!(host.cap_drop.unwrap(), ["ALL"]);

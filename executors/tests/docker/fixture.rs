@@ -186,6 +186,7 @@ impl Harness for DockerFixture {
             Work::IgnoreTerm => "trap '' TERM; echo ready; while :; do sleep 300; done".to_owned(),
             Work::Output(text) => format!("printf '%s' '{text}' > \"$BERTH_OUTPUT\""),
             Work::Print(text) => format!("echo '{text}'"),
+            Work::Script(script) => script.to_owned(),
             Work::Missing => {
                 let command = vec!["no-such-program".to_owned()];
                 return Some(Program::Docker { image: self.image.clone(), command });

@@ -1,13 +1,21 @@
-//! Runs the executor contract tests against the exec executor, both with the best isolation that this host
-//! supports and without isolation.
+//! Runs the executor contract tests against the exec executor: with the best isolation that this host
+//! supports, in the warm sandbox of an array, and without isolation.
 
 use berth_executors::exec::IsolationChoice;
 
-use crate::fixture::ExecFixture;
+use crate::fixture::{ExecFixture, IN_ARRAY};
 
 mod isolated {
     use super::*;
     berth_executors::contract_suite!(ExecFixture::new(IsolationChoice::Best));
+}
+
+mod warm {
+    use super::*;
+    berth_executors::contract_suite!({
+        IN_ARRAY.set(true);
+        ExecFixture::new(IsolationChoice::Best)
+    });
 }
 
 mod plain {

@@ -111,7 +111,7 @@ impl ExecFixture {
         let program =
             Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None };
         let mut env = vec![("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into())];
-        env.extend(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())));
+        env.extend(self.env());
         Launch {
             attempt,
             name: format!("run.step.0.{attempt}"),
@@ -185,6 +185,7 @@ impl Harness for ExecFixture {
             Work::IgnoreTerm => "trap '' TERM; echo ready; while :; do sleep 300; done".to_owned(),
             Work::Output(text) => format!("printf '%s' '{text}' > \"$BERTH_OUTPUT\""),
             Work::Print(text) => format!("echo '{text}'"),
+            Work::Script(script) => script.to_owned(),
             Work::Missing => {
                 return Some(Program::Exec { command: vec!["no-such-program".to_owned()], image: None });
             }
@@ -198,6 +199,10 @@ impl Harness for ExecFixture {
 
     fn log(&self, launch: &Launch) -> Vec<u8> {
         self.read_log(launch, Stream::Stdout)
+    }
+
+    fn env(&self) -> Vec<(String, String)> {
+        Vec::from_iter(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())))
     }
 
     fn outlives_executor(&self) -> bool {

@@ -68,6 +68,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         files: vec![],
         shim_cgroups: vec![],
         stop_with: None,
+        stop: Default::default(),
         disconnect_timeout: None,
         secrets: None,
         open_files: None,

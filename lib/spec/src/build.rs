@@ -7,7 +7,7 @@ pub(crate) mod schedule;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec, Missed,
-    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskSpec,
+    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec,
     UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
@@ -18,13 +18,14 @@ use crate::fields::{
 };
 use crate::reader::Slot;
 use crate::shape::builtin::transfer;
+use crate::shape::job::TaskList;
 use crate::shape::program::Command;
 use crate::shape::task::{Causes, CountShape};
 use implicit_tasks::{Conditional, expand};
 
 /// Builds the job. Returns `None` if a field is missing or invalid, which the reader has already reported.
 pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
-    let tasks = &fields.tasks.value()?.tasks;
+    let TaskList { tasks, roles, .. } = fields.tasks.value()?;
     // Maps each task's position in the source to its position in the job.
     let mut positions = vec![0u16; tasks.len()];
     for (position, &task) in (0u16..).zip(graph.order()) {
@@ -33,7 +34,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     let ordered: Vec<&TaskFields> = graph.order().iter().map(|&at| &tasks[at].value).collect();
     let conditional = |(&at, fields): (&usize, &&TaskFields)| {
         Some(Conditional {
-            task: task(fields, at, graph, &positions)?,
+            task: task(fields, roles[at], at, graph, &positions)?,
             before: fields.preconditions.value().map(|wait| wait.0.clone()),
             after: fields.postconditions.value().map(|wait| wait.0.clone()),
         })
@@ -62,6 +63,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         tasks: expand(conditionals),
         timeout: fields.timeout.value().map(|timeout| timeout.0),
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
+        cleanup_timeout: fields.cleanup_timeout.value().map(|timeout| timeout.0),
         after: fields.after.value().map(|after| UpstreamJobs {
             on: after.on,
             allow_gaps: after.allow_gaps,
@@ -109,7 +111,13 @@ fn schedule(fields: &ScheduleFields, has_windows: bool) -> Option<Schedule> {
     })
 }
 
-fn task(fields: &TaskFields, at: usize, graph: &Graph, positions: &[u16]) -> Option<TaskSpec> {
+fn task(
+    fields: &TaskFields,
+    role: TaskRole,
+    at: usize,
+    graph: &Graph,
+    positions: &[u16],
+) -> Option<TaskSpec> {
     let count = match fields.count.value() {
         None => Count::Single,
         Some(CountShape::Fixed(count)) => Count::Fixed(*count),
@@ -127,6 +135,7 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, positions: &[u16]) -> Opt
         name: fields.name.value()?.0.clone(),
         after: graph.after(at).map(|before| positions[before]).collect(),
         trigger: fields.when.value().and_then(|when| when.0).unwrap_or_default(),
+        role,
         count,
         program: program.clone(),
         resources: if only_polls && !has_resources {
@@ -144,6 +153,7 @@ fn task(fields: &TaskFields, at: usize, graph: &Graph, positions: &[u16]) -> Opt
             timeout: fields.timeout.value().map(|timeout| timeout.0),
             stop_grace: fields.stop_grace.value()?.0,
             network: fields.network.value().map(|network| network.0),
+            stop: fields.stop_options(),
         },
         on_disconnect: fields.on_disconnect.value().map(|shape| shape.0),
         constraints: match fields.constraints.value() {

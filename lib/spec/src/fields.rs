@@ -57,11 +57,15 @@ object! {
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
         optional notify: NotifyList, aka "notifications", aka "alerts", aka "email", aka "mailto";
-        /// Maximum duration of a run. A run that exceeds it fails. No limit by default.
+        /// Maximum duration of a run. When it expires, the running `tasks` are stopped and the run fails. No
+        /// limit by default.
         optional timeout: Timeout, aka "run_timeout", aka "max_runtime", aka "time_limit", aka "dagrun_timeout";
         /// Maximum time a run may wait for its first task to be placed on a node. A run that exceeds it
         /// fails. No limit by default.
         optional queue_timeout: Timeout, aka "pending_timeout", aka "start_timeout", aka "wait_timeout";
+        /// Maximum time for each task that runs after the run was cancelled or exceeded its `timeout`, such
+        /// as a `finally` task. It includes retries and the wait for capacity. Defaults to `1h`.
+        optional cleanup_timeout: Timeout, aka "finally_timeout", aka "cancel_timeout";
         /// Deadline (SLA) for a run to succeed, measured from its scheduled time. A missed deadline sends a
         /// `late` or `never_started` notification. `{ after: 2h, cancel: true }` also cancels the run.
         optional deadline: DeadlineShape, aka "sla", aka "due";
@@ -91,8 +95,9 @@ object! {
         /// Tasks that run after all of `tasks` have finished, if at least one failed. To start a different
         /// job on failure, set `after: { jobs: [this], on: failed }` in that job.
         optional on_failure: TaskList, aka "on_error", aka "rollback", aka "catch";
-        /// Tasks that run after all other tasks have finished, regardless of their result. They do not run if
-        /// the run is cancelled.
+        /// Tasks that run after all other tasks have finished, even if the run failed, timed out or was
+        /// cancelled. `BERTH_RUN_OUTCOME` tells them which. They do not run if the run is cancelled before
+        /// any task was placed, or with `--skip-finally`.
         optional finally: TaskList, aka "always", aka "cleanup", aka "teardown", aka "after_all";
     }
 }

@@ -10,8 +10,8 @@ use std::fmt::Write;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Count, Deadline, Events, FailureKind, FakeProgram, FileContent, JobKind, JobSpec,
-    Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, SecurityOptions, TaskFile, TaskSpec, Trigger,
-    UpstreamJobs, UpstreamResult, VolumeMount,
+    Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal, TaskFile,
+    TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -63,6 +63,9 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if let Some(timeout) = job.queue_timeout {
         line(0, &format!("queue_timeout: {timeout}"));
     }
+    if let Some(timeout) = job.cleanup_timeout {
+        line(0, &format!("cleanup_timeout: {timeout}"));
+    }
     for (field, text) in data_fields(job) {
         text.into_iter().for_each(|text| line(0, &format!("{field}: {text}")));
     }
@@ -83,8 +86,11 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if let Some(Deadline { after, cancel }) = &job.deadline {
         line(0, &format!("deadline: {{ after: {after}, cancel: {cancel} }}"));
     }
-    line(0, "tasks:");
+    let mut role = None;
     for task in &job.tasks {
+        if role.replace(task.role) != Some(task.role) {
+            line(0, &format!("{}:", task.role.as_str()));
+        }
         for (index, (field, value)) in task_fields(job, task).into_iter().enumerate() {
             let mark = if index == 0 { "-" } else { " " };
             let value = if field == "files" { task.files.iter().map(readable_file).collect() } else { value };
@@ -100,11 +106,13 @@ pub fn to_yaml(job: &JobSpec) -> String {
 pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
     let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
     let some = |field, text: String| Some((field, text));
+    let stop = task.runtime.stop;
     [
         some("name", double_quote(&task.name)),
         (!task.after.is_empty())
             .then(|| ("after", list(task.after.iter().map(|&index| double_quote(name(index)))))),
-        (task.trigger != Trigger::default()).then(|| ("when", task.trigger.as_str().to_owned())),
+        (task.trigger != Trigger::default() || task.role != TaskRole::Main)
+            .then(|| ("when", task.trigger.as_str().to_owned())),
         match &task.count {
             Count::Single => None,
             Count::Fixed(count) => some("count", count.to_string()),
@@ -130,6 +138,8 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         (task.retry != task.program.default_retry()).then(|| ("retry", retry(&task.retry))),
         task.runtime.timeout.map(|timeout| ("timeout", timeout.to_string())),
         some("stop_grace", task.runtime.stop_grace.to_string()),
+        (stop.signal != StopSignal::default()).then(|| ("stop_signal", stop.signal.as_str().to_owned())),
+        (stop.scope != StopScope::default()).then(|| ("stop_scope", stop.scope.as_str().to_owned())),
         task.runtime.network.map(|network| ("network", network.as_str().to_owned())),
         task.on_disconnect.map(|policy| {
             let text = match policy {

@@ -12,8 +12,8 @@ use berth_types::job_spec::{
     CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, FailureKind, FakeProgram,
     FileContent, JobKind, JobSpec, JoinPolicy, Missed, Network, NotificationTrigger, Notify, OnDisconnect,
     Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions,
-    Schedule, SecurityOptions, TaskFile, TaskSpec, Transfer, Trigger, UpstreamJobs, UpstreamResult,
-    VolumeMount, Wait,
+    Schedule, SecurityOptions, StopOptions, StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Transfer,
+    Trigger, UpstreamJobs, UpstreamResult, VolumeMount, Wait,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -88,7 +88,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         name: ["orders", "1", "null", "a_b-c"][rng.index(4)].to_owned(),
         priority: u8::try_from(rng.below(101)).unwrap(),
         schedule: rng.maybe(random_schedule),
-        tasks: (0..tasks).map(|index| random_task(rng, u16::try_from(index).unwrap())).collect(),
+        tasks: random_tasks(rng, u16::try_from(tasks).unwrap()),
         after: rng.maybe(|rng| {
             let join = [JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window][rng.index(3)];
             UpstreamJobs {
@@ -101,6 +101,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         max_active_runs: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
         timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         queue_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
+        cleanup_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         params: (0..rng.below(3))
             .map(|index| Param {
                 name: format!("param-{index}"),
@@ -177,6 +178,17 @@ fn random_container(rng: &mut Rng) -> Container {
     }
 }
 
+/// Generates tasks, of which the last few that have dependencies may be handlers.
+fn random_tasks(rng: &mut Rng, count: u16) -> Vec<TaskSpec> {
+    let mut tasks: Vec<TaskSpec> = (0..count).map(|index| random_task(rng, index)).collect();
+    let mut role = TaskRole::Finally;
+    for task in tasks.iter_mut().rev().take_while(|task| !task.after.is_empty()) {
+        role = role.min(TaskRole::ALL[rng.index(3)]);
+        task.role = role;
+    }
+    tasks
+}
+
 fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
     let mut after: Vec<u16> = (0..index).filter(|_| rng.below(3) == 0).collect();
     let length_of = after.first().copied().filter(|_| rng.below(3) == 0);
@@ -199,8 +211,11 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         _ => Container::default(),
     };
     let trigger = if after.is_empty() { Trigger::default() } else { Trigger::ALL[rng.index(12)] };
+    let stop = StopOptions { signal: StopSignal::ALL[rng.index(7)], scope: StopScope::ALL[rng.index(2)] };
+    let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. });
     TaskSpec {
         trigger,
+        role: TaskRole::Main,
         name: format!("{}{index}", ["task", "", "no-"][rng.index(3)]),
         count: match length_of {
             Some(task) => Count::LengthOf { task, key: "parts".into() },
@@ -234,6 +249,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
             stop_grace: rng.millis(0, 3_600_000),
             network: rng.maybe(|rng| Network::ALL[rng.index(3)]),
+            stop: if has_command { stop } else { StopOptions::default() },
         },
         constraints: rng
             .maybe(|rng| {

@@ -54,9 +54,11 @@ pub enum Command {
         tenant: String,
         job: String,
     },
-    /// Cancels a run's pending tasks and stops its live attempts.
+    /// Cancels a run's pending tasks and stops its live attempts, and then runs its `finally` tasks.
     CancelRun {
         run: RunId,
+        /// Cancels the `finally` tasks too, even if the run is already being cancelled.
+        skip_finally: bool,
     },
     /// Adds a node, or records that its agent has restarted.
     RegisterNode(Registration),
@@ -211,7 +213,7 @@ canonical!(enum Command {
     1: ApplyTenant(spec),
     2: Submit(submit),
     3: StopJob { 1: tenant, 2: job },
-    4: CancelRun { 1: run },
+    4: CancelRun { 1: run, 2: skip_finally },
     5: RegisterNode(registration),
     6: MarkNodeLost { 1: node, 2: epoch },
     7: DrainNode { 1: node, 2: drain },

@@ -40,6 +40,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         after: None,
         timeout: None,
         queue_timeout: None,
+        cleanup_timeout: None,
         data: None,
         events: None,
         notify: None,
@@ -55,6 +56,7 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         name: name.to_owned(),
         after: after.to_vec(),
         trigger: Trigger::default(),
+        role: Default::default(),
         count: Count::Single,
         program: ProgramSpec::Fake(FakeProgram {
             runs_for: Millis(10),
@@ -66,7 +68,12 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         memory_max: None,
         env: Vec::new(),
         retry: Retry::default(),
-        runtime: RuntimeOptions { timeout: None, stop_grace: Millis::from_secs(10), network: None },
+        runtime: RuntimeOptions {
+            timeout: None,
+            stop_grace: Millis::from_secs(10),
+            network: None,
+            stop: Default::default(),
+        },
         on_disconnect: Some(OnDisconnect::Replace),
         constraints: Vec::new(),
         volumes: Vec::new(),
@@ -95,7 +102,12 @@ pub fn test_launch(program: Program) -> Launch {
         },
         run_dir: None,
         needs_run_dir: false,
-        runtime: RuntimeOptions { timeout: None, stop_grace: Millis(700), network: None },
+        runtime: RuntimeOptions {
+            timeout: None,
+            stop_grace: Millis(700),
+            network: None,
+            stop: Default::default(),
+        },
         disconnect_timeout: None,
         labels: Labels {
             tenant: "t".to_owned(),

@@ -36,7 +36,8 @@ pub use placement::{
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
 pub use runtime::{
     Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Network, OnDisconnect, PORTS_MAX, Port,
-    RuntimeOptions, STOP_AFTER_MIN, TaskFile, VOLUME_PATH_BYTES_MAX, VOLUMES_MAX, VolumeMount,
+    RuntimeOptions, STOP_AFTER_MIN, StopOptions, StopScope, StopSignal, TaskFile, VOLUME_PATH_BYTES_MAX,
+    VOLUMES_MAX, VolumeMount,
 };
 pub use schedule::{
     BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst,
@@ -53,6 +54,8 @@ pub const COUNT_MAX: u32 = 1_000_000;
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The maximum encoded size of a spec, in bytes.
 pub const SPEC_BYTES_MAX: usize = 768 * 1024;
+/// The default for [`JobSpec::cleanup_timeout`].
+pub const CLEANUP_TIMEOUT: Millis = Millis::from_secs(3_600);
 
 /// Whether a job runs to completion or indefinitely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +78,7 @@ pub struct JobSpec {
     /// The priority, from 0 to 100. Within a tenant, higher priorities are placed first.
     pub priority: u8,
     pub schedule: Option<Schedule>,
-    /// The tasks in topological order.
+    /// The tasks in topological order, sorted by [`TaskRole`].
     pub tasks: Vec<TaskSpec>,
     /// Parameters that can be set when a run starts.
     pub params: Vec<Param>,
@@ -85,6 +88,9 @@ pub struct JobSpec {
     pub timeout: Option<Millis>,
     /// The maximum time from the creation of a run until its first task is placed.
     pub queue_timeout: Option<Millis>,
+    /// The maximum time that each step may stay open after its run was cancelled or timed out. `None` means
+    /// [`CLEANUP_TIMEOUT`].
+    pub cleanup_timeout: Option<Millis>,
     /// Declared inputs and outputs. `None` if the job is not partitioned into time windows.
     pub data: Option<Data>,
     /// External events that trigger the job.
@@ -115,6 +121,7 @@ canonical!(JobSpec {
     31: deadline,
     40: data,
     41: events,
+    50: cleanup_timeout,
     60: upload,
 });
 
@@ -127,6 +134,7 @@ pub struct TaskSpec {
     pub after: Vec<u16>,
     /// The trigger rule applied to the results of the upstream tasks.
     pub trigger: Trigger,
+    pub role: TaskRole,
     pub count: Count,
     pub program: ProgramSpec,
     /// The request per task: CPU in millicores, memory in bytes, other resources in thousandths.
@@ -174,11 +182,39 @@ canonical!(TaskSpec {
     22: disk_max,
     23: security,
     24: placement,
+    26: role,
     60: constraints,
     61: volumes,
     62: container,
     63: files,
 });
+
+/// The list of the spec that a task belongs to. A task never depends on a task with a later role.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum TaskRole {
+    /// The work of the run.
+    #[default]
+    Main,
+    /// A failure handler. It also runs after the run's timeout.
+    OnFailure,
+    /// Cleanup. It also runs after the run's timeout and after a cancellation.
+    Finally,
+}
+
+canonical!(enum TaskRole { 0: Main, 1: OnFailure, 2: Finally });
+
+impl TaskRole {
+    pub const ALL: [TaskRole; 3] = [TaskRole::Main, TaskRole::OnFailure, TaskRole::Finally];
+
+    /// Returns the name of the list in a spec.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            TaskRole::Main => "tasks",
+            TaskRole::OnFailure => "on_failure",
+            TaskRole::Finally => "finally",
+        }
+    }
+}
 
 /// The number of tasks in a step.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -65,7 +65,9 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         if !names.insert(message.name.clone()) {
             return Err(locate(Error::at("name", ErrorKind::Duplicate(message.name))));
         }
-        tasks.push(task::from_proto(message, index).map_err(locate)?);
+        let task = task::from_proto(message, index).map_err(locate)?;
+        task::check_role(&task, tasks.last()).map_err(locate)?;
+        tasks.push(task);
     }
     outputs::check_outputs(&tasks)?;
     let params = params::from_proto(spec.params)?;
@@ -94,6 +96,10 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         queue_timeout: spec
             .queue_timeout_ms
             .map(|ms| parse_duration(ms, 1, "queue_timeout_ms"))
+            .transpose()?,
+        cleanup_timeout: spec
+            .cleanup_timeout_ms
+            .map(|ms| parse_duration(ms, 1, "cleanup_timeout_ms"))
             .transpose()?,
         data: spec.data.map(data::from_proto).transpose().map_err(|error| error.in_field("data"))?,
         events: spec
@@ -152,6 +158,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         timeout_ms: spec.timeout.map(|ms| ms.0),
         queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
         max_active_runs: spec.max_active_runs,
+        cleanup_timeout_ms: spec.cleanup_timeout.map(|ms| ms.0),
         data: spec.data.as_ref().map(data::to_proto),
         events: spec.events.as_ref().map(data::events_to_proto),
         notify: spec.notify.as_deref().map(|list| v1::NotifyList { items: notify::to_proto(list) }),

@@ -35,6 +35,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
     let run = state.run(step.run);
     match run.state {
         RunState::Active => {}
+        RunState::Cancelling { .. } if state.may_run(step) => {}
         RunState::Waiting(_) if step.is_ended() => return None,
         RunState::Waiting(_) if step.waits_for == 0 || step.state == StepState::Open => {
             return state.run_wait_reason(run);
@@ -55,7 +56,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
 pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason> {
     let step = state.step(state.step_of(handle)?);
     let run = state.run(step.run);
-    if run.state != RunState::Active || step.state != StepState::Open {
+    if !state.may_run(step) || step.state != StepState::Open {
         return None;
     }
     match state.tables().tasks.get(handle).map(|task| &task.state) {

@@ -96,7 +96,8 @@ impl Runs for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, admitted.scope(), key)?;
-        let (index, _) = admitted.write(key, Command::CancelRun { run }).await?;
+        let command = Command::CancelRun { run, skip_finally: request.skip_finally };
+        let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::CancelRunReply { run: run.to_string(), index }))
     }
 

@@ -48,7 +48,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::PauseJob { tenant, job, pause: Some(PauseRequest { note, .. }) } => {
             as_work_event(audit_event(tenant, "pause job", job, quoted_note(note)))
         }
-        Command::CancelRun { run } => run_event(state, "cancel run", *run, []),
+        Command::CancelRun { run, skip_finally } => {
+            run_event(state, "cancel run", *run, skip_finally.then(|| "skip finally".to_owned()))
+        }
         Command::RetryRun(retry) => {
             let from = retry.from.iter().map(|task| format!("from {task}"));
             run_event(state, "retry run", retry.run, from)

@@ -143,7 +143,7 @@ mod tests {
             start: None,
             ..Submit::default()
         });
-        let cancel = Command::CancelRun { run: RunId(1) };
+        let cancel = Command::CancelRun { run: RunId(1), skip_finally: false };
         let admitted = |command| {
             [DiskSpace::Enough, DiskSpace::Low, DiskSpace::Scarce, DiskSpace::Exhausted]
                 .map(|space| space.admits(command))

@@ -120,7 +120,7 @@ impl Change<'_> {
             Command::Reserve(changes) => Ok(self.reserve_all(changes)),
             Command::Submit(submit) => self.submit(submit),
             Command::StopJob { tenant, job } => self.stop_job(&tenant, &job),
-            Command::CancelRun { run } => self.cancel_run_with_id(run),
+            Command::CancelRun { run, skip_finally } => self.cancel_run_with_id(run, skip_finally),
             Command::RegisterNode(registration) => self.register_node(registration),
             Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
             Command::DrainNode { node, drain } => self.drain_node(&node, drain),

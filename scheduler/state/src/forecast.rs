@@ -138,7 +138,8 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
     let starts = match run.state {
         RunState::Active => tasks.iter().any(|(_, count)| *count > 0),
         RunState::Waiting(_) => true,
-        RunState::Cancelling { .. } | RunState::Ended { .. } => false,
+        RunState::Cancelling { runs_finally, .. } => runs_finally && !tasks.is_empty(),
+        RunState::Ended { .. } => false,
     };
     let job = after.job(run.job);
     let (tenant, job) = (after.tenant(job.tenant).name.clone(), job.name.clone());

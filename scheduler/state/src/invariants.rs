@@ -218,7 +218,9 @@ fn steps_can_progress(state: &State) -> Check {
         let sweeps = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
         let retries =
             || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
-        let ok = match (step.state, &run.state) {
+        // The `finally` steps of a cancelled run progress like the steps of an active run.
+        let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
+        let ok = match (step.state, run_state) {
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),

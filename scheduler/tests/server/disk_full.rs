@@ -166,17 +166,18 @@ async fn low_disk_rejects_new_work_but_allows_cancellation() {
         matches!(again, Ok((_, Reply::Submitted { run: first, .. })) if first == Some(run)),
         "a duplicate request gets its original reply: {again:?}"
     );
-    let cancel = request(4, Command::CancelRun { run });
+    let cancel = request(4, Command::CancelRun { run, skip_finally: false });
     write(&server, cancel).await.unwrap();
 
     disk.fill(DISK_BYTES / 100);
     let (started, mut key) = (Instant::now(), 2_000);
-    while let Ok(reply) = write(&server, request(key, Command::CancelRun { run })).await {
+    while let Ok(reply) = write(&server, request(key, Command::CancelRun { run, skip_finally: false })).await
+    {
         key += 1;
         assert!(started.elapsed() < DEADLINE, "still accepted: {reply:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let again = write(&server, request(4, Command::CancelRun { run })).await;
+    let again = write(&server, request(4, Command::CancelRun { run, skip_finally: false })).await;
     assert!(again.is_ok(), "a recorded reply needs no disk space: {again:?}");
     let alarms = status(&server).await.alarms;
     assert!(alarms.iter().any(|alarm| alarm.contains("less than 2% of disk space")), "{alarms:?}");

@@ -73,7 +73,7 @@ pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};
-pub use runs::{Retry, RunFilter, TaskFilter};
+pub use runs::{Cancel, Retry, RunFilter, TaskFilter};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
 
 /// The type of [`Config::epoch`].

@@ -61,6 +61,13 @@ pub struct Retry {
     pub downstream: bool,
 }
 
+/// Options for [`Client::cancel_with_key`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cancel {
+    /// Do not run the `finally` tasks, and stop them if they have started.
+    pub skip_finally: bool,
+}
+
 impl Client {
     /// Returns a run with its steps.
     ///
@@ -134,17 +141,18 @@ impl Client {
     /// # Errors
     /// See [`Client::run`].
     pub async fn cancel(&self, run: impl Into<RunRef>) -> Result<String, Error> {
-        self.cancel_with_key(run, IdempotencyKey::random()).await
+        self.cancel_with_key(run, Cancel::default(), IdempotencyKey::random()).await
     }
 
-    /// Like [`Client::cancel`], with an explicit idempotency key.
+    /// Like [`Client::cancel`], with options and an explicit idempotency key.
     pub async fn cancel_with_key(
         &self,
         run: impl Into<RunRef>,
+        Cancel { skip_finally }: Cancel,
         key: IdempotencyKey,
     ) -> Result<String, Error> {
         let RunRef { run, tenant } = run.into();
-        let request = CancelRunRequest { run, tenant, idempotency_key: key.wire() };
+        let request = CancelRunRequest { run, tenant, skip_finally, idempotency_key: key.wire() };
         Ok(self.write(key, call!(RunsClient::cancel, request)).await?.run)
     }
 

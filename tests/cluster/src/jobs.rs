@@ -9,5 +9,6 @@ mod retries;
 mod run_dirs;
 mod scheduling;
 mod spec_fields;
+mod stopping;
 mod uploads;
 mod volumes;

@@ -173,7 +173,9 @@ impl Client {
                     ..Submit::default()
                 })
             }
-            70..=76 if !self.runs.is_empty() => Command::CancelRun { run: self.recent_run(6) },
+            70..=76 if !self.runs.is_empty() => {
+                Command::CancelRun { run: self.recent_run(6), skip_finally: false }
+            }
             77..=79 if !self.runs.is_empty() => {
                 let run = self.recent_run(20);
                 let from = self.random.pick(&[None, None, Some(workload::FIRST_TASK)]);
@@ -442,7 +444,7 @@ pub(crate) fn find_lost_write(state: &State, command: &Command, reply: &Reply) -
         return (!has_job || !has_run)
             .then(|| format!("acknowledged write was lost: {command:?} as {reply:?}"));
     }
-    if let (Command::CancelRun { run }, Reply::Done) = (command, reply) {
+    if let (Command::CancelRun { run, .. }, Reply::Done) = (command, reply) {
         // A later request may have retried the run.
         let active = state
             .run_with_id(*run)

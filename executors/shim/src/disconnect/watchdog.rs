@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::cgroup::CgroupSet;
 use crate::disconnect::DisconnectTimeout;
 use crate::process::Pidfd;
+use crate::supervisor::termination::TaskProcesses;
 
 /// How long the watchdog waits after the timeout expires, so that the shim's main loop can stop the task
 /// first.
@@ -39,13 +39,13 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts a watchdog for `child`, which must not have been reaped yet. If a thread or pidfd cannot be
-    /// created, only the main loop enforces the timeout.
-    pub(crate) fn start(timeout: DisconnectTimeout, child: i32, cgroups: CgroupSet) -> Watchdog {
+    /// Starts a watchdog for a task whose child has not been reaped yet. If a thread or pidfd cannot
+    /// be created, only the main loop enforces the timeout.
+    pub(crate) fn start(timeout: DisconnectTimeout, task: TaskProcesses) -> Watchdog {
         let shared = Arc::new(Shared::default());
-        let thread = Pidfd::of_child(child).and_then(|child| {
+        let thread = Pidfd::of_child(task.child.as_raw()).and_then(|child| {
             let (shared, (keep_alive, shutdown)) = (Arc::clone(&shared), sync_channel(0));
-            let watch = move || watch(timeout, &child, &cgroups, &shared, &shutdown).unwrap_or_default();
+            let watch = move || watch(timeout, &child, &task, &shared, &shutdown).unwrap_or_default();
             Ok((keep_alive, thread::Builder::new().stack_size(STACK_BYTES).spawn(watch)?))
         });
         Watchdog { shared, thread: thread.ok() }
@@ -76,7 +76,7 @@ impl Drop for Watchdog {
 fn watch(
     mut timeout: DisconnectTimeout,
     child: &Pidfd,
-    cgroups: &CgroupSet,
+    task: &TaskProcesses,
     shared: &Shared,
     shutdown: &Receiver<()>,
 ) -> Option<()> {
@@ -87,13 +87,15 @@ fn watch(
     sleep(SUPERVISOR_HEAD_START)?;
     if !shared.stopped.load(Ordering::Relaxed) {
         shared.fired.store(true, Ordering::Relaxed);
-        let _ = child.signal(Signal::SIGTERM as i32);
+        if !child.exits_within(Duration::ZERO) {
+            task.signal_stop();
+        }
     }
-    // Always follow up with SIGKILL, because the main loop may block after sending its SIGTERM.
+    // Always follow up with SIGKILL, because the main loop may block after sending the stop signal.
     sleep(timeout.grace())?;
     // If the child is PID 1 of a namespace, this kills the whole namespace.
     let _ = child.signal(Signal::SIGKILL as i32);
-    cgroups.kill(KILL_TIMEOUT).ok().map(drop)
+    task.cgroups.kill(KILL_TIMEOUT).ok().map(drop)
 }
 
 #[cfg(test)]
@@ -102,7 +104,14 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::record::DisconnectSpec;
+    use crate::cgroup::CgroupSet;
+    use crate::record::{DisconnectSpec, StopSpec};
+
+    fn main_process(pid: i32) -> TaskProcesses {
+        let (child, stop) =
+            (nix::unistd::Pid::from_raw(pid), StopSpec { main_only: true, ..StopSpec::default() });
+        TaskProcesses { child, has_init: false, cgroups: CgroupSet::default(), stop }
+    }
 
     #[test]
     fn stops_task_when_supervisor_is_stuck() {
@@ -110,7 +119,7 @@ mod tests {
         let mut task = Command::new("sleep").arg("100").spawn().unwrap();
         let pid = i32::try_from(task.id()).unwrap();
         let watchdog =
-            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), pid, CgroupSet::default());
+            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), main_process(pid));
         assert_eq!(task.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
         assert!(watchdog.has_fired());
     }
@@ -121,7 +130,7 @@ mod tests {
         let mut task = Command::new("sleep").arg("100").spawn().unwrap();
         let pid = i32::try_from(task.id()).unwrap();
         let watchdog =
-            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), pid, CgroupSet::default());
+            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), main_process(pid));
         watchdog.mark_stop_requested();
         assert_eq!(task.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
         assert!(!watchdog.has_fired());

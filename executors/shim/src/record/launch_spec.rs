@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use nix::sys::signal::Signal;
+
 use super::{Error, Fields, Record, SandboxSpec};
 use crate::cgroup::CgroupSet;
 use crate::launch::secrets::SecretDir;
@@ -19,6 +21,20 @@ pub struct LogSizes {
 impl Default for LogSizes {
     fn default() -> Self {
         LogSizes { segment_bytes: 10 << 20, segments: 5 }
+    }
+}
+
+/// How a task is asked to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StopSpec {
+    pub signal: Signal,
+    /// If true, only the main process receives the signal. Otherwise, all of the task's processes do.
+    pub main_only: bool,
+}
+
+impl Default for StopSpec {
+    fn default() -> Self {
+        StopSpec { signal: Signal::SIGTERM, main_only: false }
     }
 }
 
@@ -55,6 +71,7 @@ pub struct LaunchSpec {
     pub shim_cgroups: Vec<PathBuf>,
     /// If set, the task is stopped when this process exits.
     pub stop_with: Option<Process>,
+    pub stop: StopSpec,
     /// How long the task may run without contact with the servers; `None` for no limit.
     pub disconnect_timeout: Option<DisconnectSpec>,
     /// Soft `RLIMIT_NOFILE`; `None` inherits the agent's limit.
@@ -222,6 +239,8 @@ impl Record for LaunchSpec {
             fields.put("end_with_pid", process.pid);
             fields.put("end_with_ticks", process.start_ticks);
         }
+        fields.put("stop_signal", self.stop.signal);
+        fields.put("stop_main_only", self.stop.main_only);
         if let Some(disconnect_timeout) = &self.disconnect_timeout {
             disconnect_timeout.write_fields(&mut fields);
         }
@@ -263,6 +282,10 @@ impl Record for LaunchSpec {
             cgroups: CgroupSet::from_fields(fields),
             shim_cgroups: fields.all("shim_group").map(PathBuf::from).collect(),
             stop_with,
+            stop: StopSpec {
+                signal: fields.require("stop_signal")?,
+                main_only: fields.require("stop_main_only")?,
+            },
             disconnect_timeout: DisconnectSpec::from_fields(fields)?,
             open_files: fields.get("open_files")?,
             secrets: fields.get("secrets")?.map(SecretDir),

@@ -55,6 +55,7 @@ fn sample_spec() -> LaunchSpec {
         needs_run_dir: true,
         shim_cgroups: vec!["/g/shims".into()],
         stop_with: Some(Process { pid: 3, start_ticks: 9 }),
+        stop: Default::default(),
         disconnect_timeout: Some(DisconnectSpec {
             timeout_ms: 30_000,
             grace_ms: 500,

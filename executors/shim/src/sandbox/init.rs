@@ -1,14 +1,19 @@
 //! The init: PID 1 of a task's PID namespace and the task's parent. It forwards signals, reaps orphans and
 //! exits with the task, after which the kernel kills the rest of the namespace. See pid_namespaces(7).
 //!
+//! SIGTERM is the request to stop. The init sends the task's stop signal, and from then on exits only after the
+//! last process has.
+//!
 //! If the task itself were PID 1, it would ignore every signal for which it has no handler.
 
 use std::os::fd::BorrowedFd;
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdout, read, write};
 
+use crate::record::StopSpec;
 use crate::sys::{self, ExitStatus};
 
 /// Encodes an exit status as a tag byte and a little-endian `i32`.
@@ -33,29 +38,42 @@ pub(crate) fn decode(bytes: [u8; 5]) -> Option<ExitStatus> {
     }
 }
 
-/// Runs as the init until its child `task` exits, writes the task's exit status to `status`, and returns the
+/// Runs as the init until the task has finished, writes the task's exit status to `status`, and returns the
 /// init's own exit code. All signals must be blocked, because the kernel would otherwise not deliver them to
 /// PID 1.
-pub(crate) fn run(task: Pid, status: BorrowedFd<'_>, null: BorrowedFd<'_>) -> i32 {
+pub(crate) fn run(task: Pid, stop: StopSpec, status: BorrowedFd<'_>, null: BorrowedFd<'_>) -> i32 {
     // Close inherited file descriptors. Only the task may keep the output pipes open, and only the shim may
     // keep its lock file and socket open.
     let _ = dup2_stdout(null);
     let _ = dup2_stderr(null);
     sys::close_others(3, Some(status));
+    let (mut stopping, mut exit) = (false, None);
     loop {
-        // `wait` fails for real-time signals, which are not forwarded.
-        let Ok(signal) = SigSet::all().wait() else { continue };
-        if signal != Signal::SIGCHLD {
-            let _ = kill(task, signal);
-            continue;
-        }
-        while let Some((pid, exit)) = sys::reap() {
-            if pid == task.as_raw() {
-                let _ = write(status, &encode(exit));
-                return 0;
+        match SigSet::all().wait() {
+            Ok(Signal::SIGTERM) if stopping => {}
+            Ok(Signal::SIGTERM) => {
+                stopping = true;
+                // PID -1 selects every other process in the namespace.
+                let _ = kill(if stop.main_only { task } else { Pid::from_raw(-1) }, stop.signal);
             }
+            Ok(Signal::SIGCHLD) => {
+                while let Some((pid, status)) = sys::reap() {
+                    exit = exit.or((pid == task.as_raw()).then_some(status));
+                }
+                if let Some(exit) = exit.filter(|_| !stopping || !has_children()) {
+                    let _ = write(status, &encode(exit));
+                    return 0;
+                }
+            }
+            Ok(signal) if exit.is_none() => drop(kill(task, signal)),
+            // `wait` fails for real-time signals, which are not forwarded.
+            Ok(_) | Err(_) => {}
         }
     }
+}
+
+fn has_children() -> bool {
+    waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT) != Err(Errno::ECHILD)
 }
 
 /// Runs as PID 1 of a warm (reusable) sandbox until the write end of the `keep_alive` pipe is closed.

@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Request {
     /// Queries the task's status.
     Status,
-    /// Sends SIGTERM now, and kills the whole task after the grace period.
+    /// Sends the stop signal now, and kills the whole task after the grace period.
     Stop { grace_ms: u64 },
 }
 

@@ -1,19 +1,58 @@
-//! Graceful termination of a task: SIGTERM, then SIGKILL after the grace period.
+//! Graceful termination of a task: its stop signal, then SIGKILL after the grace period. See `docs/adr/0062`.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid};
 
+use crate::cgroup::CgroupSet;
+use crate::record::StopSpec;
 use crate::supervisor::control::{Reply, Request};
+
+/// The processes of a running task.
+#[derive(Debug, Clone)]
+pub(crate) struct TaskProcesses {
+    /// The shim's child process: either the task's init process or its main process.
+    pub(crate) child: Pid,
+    pub(crate) has_init: bool,
+    pub(crate) cgroups: CgroupSet,
+    pub(crate) stop: StopSpec,
+}
+
+impl TaskProcesses {
+    /// Sends the stop signal. The child must not have been reaped yet.
+    pub(crate) fn signal_stop(&self) {
+        let StopSpec { signal, main_only } = self.stop;
+        if self.has_init || main_only {
+            let _ = kill(self.child, if self.has_init { Signal::SIGTERM } else { signal });
+            return;
+        }
+        // The main process leads a process group. Signal that group as a whole, so that a concurrent fork is
+        // not missed, and then the processes that have left it.
+        let mut others = self.list();
+        others.retain(|pid| getpgid(Some(*pid)).is_ok_and(|group| group != self.child));
+        let _ = killpg(self.child, signal);
+        for pid in others {
+            let _ = kill(pid, signal);
+        }
+    }
+
+    fn list(&self) -> Vec<Pid> {
+        if self.cgroups.is_empty() {
+            descendants().collect()
+        } else {
+            self.cgroups.pids().unwrap_or_default().into_iter().map(Pid::from_raw).collect()
+        }
+    }
+}
 
 /// Signals the task and tracks its kill deadline.
 #[derive(Debug)]
 pub(crate) struct Termination {
-    /// The shim's child process: either the sandbox's init process, which forwards signals to the task, or
-    /// the task itself.
-    child: Pid,
+    processes: TaskProcesses,
+    /// True once the child has been reaped. Its PID may then be reused, and must not be signaled.
+    reaped: bool,
     stopping: bool,
     /// True if a client has queried the task's status, which `berth exec` helper processes do to learn its
     /// PID.
@@ -22,12 +61,24 @@ pub(crate) struct Termination {
 }
 
 impl Termination {
-    pub(crate) fn new(child: Pid) -> Termination {
-        Termination { child, stopping: false, status_queried: false, kill_at: None }
+    pub(crate) fn new(processes: TaskProcesses) -> Termination {
+        Termination { processes, reaped: false, stopping: false, status_queried: false, kill_at: None }
     }
 
-    pub(crate) fn child(&self) -> i32 {
-        self.child.as_raw()
+    pub(crate) fn processes(&self) -> &TaskProcesses {
+        &self.processes
+    }
+
+    /// Records that a process was reaped. Returns true if it was the child.
+    pub(crate) fn on_reaped(&mut self, pid: i32) -> bool {
+        let is_child = !self.reaped && pid == self.processes.child.as_raw();
+        self.reaped |= is_child;
+        is_child
+    }
+
+    /// Returns true if the child has exited during the grace period, but other processes are still using it.
+    pub(crate) fn awaits_other_processes(&self) -> bool {
+        self.reaped && self.kill_at.is_some() && !self.processes.list().is_empty()
     }
 
     /// Returns true once the task has been asked to stop.
@@ -53,7 +104,8 @@ impl Termination {
         due
     }
 
-    /// Sends SIGTERM and sets the kill deadline. A later call can only move the deadline earlier.
+    /// Sends the stop signal and sets the kill deadline. A later call can only move the deadline earlier,
+    /// because a second signal would interrupt the processes that the task has started to clean up.
     pub(crate) fn stop(&mut self, grace: Duration) {
         // If the grace period is so long that the deadline overflows, there is no deadline.
         let kill_at = Instant::now().checked_add(grace);
@@ -61,17 +113,19 @@ impl Termination {
             (Some(old), Some(new)) => Some(old.min(new)),
             (old, new) => old.or(new),
         };
-        self.stopping = true;
-        let _ = kill(self.child, Signal::SIGTERM);
+        if !std::mem::replace(&mut self.stopping, true) && !self.reaped {
+            self.processes.signal_stop();
+        }
     }
 
     /// Handles a request from the control socket.
     pub(crate) fn handle(&mut self, request: Request) -> Reply {
         match request {
+            Request::Status if self.reaped => Reply::Rejected("the main process has exited".to_owned()),
             Request::Status => {
                 self.status_queried = true;
                 let state = if self.stopping { "stopping" } else { "running" };
-                Reply::Status(format!("state {state}\npid {}\n", self.child))
+                Reply::Status(format!("state {state}\npid {}\n", self.processes.child))
             }
             Request::Stop { grace_ms } => {
                 self.stop(Duration::from_millis(grace_ms));
@@ -82,24 +136,27 @@ impl Termination {
 
     /// Kills the child. If it is an init, this kills the whole PID namespace.
     pub(crate) fn kill_child(&self) {
-        let _ = kill(self.child, Signal::SIGKILL);
-        let _ = killpg(self.child, Signal::SIGKILL);
+        if !self.reaped {
+            let _ = kill(self.processes.child, Signal::SIGKILL);
+            let _ = killpg(self.processes.child, Signal::SIGKILL);
+        }
     }
 
-    /// Kills all descendants of this process, and returns true if there were any. The shim is a subreaper, so
-    /// daemonizing does not let a process escape.
+    /// Kills all descendants of this process, and returns true if there were any.
     pub(crate) fn kill_descendants(&self) -> bool {
-        let mut pending = children(std::process::id());
-        let mut any = false;
-        while let Some(pid) = pending.pop() {
-            any = true;
-            pending.extend(children(pid));
-            if let Ok(pid) = i32::try_from(pid) {
-                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-            }
-        }
-        any
+        descendants().inspect(|pid| _ = kill(*pid, Signal::SIGKILL)).count() > 0
     }
+}
+
+/// Returns all descendants of this process. The shim is a subreaper, so daemonizing does not let a process
+/// escape.
+fn descendants() -> impl Iterator<Item = Pid> {
+    let mut pending = children(std::process::id());
+    std::iter::from_fn(move || {
+        let pid = pending.pop()?;
+        pending.extend(children(pid));
+        Some(Pid::from_raw(pid.cast_signed()))
+    })
 }
 
 /// Returns the children of all threads of a process, or none if it has exited.

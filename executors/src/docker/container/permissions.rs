@@ -12,6 +12,7 @@ use berth_types::assignment::LaunchFile;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use nix::unistd::{Gid, Uid, chown};
 
+use super::init;
 use crate::executor::Launch;
 use crate::staging;
 
@@ -58,8 +59,8 @@ impl Writable {
         self.dir.join(WORK_DIR)
     }
 
-    /// Directory of the progress socket. It is read-only in the container, so only the agent can create or
-    /// replace the socket.
+    /// Directory of the progress socket and the init. It is read-only in the container, so only the agent can
+    /// create or replace them.
     pub(crate) fn progress_dir(&self) -> PathBuf {
         progress_dir(&self.dir)
     }
@@ -97,6 +98,8 @@ impl Writable {
         // read-only in the container.
         let path = self.progress_dir().join(Path::new(UPLOAD_DIR).file_name().unwrap_or_default());
         fs::create_dir_all(&path).map_err(|source| Error::Make { path, source })?;
+        init::install(&self.progress_dir())
+            .map_err(|source| Error::Make { path: self.progress_dir(), source })?;
         user.write_passwd(&self.passwd_file(), &self.work())
             .map_err(|source| Error::Make { path: self.passwd_file(), source })?;
         let to_user = self.owner.map(|_| (user.id, user.group));

@@ -1,4 +1,4 @@
-//! Checks that a container's executable exists.
+//! Determines a container's command, and checks that its executable exists.
 //!
 //! The container's init process exits with code 127 if it cannot find the command. Checking first lets a
 //! missing command be reported as a start failure.
@@ -23,8 +23,7 @@ pub(crate) async fn check(
     command: &[String],
     image: &ImageConfig,
 ) -> Result<(), String> {
-    let args = if command.is_empty() { image.cmd.as_deref().unwrap_or_default() } else { command };
-    let Some(program) = image.entrypoint.iter().flatten().chain(args).next() else {
+    let Some(program) = command_line(command, image).next() else {
         return Err(format!("no command is set in the task or in image `{image_name}`"));
     };
     let mut found = Ok(Lookup::NotFound);
@@ -48,17 +47,32 @@ pub(crate) async fn check(
     }
 }
 
+/// Returns the entrypoint, followed by the task's `command` or else the image's.
+pub(super) fn command_line<'a>(
+    command: &'a [String],
+    image: &'a ImageConfig,
+) -> impl Iterator<Item = &'a String> {
+    let args = if command.is_empty() { image.cmd.as_deref().unwrap_or_default() } else { command };
+    image.entrypoint.iter().flatten().chain(args)
+}
+
+/// Returns the paths to inspect, with a relative path resolved against the working directory.
 fn candidates(program: &str, launch: &Launch, image: &ImageConfig) -> Vec<String> {
-    if program.starts_with('/') {
-        return vec![program.to_owned()];
-    }
-    if program.contains('/') {
+    if program.contains('/') && !program.starts_with('/') {
         let dir = image.working_dir.as_deref().unwrap_or_default().trim_end_matches('/');
         return match dir {
             // The executable is in the task's working directory, not in the image.
             "" => Vec::from([launch.dir.join(WORK_DIR).join(program).display().to_string()]),
             dir => vec![format!("{dir}/{program}")],
         };
+    }
+    search_paths(program, launch, image)
+}
+
+/// Returns the paths that execvp(3) would try for `program`.
+pub(super) fn search_paths(program: &str, launch: &Launch, image: &ImageConfig) -> Vec<String> {
+    if program.contains('/') {
+        return vec![program.to_owned()];
     }
     let task_path = launch.params.env.iter().find(|(key, _)| key == "PATH").map(|(_, value)| value.as_str());
     let image_path = || image.env.iter().flatten().find_map(|variable| variable.strip_prefix("PATH="));

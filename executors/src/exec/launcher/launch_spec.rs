@@ -109,6 +109,7 @@ impl Launcher {
             cgroups: CgroupSet::default(),
             shim_cgroups: Vec::new(),
             stop_with: config.end_with,
+            stop: launch.stop_spec(),
             disconnect_timeout: launch.disconnect_spec(),
             open_files: config.open_files,
             log: config.log,

@@ -1,6 +1,6 @@
 //! Generates the tasks that a spec implies: preconditions, postconditions, `on_failure` and `finally`.
 
-use berth_types::job_spec::{Count, TaskSpec, Trigger, Wait};
+use berth_types::job_spec::{Count, TaskRole, TaskSpec, Trigger, Wait};
 use berth_types::name::NAME_MAX;
 use berth_types::time::Millis;
 
@@ -80,17 +80,22 @@ fn condition_task(
 }
 
 /// Moves the `on_failure` and `finally` tasks into `tasks`. A moved task without an `after` field depends on
-/// all tasks in the preceding lists, in the order `tasks`, `on_failure`, `finally`.
+/// all tasks in the preceding lists, in the order `tasks`, `on_failure`, `finally`. A task that
+/// depends on a preceding list gets the trigger rule of its own list, unless it sets `when`.
 pub(crate) fn merge_handlers(job: &mut JobFields) {
     let Slot::Valid(tasks) = &mut job.tasks else { return };
-    let lists = [(&mut job.on_failure, Trigger::AllDoneMinOneFailed), (&mut job.finally, Trigger::AllDone)];
-    for (slot, trigger) in lists {
+    let lists = [
+        (&mut job.on_failure, TaskRole::OnFailure, Trigger::AllDoneMinOneFailed),
+        (&mut job.finally, TaskRole::Finally, Trigger::AllDone),
+    ];
+    for (slot, role, trigger) in lists {
         let Slot::Valid(list) = std::mem::replace(slot, Slot::Absent) else { continue };
-        let TaskList { tasks: handlers, complete } = list.value;
+        let TaskList { tasks: handlers, complete, .. } = list.value;
         let before: Vec<Spanned<Name>> =
             tasks.value.tasks.iter().filter_map(|task| task.value.name.valid().cloned()).collect();
         tasks.value.complete &= complete;
         tasks.value.tasks.extend(handlers.into_iter().map(|task| after_all(task, &before, trigger)));
+        tasks.value.roles.resize(tasks.value.tasks.len(), role);
     }
 }
 
@@ -102,9 +107,12 @@ fn after_all(
     if let Slot::Absent = task.value.after {
         let names = before.iter().map(|name| Spanned { span: task.span, ..name.clone() }).collect();
         task.value.after = Slot::Valid(task.with(names));
-        if let Slot::Absent = task.value.when {
-            task.value.when = Slot::Valid(task.with(TriggerWord(Some(trigger))));
-        }
+    }
+    let mut after = task.value.after.value().into_iter().flatten();
+    if matches!(task.value.when, Slot::Absent)
+        && after.any(|name| before.iter().any(|earlier| earlier.value == name.value))
+    {
+        task.value.when = Slot::Valid(task.with(TriggerWord(Some(trigger))));
     }
     task
 }

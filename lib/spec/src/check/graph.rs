@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use berth_types::job_spec::TaskRole;
+
 use crate::check::task::describe_task;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -45,6 +47,7 @@ impl Graph {
             }
             return None;
         }
+        check_roles(list, &after, reader);
         Some(Graph { after, order, positions })
     }
 
@@ -64,6 +67,29 @@ impl Graph {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.positions.keys().map(String::as_str)
+    }
+}
+
+/// Reports dependencies that contradict the order `tasks`, `on_failure`, `finally`.
+fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
+    for ((task, &role), edges) in list.tasks.iter().zip(&list.roles).zip(after) {
+        let (name, own) = (describe_task(&task.value), role.as_str());
+        for edge in edges.iter().filter(|edge| list.roles[edge.from] > role) {
+            let later = list.roles[edge.from].as_str();
+            let message = format!("{name} is in `{own}`, so it cannot depend on a task in `{later}`");
+            let diagnostic = Diagnostic::new(Code::IllegalValue, edge.span, message);
+            reader.report(
+                diagnostic.at_path(format!("{}.after", task.path)).help(format!("move it to `{later}`")),
+            );
+        }
+        let always = task.value.when.valid().filter(|when| when.value.0.is_none()).map(|at| at.with("when"));
+        let empty = task.value.after.valid().filter(|after| after.value.is_empty() && list.complete);
+        if let Some(field) = always.or(empty.map(|at| at.with("after"))).filter(|_| role != TaskRole::Main) {
+            let message = format!("{name} is in `{own}`, but would start as soon as the run does");
+            reader.report(
+                field.diagnostic(Code::IllegalValue, message).help(format!("remove `{}`", field.value)),
+            );
+        }
     }
 }
 

@@ -183,13 +183,17 @@ fn kind(task: &TaskFields) -> Option<ExecutorKind> {
     exec.or_else(docker).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))
 }
 
-/// Reports files and security settings that the task's executor does not support.
+/// Reports files, security settings and stop options that the task's executor does not support.
 fn check_executor_support(task: &TaskFields, reader: &mut Reader<'_>) {
     let Some(kind) = kind(task) else { return };
     let files = task.files.valid().and_then(|at| Some(at.with(TaskFile::list_error(&at.value.0, kind)?)));
     let rights =
         task.security.valid().and_then(|at| Some(at.with(at.value.rights()?.validation_error_for(kind)?)));
-    for at in files.into_iter().chain(rights) {
+    let stop = task.stop_options().validation_error_for(kind).and_then(|error| {
+        let signal = task.stop_signal.valid().map(|at| at.with(error.clone()));
+        signal.or_else(|| Some(task.stop_scope.valid()?.with(error)))
+    });
+    for at in files.into_iter().chain(rights).chain(stop) {
         reader.report(at.diagnostic(Code::IllegalValue, &at.value));
     }
 }

@@ -1,5 +1,7 @@
 //! Field definitions for tasks, resource requests and retries.
 
+use berth_types::job_spec::StopOptions;
+
 use super::{DAY, DockerFields, ExecFields, FakeFields, HOUR, RightsFields, Timeout, TransferFields};
 use crate::reader::Spanned;
 use crate::reader::object::object;
@@ -12,7 +14,9 @@ use crate::shape::duration::{DisconnectTimeout, DurationIn};
 use crate::shape::number::{Factor, IntIn};
 use crate::shape::program::{Env, FileMap, VolumeList};
 use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
-use crate::shape::text::{DistinctWord, Flag, FreeText, Name, NetworkWord, TriggerWord};
+use crate::shape::text::{
+    DistinctWord, Flag, FreeText, Name, NetworkWord, StopScopeWord, StopSignalWord, TriggerWord,
+};
 
 /// A retry delay, from 1 ms to 7 days.
 pub(crate) type Wait = DurationIn<1, { 7 * DAY }>;
@@ -64,9 +68,16 @@ object! {
         optional retry: RetryFields, aka "retries", aka "restart", aka "backofflimit";
         /// Maximum duration of each attempt. No limit by default.
         optional timeout: Timeout, aka "timeout_seconds", aka "max_runtime", aka "deadline", aka "time_limit";
-        /// Grace period between the request to stop and SIGKILL.
+        /// Grace period between the stop signal and SIGKILL. It ends early once all of the task's processes
+        /// have exited.
         optional stop_grace: Grace = "10s", aka "grace_period", aka "kill_timeout",
             aka "terminationgraceperiodseconds";
+        /// Signal that asks an `exec` or `docker` task to stop: `SIGTERM` (default), `SIGINT`, `SIGHUP`,
+        /// `SIGQUIT`, `SIGUSR1`, `SIGUSR2` or `SIGWINCH`.
+        optional stop_signal: StopSignalWord, aka "kill_signal", aka "stopsignal", aka "signal";
+        /// Processes that receive the stop signal. `all` (default) signals every process of the task. `main`
+        /// signals only the process that the command started, for programs that stop their own workers.
+        optional stop_scope: StopScopeWord, aka "kill_mode", aka "killmode";
         /// Network access. `outbound` (default) is a private network with outbound access to other hosts.
         /// `none` disables networking. `host` shares the node's network, if the node's policy allows it. On
         /// nodes whose agent does not run as root, `exec` tasks use the node's network by default.
@@ -116,6 +127,15 @@ object! {
         /// Conditions that must hold after the task finishes. Otherwise, downstream tasks treat it as failed.
         /// A generated task, `NAME-check`, checks them.
         optional postconditions: WaitShape, aka "postcondition", aka "post", aka "ensures";
+    }
+}
+
+impl TaskFields {
+    pub(crate) fn stop_options(&self) -> StopOptions {
+        StopOptions {
+            signal: self.stop_signal.value().map(|signal| signal.0).unwrap_or_default(),
+            scope: self.stop_scope.value().map(|scope| scope.0).unwrap_or_default(),
+        }
     }
 }
 

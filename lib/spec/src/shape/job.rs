@@ -1,6 +1,6 @@
 //! Top-level values of a job: API version, kind, task list, parameters and notifications.
 
-use berth_types::job_spec::{CHANNELS_MAX, JobKind, Notify, PARAMS_MAX, TASKS_MAX};
+use berth_types::job_spec::{CHANNELS_MAX, JobKind, Notify, PARAMS_MAX, TASKS_MAX, TaskRole};
 use serde_json::{Value, json};
 
 use crate::code::Code;
@@ -133,6 +133,8 @@ fn is_misspelled(kind: &str) -> bool {
 pub(crate) struct TaskList {
     /// The tasks, in source order.
     pub(crate) tasks: Vec<Spanned<TaskFields>>,
+    /// The role of each entry of `tasks`.
+    pub(crate) roles: Vec<TaskRole>,
     /// True if every task's name was parsed. Otherwise, an unresolved reference may point to a task that
     /// failed to parse.
     pub(crate) complete: bool,
@@ -170,7 +172,11 @@ impl Shape for TaskList {
             tasks.extend(read);
         }
         let named = tasks.iter().filter(|task| task.value.name.valid().is_some()).count();
-        Some(TaskList { complete: named == items.len() && !node.truncated, tasks })
+        Some(TaskList {
+            complete: named == items.len() && !node.truncated,
+            roles: vec![TaskRole::Main; tasks.len()],
+            tasks,
+        })
     }
 
     fn schema() -> Value {

@@ -3,7 +3,8 @@
 use std::convert::identity;
 
 use berth_types::job_spec::{
-    Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind, Trigger, UpstreamResult,
+    Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind, StopScope, StopSignal,
+    Trigger, UpstreamResult,
 };
 use berth_types::name::{NAME_MAX, NameKind};
 use berth_types::time::window::Size;
@@ -120,6 +121,8 @@ word!(
 
 word!(TriggerWord(Option<Trigger>), Trigger::ALL.into_iter().map(Some).chain([None]), trigger);
 word!(NetworkWord(Network), Network::ALL, Network::as_str);
+word!(StopSignalWord(StopSignal), StopSignal::ALL, StopSignal::as_str);
+word!(StopScopeWord(StopScope), StopScope::ALL, StopScope::as_str);
 word!(DistinctWord(&'static str), ["node"], identity);
 word!(OnTimeoutWord(&'static str), ["fail", "run", "skip"], identity);
 

@@ -112,6 +112,7 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         Change::between("deadline", deadline(before), deadline(after)),
         Change::between("timeout", duration(before.timeout), duration(after.timeout)),
         Change::between("queue_timeout", duration(before.queue_timeout), duration(after.queue_timeout)),
+        Change::between("cleanup_timeout", duration(before.cleanup_timeout), duration(after.cleanup_timeout)),
         Change::between("after", upstream_jobs(before), upstream_jobs(after)),
         Change::between("params", params(before), params(after)),
         (before.upload != after.upload).then(|| Change::new(ChangeKind::Changed, "uploaded directory")),
@@ -128,6 +129,8 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         match before.task(&task.name) {
             None => changes.push(Change::new(ChangeKind::Added, name)),
             Some((_, old)) => {
+                let (from, to) = (old.role.as_str(), task.role.as_str());
+                changes.extend(Change::between(&name, format!("in {from}"), format!("in {to}")));
                 compare(&name, &fields(before, old), &fields(after, task), &mut changes);
             }
         }

@@ -4,7 +4,7 @@
 
 use super::{
     Container, Count, FailureKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, SecurityOptions,
-    TaskSpec, Trigger,
+    StopOptions, TaskSpec, Trigger,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Element, Piece, Template, Variable};
@@ -313,7 +313,8 @@ impl TaskSpec {
             memory_max: None,
             env: Vec::new(),
             retry: Wait::default_retry(),
-            runtime: RuntimeOptions { timeout: None, ..other.runtime },
+            runtime: RuntimeOptions { timeout: None, stop: StopOptions::default(), ..other.runtime },
+            role: other.role,
             on_disconnect: None,
             constraints: other.constraints.clone(),
             volumes: other.volumes.clone(),

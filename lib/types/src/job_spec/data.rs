@@ -313,6 +313,7 @@ impl JobSpec {
             after: None,
             timeout: None,
             queue_timeout: None,
+            cleanup_timeout: None,
             data: None,
             events: None,
             notify: self.notify.clone(),

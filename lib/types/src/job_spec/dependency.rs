@@ -102,11 +102,6 @@ impl Trigger {
         }
     }
 
-    /// Returns whether the rule can start a task after an upstream failure.
-    pub fn handles_failures(self) -> bool {
-        matches!(self.decide(ResultCounts { failed: 1, ..ResultCounts::default() }), TriggerDecision::Start)
-    }
-
     /// Evaluates the rule for some of the upstream tasks. Returns `None` if the decision depends on the others.
     pub fn decide_early(self, counts: ResultCounts) -> Option<TriggerDecision> {
         let kinds = [

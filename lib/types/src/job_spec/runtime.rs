@@ -17,9 +17,93 @@ pub struct RuntimeOptions {
     pub stop_grace: Millis,
     /// The network mode. `None` uses the node's default.
     pub network: Option<Network>,
+    pub stop: StopOptions,
 }
 
-canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network });
+canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop });
+
+/// How a task is asked to stop, whatever the reason for the stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StopOptions {
+    pub signal: StopSignal,
+    pub scope: StopScope,
+}
+
+canonical!(StopOptions { 1: signal, 2: scope });
+
+impl StopOptions {
+    /// Returns an error message if the executor does not support these options.
+    pub fn validation_error_for(self, kind: ExecutorKind) -> Option<String> {
+        let is_supported = matches!(kind, ExecutorKind::Exec | ExecutorKind::Docker);
+        (!is_supported && self != StopOptions::default()).then(|| {
+            "only `exec` and `docker` tasks support `stop_signal` and `stop_scope`; remove them".to_owned()
+        })
+    }
+}
+
+/// The signal that asks a task to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum StopSignal {
+    #[default]
+    Term,
+    Int,
+    Hup,
+    Quit,
+    Usr1,
+    Usr2,
+    Winch,
+}
+
+canonical!(enum StopSignal { 0: Term, 1: Int, 2: Hup, 3: Quit, 4: Usr1, 5: Usr2, 6: Winch });
+
+impl StopSignal {
+    pub const ALL: [StopSignal; 7] = [
+        StopSignal::Term,
+        StopSignal::Int,
+        StopSignal::Hup,
+        StopSignal::Quit,
+        StopSignal::Usr1,
+        StopSignal::Usr2,
+        StopSignal::Winch,
+    ];
+
+    /// Returns the name used in specs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StopSignal::Term => "SIGTERM",
+            StopSignal::Int => "SIGINT",
+            StopSignal::Hup => "SIGHUP",
+            StopSignal::Quit => "SIGQUIT",
+            StopSignal::Usr1 => "SIGUSR1",
+            StopSignal::Usr2 => "SIGUSR2",
+            StopSignal::Winch => "SIGWINCH",
+        }
+    }
+}
+
+/// The processes that receive a task's stop signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum StopScope {
+    /// Every process of the task.
+    #[default]
+    All,
+    /// Only the process that the task's command started.
+    Main,
+}
+
+canonical!(enum StopScope { 0: All, 1: Main });
+
+impl StopScope {
+    pub const ALL: [StopScope; 2] = [StopScope::All, StopScope::Main];
+
+    /// Returns the name used in specs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StopScope::All => "all",
+            StopScope::Main => "main",
+        }
+    }
+}
 
 /// The network mode of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

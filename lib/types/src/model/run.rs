@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use crate::job_spec::Values;
+use crate::job_spec::{TaskRole, Values};
 use crate::model::TargetWindow;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
@@ -217,11 +217,13 @@ impl RootCause {
 pub enum RunState {
     /// At least one task is pending or running.
     Active,
-    /// The run is being cancelled on behalf of `by`, and no more tasks start. If `timed_out` is set, the
-    /// cause is a timeout rather than a user, and the run counts as failed.
+    /// The run is being cancelled on behalf of `by`. If `timed_out` is set, the cause is a timeout rather
+    /// than a user, and the run counts as failed.
     Cancelling {
         by: String,
         timed_out: bool,
+        /// Whether the `finally` tasks run. No other task does.
+        runs_finally: bool,
     },
     Ended {
         reason: EndReason,
@@ -231,7 +233,7 @@ pub enum RunState {
     Waiting(RunWait),
 }
 
-canonical!(enum RunState { 1: Active, 2: Cancelling { 1: by, 2: timed_out }, 3: Ended { 1: reason, 2: at }, 4: Waiting(wait) });
+canonical!(enum RunState { 1: Active, 2: Cancelling { 1: by, 2: timed_out, 3: runs_finally }, 3: Ended { 1: reason, 2: at }, 4: Waiting(wait) });
 
 /// The kind of change after which a waiting run is considered for admission again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -294,11 +296,22 @@ canonical!(RunSummary {
 });
 
 impl RunState {
+    /// Returns whether tasks with this role may run in this state.
+    pub fn allows(&self, role: TaskRole) -> bool {
+        match self {
+            RunState::Active => true,
+            RunState::Cancelling { runs_finally, .. } => *runs_finally && role == TaskRole::Finally,
+            RunState::Waiting(_) | RunState::Ended { .. } => false,
+        }
+    }
+
     /// Returns the end reason for the tasks of a run that is being cancelled, or `None` in any other state.
     pub fn cancel_reason(&self) -> Option<EndReason> {
         match self {
             RunState::Cancelling { timed_out: true, .. } => Some(EndReason::TimedOut),
-            RunState::Cancelling { by, timed_out: false } => Some(EndReason::Cancelled(by.clone().into())),
+            RunState::Cancelling { by, timed_out: false, .. } => {
+                Some(EndReason::Cancelled(by.clone().into()))
+            }
             RunState::Active | RunState::Waiting(_) | RunState::Ended { .. } => None,
         }
     }

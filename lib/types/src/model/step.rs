@@ -7,6 +7,7 @@ use crate::id::{NodeHandle, RunHandle, TaskHandle};
 use crate::job_spec::{StepResult, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
 use crate::reason::EndReason;
+use crate::time::Timestamp;
 
 /// The instance of one spec task within a run, covering all its array indexes. An index gets its own task
 /// record when it is first placed.
@@ -53,6 +54,9 @@ pub struct Step {
     pub retries: Option<Arc<StepRetries>>,
     /// Set if a user overrode the step's result.
     pub mark: Option<Arc<Mark>>,
+    /// When the step's `cleanup_timeout` expires. Set only if the step may run although its run was cancelled
+    /// or has timed out.
+    pub cleanup_until: Option<Timestamp>,
 }
 
 /// The maximum length of [`Step::missing_on`].
@@ -79,6 +83,7 @@ canonical!(Step {
     20: retries,
     28: attempts,
     29: done,
+    35: cleanup_until,
 });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,6 +126,7 @@ impl Step {
             marked_node_unhealthy: false,
             retries: None,
             mark: None,
+            cleanup_until: None,
         }
     }
 

@@ -39,7 +39,7 @@ pub enum Timer {
     WorkItems,
     /// A job's queued trigger events are due.
     EventQueue(JobHandle),
-    /// A run has reached its `timeout`.
+    /// A run has reached its `timeout`, or one of its steps has reached the `cleanup_timeout`.
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
     QueueTimeout(RunHandle),

@@ -60,6 +60,7 @@ pub const RUN_TRANSITIONS: &[(RunPhase, RunPhase)] = &[
     (RunPhase::Waiting, RunPhase::Ended), // skipped or cancelled before it started
     (RunPhase::Active, RunPhase::Cancelling),
     (RunPhase::Active, RunPhase::Ended),
+    (RunPhase::Cancelling, RunPhase::Cancelling), // its `finally` tasks were cancelled too
     (RunPhase::Cancelling, RunPhase::Ended),
     (RunPhase::Ended, RunPhase::Waiting), // retried
 ];

@@ -4,7 +4,8 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Constraint, Container, Count, FailureKind,
     Network, OnDisconnect, PlacementOptions, Retry, RuntimeOptions, SHARES_MAX, SecurityOptions, Spread,
-    TASKS_MAX, TaskFile, TaskSpec, Trigger, VOLUMES_MAX, VolumeMount,
+    StopOptions, StopScope, StopSignal, TASKS_MAX, TaskFile, TaskRole, TaskSpec, Trigger, VOLUMES_MAX,
+    VolumeMount,
 };
 use berth_types::name::NameKind;
 use berth_types::resources::MEMORY;
@@ -47,6 +48,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
         name: task.name,
         after,
         trigger: parse_keyword(&task.when, &Trigger::ALL, Trigger::as_str, "when")?.unwrap_or_default(),
+        role: parse_keyword(&task.role, &TaskRole::ALL, TaskRole::as_str, "role")?.unwrap_or_default(),
         count: count_from_proto(required(task.count, "count")?, index)?,
         program: program::from_proto(program)?,
         resources,
@@ -57,6 +59,17 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
             timeout: task.timeout_ms.map(|duration| parse_duration(duration, 1, "timeout_ms")).transpose()?,
             stop_grace: parse_duration(task.stop_grace_ms, 0, "stop_grace_ms")?,
             network: parse_keyword(&task.network, &Network::ALL, Network::as_str, "network")?,
+            stop: StopOptions {
+                signal: parse_keyword(
+                    &task.stop_signal,
+                    &StopSignal::ALL,
+                    StopSignal::as_str,
+                    "stop_signal",
+                )?
+                .unwrap_or_default(),
+                scope: parse_keyword(&task.stop_scope, &StopScope::ALL, StopScope::as_str, "stop_scope")?
+                    .unwrap_or_default(),
+            },
         },
         on_disconnect: task
             .on_disconnect
@@ -91,6 +104,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
     let errors = [
         ("files", TaskFile::list_error(&task.files, kind)),
         ("security", task.security.validation_error_for(kind)),
+        ("stop_signal", task.runtime.stop.validation_error_for(kind)),
         ("env", task.secret_error().map(str::to_owned)),
     ];
     match errors.into_iter().find_map(|(field, error)| Some((field, error?))) {
@@ -99,15 +113,28 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
     }
 }
 
+/// Checks that the tasks are sorted by role, and that a handler waits for another task.
+pub(super) fn check_role(task: &TaskSpec, previous: Option<&TaskSpec>) -> Result<(), Error> {
+    if previous.is_some_and(|previous| previous.role > task.role) {
+        Err(Error::at("role", ErrorKind::Invalid("must follow the order `tasks`, `on_failure`, `finally`")))
+    } else if task.role != TaskRole::Main && task.after.is_empty() {
+        Err(Error::at("after", ErrorKind::Invalid("must not be empty for an `on_failure` or `finally` task")))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the keyword for a value, or an empty string for the default.
+fn keyword<T: Default + PartialEq>(value: T, to_str: fn(T) -> &'static str) -> String {
+    if value == T::default() { String::new() } else { to_str(value).to_owned() }
+}
+
 pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
     v1::TaskSpec {
         name: task.name.clone(),
         after: task.after.iter().copied().map(u32::from).collect(),
-        when: if task.trigger == Trigger::default() {
-            String::new()
-        } else {
-            task.trigger.as_str().to_owned()
-        },
+        when: keyword(task.trigger, Trigger::as_str),
+        role: keyword(task.role, TaskRole::as_str),
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),
             Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
@@ -131,6 +158,8 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         }),
         timeout_ms: task.runtime.timeout.map(|Millis(duration)| duration),
         stop_grace_ms: task.runtime.stop_grace.0,
+        stop_signal: keyword(task.runtime.stop.signal, StopSignal::as_str),
+        stop_scope: keyword(task.runtime.stop.scope, StopScope::as_str),
         network: task.runtime.network.map(|network| network.as_str().to_owned()).unwrap_or_default(),
         on_disconnect: task.on_disconnect.map(disconnect_to_proto),
         constraints: task.constraints.iter().map(Constraint::to_string).collect(),

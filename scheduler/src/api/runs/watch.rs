@@ -252,7 +252,7 @@ mod tests {
         assert!(matches!(watch.next().await, Some(Message::Snapshot(_))));
         let second = cluster.machine.state().index().active_runs.iter().map(|(_, run)| *run).max().unwrap();
         let run = cluster.machine.state().run(second).id;
-        cluster.apply(Command::CancelRun { run });
+        cluster.apply(Command::CancelRun { run, skip_finally: false });
         let Some(Message::Snapshot(snapshot)) = watch.next().await else { panic!("expected a second run") };
         assert_eq!(snapshot.run.unwrap().state(), v1::RunState::Ended);
         assert!(matches!(watch.next().await, Some(Message::Mark(_))));

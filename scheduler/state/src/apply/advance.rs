@@ -42,11 +42,7 @@ impl Change<'_> {
                     self.ready_task(task);
                 }
             }
-            Timer::Cancel(run) => {
-                if self.state.tables.runs.get(run).is_some() {
-                    self.sweep_cancelled(run);
-                }
-            }
+            Timer::Cancel(run) | Timer::Timeout(run) => self.sweep_run(run, timer),
             Timer::Evacuate(node) => self.evacuate(node),
             Timer::DrainDeadline(node) => {
                 // Check the current deadline, because this timer may be left over from an earlier drain.
@@ -69,7 +65,6 @@ impl Change<'_> {
             Timer::RetryStep(step) => self.continue_retry(step),
             Timer::CompactArray { step, from } => self.compact_step(step, from),
             Timer::ExpireDetails => self.compact_expired_runs(),
-            Timer::Timeout(run) => self.check_timeout(run),
             Timer::QueueTimeout(run) => self.check_queue_timeout(run),
             Timer::GangTimeout { step, .. } => self.check_gang_timeout(step, timer),
             Timer::Deadline(run) => self.on_deadline(run),

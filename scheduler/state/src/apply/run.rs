@@ -1,5 +1,5 @@
 //! The run lifecycle: requests, `CancelRun` and completion. The submodules handle admission, outcomes, steps,
-//! timeouts, user IDs and manual retries.
+//! stopping, timeouts, user IDs and manual retries.
 //!
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 
@@ -7,6 +7,7 @@ mod admit;
 mod outcome;
 mod retry;
 mod step;
+mod stop;
 mod timeout;
 mod user;
 
@@ -17,13 +18,14 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult, Values};
-use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, Timer};
+use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use super::Change;
 use crate::State;
 use crate::admission::WAITING_MAX;
+use stop::Termination;
 
 pub(super) use admit::ALL_DATES;
 
@@ -185,48 +187,19 @@ impl Change<'_> {
         RunId(hash::of(&(job, (run.id, retry_count))))
     }
 
-    pub(super) fn cancel_run_with_id(&mut self, id: RunId) -> Result<Reply, Rejection> {
+    pub(super) fn cancel_run_with_id(&mut self, id: RunId, skip_finally: bool) -> Result<Reply, Rejection> {
         match self.state.run_with_id(id) {
-            Some(run) => self.cancel_run(run, &self.actor.clone()),
+            Some(run) => self.terminate_run(run, &self.actor.clone(), Termination::Cancel { skip_finally }),
             None if self.state.tables.summaries.get(&id).is_some() => {}
             None => return Err(Rejection::UnknownRun(id)),
         }
         Ok(Reply::Done)
     }
 
-    /// Cancels a run on behalf of `by`: ends its waiting tasks and stops its live ones. Does nothing if the
-    /// run is already cancelled or finished.
+    /// Cancels a run on behalf of `by`: ends its waiting tasks, stops its live ones, and then runs its
+    /// `finally` tasks if it had started. Does nothing if the run is already cancelled or finished.
     pub(super) fn cancel_run(&mut self, handle: RunHandle, by: &str) {
-        self.terminate_run(handle, by, false);
-    }
-
-    /// Cancels a run. If `timed_out` is set, the run counts as failed.
-    pub(super) fn terminate_run(&mut self, handle: RunHandle, by: &str, timed_out: bool) {
-        match self.state.run(handle).state {
-            RunState::Active | RunState::Waiting(_) => {}
-            RunState::Cancelling { .. } | RunState::Ended { .. } => return,
-        }
-        let by = by.to_owned();
-        self.set_run_state(handle, RunState::Cancelling { by, timed_out });
-        self.emit(StateEvent::RunCancelling(handle));
-        for step in self.state.run(handle).step_handles() {
-            self.state.index.requeue(&self.state.tables, step);
-        }
-        self.sweep_cancelled(handle);
-    }
-
-    /// Ends the waiting tasks of a cancelled run and stops the live ones, as far as the Raft log entry's work
-    /// budget allows.
-    pub(super) fn sweep_cancelled(&mut self, handle: RunHandle) {
-        let Some(reason) = self.state.run(handle).state.cancel_reason() else { return };
-        // Go in reverse, so that a step that never started is marked as cancelled instead of as an upstream
-        // failure.
-        for step in self.state.run(handle).step_handles().rev() {
-            if !self.sweep_step(step, &reason) {
-                self.arm(self.now, Timer::Cancel(handle));
-                return;
-            }
-        }
+        self.terminate_run(handle, by, Termination::Cancel { skip_finally: false });
     }
 
     /// Ends the waiting tasks of a step and stops the live ones. Returns false if the Raft log entry's budget
@@ -273,11 +246,7 @@ impl Change<'_> {
     pub(super) fn end_run(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let (job, id, logical_date, files) = (run.job, run.id, run.logical_date, run.files.clone());
-        let failure = run.step_handles().find_map(|step| self.state.step(step).first_failure.clone());
-        let reason = match failure {
-            None => EndReason::Succeeded,
-            Some(failure) => run.state.cancel_reason().unwrap_or(failure),
-        };
+        let reason = self.state.outcome_of(run, run.step_handles(), self.now);
         let at = self.now;
         self.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
         self.state.index.active_runs.remove(&(job, handle));

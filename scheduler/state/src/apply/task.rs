@@ -13,7 +13,7 @@ use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    Attempt, AttemptState, Outputs, RUN_OUTPUT_BYTES_MAX, RunState, Step, Task, TaskState, Timer,
+    Attempt, AttemptState, Outputs, RUN_OUTPUT_BYTES_MAX, Step, Task, TaskState, Timer,
 };
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
@@ -291,8 +291,7 @@ impl Change<'_> {
         }
         let step = self.state.step(self.state.task(handle).step);
         if !failed
-            || self.state.run(step.run).state != RunState::Active
-            || self.is_step_timed_out(step)
+            || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)
             || matches!(reason, EndReason::Cancelled(_))
         {

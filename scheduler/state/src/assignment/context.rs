@@ -4,8 +4,9 @@ mod values;
 
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
 use berth_types::job_spec::template::{Piece, Template, Variable};
-use berth_types::job_spec::{FileContent, ProgramSpec, TaskFile, TaskSpec};
+use berth_types::job_spec::{FileContent, ProgramSpec, TaskFile, TaskRole, TaskSpec};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
+use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
 
 use super::syntax::Syntax;
@@ -202,6 +203,9 @@ impl<'a> LaunchContext<'a> {
         if let Some(before) = self.run.upstream.and_then(|run| self.state.tables().runs.get(run)) {
             env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
         }
+        if self.spec.role != TaskRole::Main {
+            env.push(("BERTH_RUN_OUTCOME".to_owned(), self.outcome().to_owned()));
+        }
         if let Some(&TargetWindow { window, revision, .. }) = self.run.target.as_deref() {
             let reads = self.state.revision(window.dataset, revision).reads.iter();
             let read: Vec<String> = reads.flat_map(|read| self.state.uris_read(window, read)).collect();
@@ -233,6 +237,17 @@ impl<'a> LaunchContext<'a> {
         }
         launch.env = env;
         Ok(())
+    }
+
+    /// Returns the outcome of the tasks in the lists that precede this task's list.
+    fn outcome(&self) -> &'static str {
+        let is_earlier = |step: &_| self.state.task_spec(self.state.step(*step)).role < self.spec.role;
+        match self.state.outcome_of(self.run, self.run.step_handles().filter(is_earlier), self.state.time()) {
+            reason @ (EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::TimedOut) => {
+                reason.as_str()
+            }
+            _ => "failed",
+        }
     }
 
     fn render_all(&mut self, templates: &[Template]) -> Result<Vec<String>, Error> {

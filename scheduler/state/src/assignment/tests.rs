@@ -290,7 +290,7 @@ fn stopping_attempt_gets_reason_and_finished_attempt_has_no_assignment() {
     let mut scenario = Scenario::of(vec![exec("a", &[], &["a"])]);
     let attempt = scenario.start(0, 0);
     let run = scenario.cluster.state.run(scenario.run).id;
-    scenario.cluster.execute(Command::CancelRun { run });
+    scenario.cluster.execute(Command::CancelRun { run, skip_finally: false });
     let reason = EndReason::Cancelled("ann".into());
     let assignment = resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap();
     assert_eq!(assignment.intent, Intent::Stop { grace: Millis(10_000), reason: reason.clone() });

@@ -475,10 +475,8 @@ impl Index {
 
     fn needs_placement(&self, tables: &Tables, step: &Step) -> bool {
         let run = tables.runs.get(step.run).expect("a step's run exists");
-        let spec = || &tables.specs.get(run.spec).expect("a run's spec exists").spec;
-        step.state == StepState::Open
-            && run.state == RunState::Active
-            && step.placeable(&spec().tasks[usize::from(step.position)]) > 0
+        let task = || &tables.specs.get(run.spec).expect("a run's spec exists").spec.tasks[usize::from(step.position)];
+        step.state == StepState::Open && run.state.allows(task().role) && step.placeable(task()) > 0
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),
         ("stop-job", Command::StopJob { tenant, job }),
-        ("cancel-run", Command::CancelRun { run: RUN_ID }),
+        ("cancel-run", Command::CancelRun { run: RUN_ID, skip_finally: false }),
         (
             "register-node",
             Command::RegisterNode(Registration { name: node.clone(), journal: JournalId(7), facts: facts() }),

@@ -68,7 +68,11 @@ fn add_work(hashes: &mut Hashes) {
     let ended = RunState::Ended { reason: EndReason::TimedOut, at: Timestamp(9) };
     hashes.add_all(
         "run-state",
-        &[RunState::Active, RunState::Cancelling { by: "ann".into(), timed_out: false }, ended],
+        &[
+            RunState::Active,
+            RunState::Cancelling { by: "ann".into(), timed_out: false, runs_finally: false },
+            ended,
+        ],
     );
     hashes.add_all("files", &[FileLocation::Node(NodeHandle(4)), FileLocation::Shared("nfs".into())]);
     hashes.add("summary", &a_summary());
@@ -286,7 +290,7 @@ fn a_run() -> Run {
         first_step: StepHandle(6),
         steps: 7,
         steps_open: 8,
-        state: RunState::Cancelling { by: "ann".into(), timed_out: false },
+        state: RunState::Cancelling { by: "ann".into(), timed_out: false, runs_finally: false },
         compacting: true,
         files: Some(FileLocation::Shared("nfs".into())),
         output_bytes: 9,
@@ -342,6 +346,7 @@ fn a_step() -> Step {
         missing_everywhere: false,
         started: false,
         marked_node_unhealthy: false,
+        cleanup_until: None,
         retries: None,
         attempts: 0,
         done: 0,

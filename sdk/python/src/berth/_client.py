@@ -176,11 +176,15 @@ class AsyncClient:
         """Yields the log lines of one task or all tasks. With `follow`, continues until the run finishes."""
         return LogReader(self._pool, _id(run), task, follow).lines()
 
-    async def cancel(self, run: Run | str, *, idempotency_key: str | None = None) -> None:
-        """Requests cancellation of a run. Use `wait` to wait until it has stopped."""
-        await self._write(
-            "Runs/Cancel", runs_pb2.CancelRunRequest(run=_id(run)), runs_pb2.CancelRunReply, idempotency_key
-        )
+    async def cancel(
+        self, run: Run | str, *, skip_finally: bool = False, idempotency_key: str | None = None
+    ) -> None:
+        """Requests cancellation of a run. Use `wait` to wait until it has stopped.
+
+        With `skip_finally`, the run's `finally` tasks do not run, and are stopped if they have started.
+        """
+        request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally)
+        await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
 
     async def retry(
         self, run: Run | str, *tasks: str, current: bool = False, idempotency_key: str | None = None

@@ -27,6 +27,7 @@ class JobFields(TypedDict, total=False):
     notify: str | Table | Sequence[str | Table]
     timeout: Duration
     queue_timeout: Duration
+    cleanup_timeout: Duration
     deadline: Duration | Table
     after: Sequence[str] | Table
     events: Table
@@ -49,6 +50,8 @@ class SharedFields(TypedDict, total=False):
     retry: Table
     timeout: Duration
     stop_grace: Duration
+    stop_signal: str
+    stop_scope: str
     network: str
     on_disconnect: str | Table
     constraints: str | Sequence[str]

@@ -120,6 +120,7 @@ fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Count) -> TaskS
             timeout: random.chance(200).then(|| Millis(random.between(300, 2_500))),
             stop_grace: Millis(random.between(0, 1_000)),
             network: None,
+            stop: Default::default(),
         },
         on_disconnect,
         ..fixtures::test_task(name, &[])

@@ -18,6 +18,9 @@ use crate::session::Session;
 pub(crate) struct Cancel {
     #[command(flatten)]
     runs: RunArgs,
+    /// Do not run the `finally` tasks, and stop them if they have started
+    #[arg(long)]
+    skip_finally: bool,
     /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
@@ -26,9 +29,10 @@ pub(crate) struct Cancel {
 impl Cancel {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = self.runs.find(client).await?;
+        let options = berth_client::Cancel { skip_finally: self.skip_finally };
         let mut results = Vec::new();
         for (run, key) in &super::assign_keys(&runs, self.key)? {
-            results.push(cancel(session, client, run, key, runs.len() > 1).await?);
+            results.push(cancel(session, client, run, options, key, runs.len() > 1).await?);
         }
         let text = || runs.iter().map(|run| format!("{}\n", run.id)).collect();
         session.output.data(text, || super::document(results))
@@ -39,10 +43,11 @@ async fn cancel(
     session: &Session,
     client: &Client,
     run: &RunView,
+    options: berth_client::Cancel,
     key: &IdempotencyKey,
     is_one_of_several: bool,
 ) -> Result<Value, Failure> {
-    let cancelled = client.cancel_with_key(&run.id, *key).await;
+    let cancelled = client.cancel_with_key(&run.id, options, *key).await;
     let id = cancelled.map_err(|error| Failure::from(error).with_key(*key))?;
     let short = labels::short_id(&id);
     // Ignore a failure to fetch the run, because the cancellation has already been applied.

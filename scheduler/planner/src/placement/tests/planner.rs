@@ -231,7 +231,7 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             let runs: Vec<_> = leader.cluster.state.index().active_runs.iter().map(|(_, run)| *run).collect();
             if let Some(run) = runs.get(*which) {
                 let run = leader.cluster.state.run(*run).id;
-                leader.apply(Command::CancelRun { run });
+                leader.apply(Command::CancelRun { run, skip_finally: false });
             }
         }
         Op::End { which, fails } => {

@@ -237,7 +237,7 @@ fn prefers_victim_that_stops_quickly() {
         task.runtime.stop_grace = Millis::from_secs(3600);
         let slow = leader.start("slow", task);
         if is_cancelled {
-            leader.apply(Command::CancelRun { run: leader.state().run(slow).id });
+            leader.apply(Command::CancelRun { run: leader.state().run(slow).id, skip_finally: false });
         }
         leader.submit("a", tasks(1, "1"));
         leader.preemption_pass();

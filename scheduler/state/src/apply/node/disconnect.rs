@@ -14,7 +14,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RunHandle};
 use berth_types::job_spec::STOP_AFTER_MIN;
-use berth_types::model::{MaintenanceWindow, NodeState, RunState, StepState, Timer};
+use berth_types::model::{MaintenanceWindow, NodeState, RunState, Timer};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -133,13 +133,11 @@ impl Change<'_> {
     /// Ends the steps of a run that need its run directory. Returns false if the Raft log entry's budget ran
     /// out first.
     fn end_steps_needing_files(&mut self, run: RunHandle, reason: &EndReason) -> bool {
-        // A waiting run has files only if it was retried.
-        if !matches!(self.state.run(run).state, RunState::Active | RunState::Waiting(_)) {
-            return true;
-        }
         for handle in self.state.run(run).step_handles().rev() {
             let step = self.state.step(handle);
-            let open = matches!(step.state, StepState::Waiting | StepState::Open);
+            // A waiting run has files only if it was retried.
+            let is_waiting = matches!(self.state.run(run).state, RunState::Waiting(_));
+            let open = !step.is_ended() && (is_waiting || self.state.may_run(step));
             let needs = open && self.state.class(self.state.step_class(step)).uses_run_dir;
             if needs && !self.sweep_step(handle, reason) {
                 return false;

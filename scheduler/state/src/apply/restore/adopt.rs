@@ -144,7 +144,7 @@ impl Change<'_> {
             self.start_run(run);
         }
         self.open_steps();
-        if self.state.run(run).state != RunState::Active {
+        if !self.state.may_run(self.state.step(step)) {
             return None;
         }
         if restore.is_frozen() {

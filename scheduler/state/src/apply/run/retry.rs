@@ -183,7 +183,7 @@ impl Change<'_> {
     pub(in crate::apply) fn continue_retry(&mut self, handle: StepHandle) {
         let Some(run) = self.state.tables.steps.get(handle).map(|step| step.run) else { return };
         let done = self.remove_earlier_outputs(run, handle)
-            && (self.state.run(run).state != RunState::Active || self.ready_failed_tasks(handle));
+            && (!self.state.may_run(self.state.step(handle)) || self.ready_failed_tasks(handle));
         if !done {
             self.arm(self.now, Timer::RetryStep(handle));
         }

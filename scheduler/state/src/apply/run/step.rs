@@ -21,7 +21,7 @@ impl Change<'_> {
                 continue;
             }
             // The same command may have cancelled the run in the meantime.
-            if record.state == StepState::Waiting && self.state.run(record.run).state == RunState::Active {
+            if record.state == StepState::Waiting && self.state.may_run(record) {
                 self.open_step(step);
             }
         }
@@ -29,9 +29,10 @@ impl Change<'_> {
 
     /// Determines a step's array size and makes its tasks available for placement.
     pub(in crate::apply) fn open_step(&mut self, handle: StepHandle) {
-        if self.opens_too_late(self.state.step(handle)) {
-            return self.fail_waiting_step(handle, EndReason::TimedOut);
+        if let Some(reason) = self.stop_reason(self.state.step(handle)) {
+            return self.fail_waiting_step(handle, reason);
         }
+        self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
         match self.size_of(step).and_then(|size| self.check_gang_size(step, size)) {
             Ok(size) => self.open_with_size(handle, size),
@@ -183,8 +184,7 @@ impl Change<'_> {
             for dependent in self.dependents_of(upstream) {
                 match self.evaluate_trigger(dependent, result) {
                     None => {}
-                    // If the run was cancelled, the step does not open, and `sweep_cancelled` ends it
-                    // instead.
+                    // If the run was cancelled, only a `finally` step opens. `sweep_run` ends the others.
                     Some(TriggerDecision::Start) => self.to_open.push(dependent),
                     Some(TriggerDecision::Skip) => {
                         self.end_step(dependent, StepState::Skipped);

@@ -10,7 +10,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantH
 use berth_types::job_spec::{ExecutorKind, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
-    Run, RunState, Step, StepState, TaskState, Timer,
+    Step, StepState, TaskState, Timer,
 };
 use berth_types::reason::EndReason;
 
@@ -66,7 +66,7 @@ impl Change<'_> {
         let step_handle = self.state.step_of(handle).ok_or(Rejection::NotReady)?;
         let step = self.state.step(step_handle);
         let run = self.state.run(step.run);
-        self.check_ready(placement, step, run)?;
+        self.check_ready(placement, step)?;
         let (spec, position) = (self.state.spec_record(run.spec), usize::from(step.position));
         let class = self.state.class(spec.classes[position]);
         // The values of an array can be invalid in the settings of a transfer or a remote job.
@@ -153,14 +153,14 @@ impl Change<'_> {
         }
     }
 
-    fn check_ready(&self, placement: &Placement, step: &Step, run: &Run) -> Result<(), Rejection> {
+    fn check_ready(&self, placement: &Placement, step: &Step) -> Result<(), Rejection> {
         let waits = match self.state.tables.tasks.get(placement.task) {
             Some(task) => task.state == TaskState::Ready,
             None => step.opened < step.size && step.task(step.opened) == placement.task,
         };
         // Tasks that were never placed have no record, so only the step and run show whether they have ended.
         let open =
-            step.state == StepState::Open && run.state == RunState::Active && !self.is_step_timed_out(step);
+            step.state == StepState::Open && self.state.may_run(step) && self.stop_reason(step).is_none();
         if open && waits && self.state.placeable(step) > 0 { Ok(()) } else { Err(Rejection::NotReady) }
     }
 

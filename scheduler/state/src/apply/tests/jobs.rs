@@ -69,7 +69,7 @@ fn array_creates_task_records_lazily() {
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
     assert_eq!(cluster.place(cluster.task(run, 0, 2), node), None, "indexes open in order");
     assert_eq!(cluster.state.tables().tasks.len(), 1);
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     let attempt = cluster.state.task(cluster.task(run, 0, 0)).latest;
     cluster.end(attempt, EndReason::FailedSignal(15));
     assert_eq!(cluster.result_of(run), Some(EndReason::Cancelled("ann".into())));
@@ -117,7 +117,8 @@ fn cancel_ends_waiting_tasks_and_stops_running_ones() {
     let run =
         cluster.run(test_job("c", vec![test_task("a", &[]), test_task("b", &[]), test_task("c", &[0])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
-    let applied = cluster.apply(None, Command::CancelRun { run: cluster.state.run(run).id });
+    let applied =
+        cluster.apply(None, Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert!(applied.events.contains(&StateEvent::AttemptStopping { attempt, node }));
     assert_eq!(cluster.place(cluster.task(run, 1, 0), node), None);
     assert_eq!(cluster.result_of(run), None);
@@ -131,7 +132,7 @@ fn success_before_stop_signal_counts_as_success() {
     let node = cluster.node("n1");
     let run = cluster.run(test_job("c", vec![test_task("a", &[])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
 }
@@ -323,7 +324,7 @@ fn large_cancel_spans_several_entries() {
     assert_eq!(cluster.state.step(cluster.step(run, 0)).backoff, 5000);
     let usage = cluster.state.tables().usages.get(&attempts[0]).unwrap();
     assert_eq!((usage.memory_peak(), usage.cpu_ms), (2_048, 3));
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.result_of(run), None);
     cluster.advance();
     assert_eq!(cluster.result_of(run), Some(EndReason::Cancelled("ann".into())));

@@ -245,7 +245,7 @@ fn rejects_removing_node_with_files_of_active_run() {
     let remove = || Command::RemoveNode { node: "n1".into(), dead: false };
     let rejected = Rejection::NodeHasFiles { node: "n1".into(), runs: 1 };
     assert_eq!(cluster.execute(remove()), Reply::Rejected(rejected));
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.execute(remove()), Reply::Done);
 }
 

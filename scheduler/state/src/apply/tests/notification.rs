@@ -89,7 +89,7 @@ fn notifies_first_failure_and_recovery_with_failure_count() {
         assert_eq!(cluster.run_to(spec.clone(), node, reason), 1);
     }
     let run = cluster.run(spec.clone());
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(
         cluster.sent(),
         [(NotificationTrigger::Failed, 1)],

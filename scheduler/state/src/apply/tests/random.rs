@@ -12,7 +12,7 @@ use berth_types::id::{
     TaskHandle,
 };
 use berth_types::job_spec::{
-    Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Retry, Schedule, TaskSpec, Trigger,
+    Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Retry, Schedule, TaskRole, TaskSpec, Trigger,
 };
 use berth_types::model::{NodeState, Retention};
 use berth_types::reason::{EndReason, FailureSource};
@@ -117,6 +117,22 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     let trigger = Trigger::ALL[usize::from(shape) % Trigger::ALL.len()];
     let third = TaskSpec { trigger, ..test_task("c", &[0, 1]) };
     let mut spec = test_job(&format!("j{job}"), vec![first, second, third, test_task("d", &[])]);
+    if shape % 3 == 1 {
+        let undo = TaskSpec {
+            role: TaskRole::OnFailure,
+            trigger: Trigger::AllDoneMinOneFailed,
+            ..test_task("e", &[0, 1, 2, 3])
+        };
+        let clean = TaskSpec {
+            name: "f".into(),
+            after: vec![0, 1, 2, 3, 4],
+            role: TaskRole::Finally,
+            trigger: Trigger::AllDone,
+            ..spec.tasks[usize::from(shape % 2)].clone()
+        };
+        spec.tasks.extend([undo, clean]);
+        spec.cleanup_timeout = Some(Millis(20_000));
+    }
     spec.timeout = shape.is_multiple_of(7).then_some(Millis(9000));
     spec.queue_timeout = shape.is_multiple_of(11).then_some(Millis(6000));
     spec.tenant = tenant_name(tenant);
@@ -168,7 +184,10 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Cancel(pick) => {
             let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
-            Command::CancelRun { run: *runs.get(usize::from(*pick) % runs.len().max(1))? }
+            Command::CancelRun {
+                run: *runs.get(usize::from(*pick) % runs.len().max(1))?,
+                skip_finally: *pick >= 192,
+            }
         }
         Step::Retry { run, from, current } => {
             let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();

@@ -238,7 +238,7 @@ fn replays_cancel_retry_and_mark_from_after_backup() {
         original.save();
         if case == "cancel" {
             let attempt = original.start(handle, 0, 0, 0);
-            original.cluster.execute(Command::CancelRun { run });
+            original.cluster.execute(Command::CancelRun { run, skip_finally: false });
             original.cluster.end(attempt, BAD);
             original.write_journals();
         } else {

@@ -34,7 +34,7 @@ fn finished_run_is_compacted_to_summary_then_deleted() {
     assert!(tables.outputs.is_empty());
     let summary = tables.summaries.get(&id).unwrap();
     assert_eq!((summary.tasks, summary.succeeded, &summary.reason), (2, 1, &EndReason::FailedExit(9)));
-    assert_eq!(cluster.execute(Command::CancelRun { run: id }), Reply::Done);
+    assert_eq!(cluster.execute(Command::CancelRun { run: id, skip_finally: false }), Reply::Done);
 
     cluster.sleep(SUMMARY_RETENTION);
     cluster.advance();
@@ -63,7 +63,7 @@ fn record_limit_counts_only_active_runs() {
     }
     assert_eq!(cluster.state.active_records(), 8);
     assert!(matches!(submit_one(&mut cluster), Reply::Rejected(Rejection::Full { limit: 8, .. })));
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.state.active_records(), 0);
     assert!(matches!(submit_one(&mut cluster), Reply::Submitted { .. }));
 }
@@ -76,7 +76,7 @@ fn job_retains_newest_summaries_up_to_limit() {
     for _ in 0..limit + 5 {
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         first.get_or_insert(cluster.state.run(run).id);
-        cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+        cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
         cluster.sleep(Millis(1));
     }
     cluster.sleep(Retention::DEFAULT.failed);

@@ -4,4 +4,5 @@ mod admission;
 mod arrays;
 mod queue;
 mod retries;
+mod stopping;
 mod trigger_rules;

@@ -112,6 +112,7 @@ pub(super) fn task(
     let attempts = restarts.saturating_add(1).saturating_mul(reschedules.saturating_add(1));
     let duration = |nanos: u64| format!("{}ms", nanos / NANOS_PER_MILLI);
     let backoff = json!({ "initial": duration(delay_ns), "factor": 1, "max": duration(delay_ns) });
+    let stop_signal = text(source, "/KillSignal").or_else(|| (executor == "exec").then(|| "SIGINT".to_owned()));
     Ok(json!({
         "name": name,
         executor: program,
@@ -120,6 +121,7 @@ pub(super) fn task(
         "resources": resources(source, name, unsupported),
         "constraints": (!constraints.is_empty()).then_some(constraints),
         "retry": (attempts > 1).then(|| json!({ "max_attempts": attempts, "backoff": backoff })),
+        "stop_signal": stop_signal,
         "stop_grace": duration(positive(source, "/KillTimeout").unwrap_or(KILL_TIMEOUT_NS)),
     }))
 }

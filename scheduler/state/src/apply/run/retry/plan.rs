@@ -3,7 +3,7 @@
 use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
-use berth_types::job_spec::{self, JobSpec, TaskSpec, TriggerDecision};
+use berth_types::job_spec::{self, JobSpec, TaskRole, TaskSpec, TriggerDecision};
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
 use berth_types::reason::EndReason;
 
@@ -62,7 +62,8 @@ impl Plan {
     }
 
     /// Plans how a run continues after a user has marked the step at position `marked` as succeeded or
-    /// failed. The steps that it had prevented from starting are resumed.
+    /// failed. The steps that it had prevented from starting are resumed, and the `finally` steps downstream
+    /// of them run again.
     pub(super) fn after_mark(state: &State, run: &Run, marked: u16) -> Result<Plan, Rejection> {
         let tasks = &state.spec(run.spec).tasks;
         let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
@@ -73,7 +74,7 @@ impl Plan {
             let never_started =
                 step.opened == 0 && (step.state == StepState::Skipped || ended_externally(step));
             let resumes = position != marked
-                && never_started
+                && (never_started || (task.role == TaskRole::Finally && retried > 0))
                 && (retried > 0 || task.after.contains(&marked))
                 && (retried > 0
                     || task.trigger.decide(state.upstream_results(step)) == TriggerDecision::Start);

@@ -77,7 +77,7 @@ fn perform(lake: &mut Lake, step: &Step) {
             let (run, repair) = (runs[run % runs.len()], downstream.then_some(TenantScope(None)));
             Command::RetryRun(RetryRun { run, from: vec!["t".into()], current: false, downstream, repair })
         }
-        Step::Cancel(run) => Command::CancelRun { run: runs[run % runs.len()] },
+        Step::Cancel(run) => Command::CancelRun { run: runs[run % runs.len()], skip_finally: false },
         Step::Stop(job) => Command::StopJob { tenant: JOBS[job][..1].into(), job: JOBS[job][2..].into() },
     };
     lake.cluster.execute(command);

@@ -253,7 +253,7 @@ fn cancelling_a_queued_retry_ends_it() {
     jobs.start("a", Some(2), false);
     jobs.retry(failed, &[]);
     assert_eq!(jobs.cluster.place(jobs.cluster.task(failed, 0, 0), jobs.node), None);
-    jobs.execute(Command::CancelRun { run: jobs.cluster.state.run(failed).id });
+    jobs.execute(Command::CancelRun { run: jobs.cluster.state.run(failed).id, skip_finally: false });
     assert!(matches!(jobs.cluster.result_of(failed), Some(EndReason::Cancelled(_))));
     assert_eq!(jobs.drain("a"), [2]);
 }

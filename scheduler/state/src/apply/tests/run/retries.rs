@@ -113,7 +113,7 @@ fn retry_of_cancelled_run_resumes_unstarted_tasks() {
     let array = TaskSpec { count: Count::Fixed(3), ..test_task("a", &[]) };
     let run = cluster.run(test_job("c", vec![array, test_task("b", &[0])]));
     cluster.run_task(run, 0, 0, node, DONE);
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.result_of(run), Some(EndReason::Cancelled("ann".into())));
 
     assert_eq!(cluster.retry(run, &[]), Reply::Done);
@@ -198,7 +198,7 @@ fn cancel_during_requeue_finishes_run() {
     cluster.state.limits.transitions = 3;
     assert_eq!(cluster.retry(run, &[]), Reply::Done);
     assert!(cluster.state.step(cluster.step(run, 0)).to_retry() > 0);
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id });
+    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     cluster.advance_all();
     assert_eq!(cluster.result_of(run), Some(EndReason::Cancelled("ann".into())));
 }

@@ -22,11 +22,11 @@ fn when(trigger: Trigger, task: TaskSpec) -> TaskSpec {
     TaskSpec { trigger, ..task }
 }
 
-fn states(cluster: &Cluster, run: RunHandle) -> Vec<StepState> {
+pub(super) fn states(cluster: &Cluster, run: RunHandle) -> Vec<StepState> {
     cluster.state.run(run).step_handles().map(|step| cluster.state.step(step).state).collect()
 }
 
-fn end(cluster: &mut Cluster, run: RunHandle, position: u16, node: NodeHandle, reason: EndReason) {
+pub(super) fn end(cluster: &mut Cluster, run: RunHandle, position: u16, node: NodeHandle, reason: EndReason) {
     let attempt = cluster.place(cluster.task(run, position, 0), node).unwrap();
     cluster.end(attempt, reason);
 }
@@ -216,11 +216,10 @@ fn run_timeout_fails_regular_steps_that_open_later() {
         when(Trigger::NoneFailed, test_task("more", &[1])),
     ];
     let run = cluster.run(JobSpec { timeout: Some(Millis(5000)), ..test_job("j", tasks) });
-    end(&mut cluster, run, 0, node, OK);
     cluster.sleep(Millis(5000));
     cluster.advance_all();
     end(&mut cluster, run, 1, node, OK);
-    assert_eq!(states(&cluster, run), [Succeeded, Succeeded, Failed]);
+    assert_eq!(states(&cluster, run), [Failed, Succeeded, Failed]);
     assert_eq!(cluster.result_of(run), Some(EndReason::TimedOut));
 }
 
@@ -231,7 +230,7 @@ fn mark_resumes_cancelled_run() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[0])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     let (id, note) = (cluster.state.run(run).id, String::new());
-    cluster.execute(Command::CancelRun { run: id });
+    cluster.execute(Command::CancelRun { run: id, skip_finally: false });
     cluster.end(attempt, EndReason::FailedSignal(15));
     cluster.execute(Command::MarkTask(MarkTask { run: id, task: "a".into(), succeeded: true, note }));
     assert_eq!(states(&cluster, run), [Succeeded, Open]);

@@ -179,7 +179,7 @@ impl Checker {
             }
             Action::Cancel(run) => {
                 let Some(run) = pick(&runs, run) else { return };
-                self.jobs.execute(Command::CancelRun { run: self.jobs.cluster.state.run(run).id });
+                self.jobs.execute(Command::CancelRun { run: self.jobs.cluster.state.run(run).id, skip_finally: false });
             }
             Action::Backfill { job, age, max_parallel, rerun } => {
                 let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);

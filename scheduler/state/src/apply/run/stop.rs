@@ -1,0 +1,123 @@
+//! Stopping a run because it was cancelled or has timed out. See `docs/adr/0062`.
+//!
+//! [`Change::stop_reason`] is the only place that decides whether a step may go on. Opening a step, placing a
+//! task, retrying a task and sweeping a run all ask it. A step that outlasts a cancellation or the run's
+//! `timeout` gets a time limit of its own, so the run always finishes.
+
+use berth_types::command::event::StateEvent;
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::job_spec::{CLEANUP_TIMEOUT, TaskRole};
+use berth_types::model::{Run, RunState, Step, StepState, Timer};
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
+
+use crate::State;
+use crate::apply::Change;
+
+/// Why a run is terminated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Termination {
+    Cancel {
+        skip_finally: bool,
+    },
+    /// No task was placed in time, so the run counts as failed.
+    QueueTimeout,
+}
+
+impl Change<'_> {
+    /// Terminates a run on behalf of `by`. For a run that is already being cancelled, this can only cancel
+    /// the `finally` tasks as well.
+    pub(super) fn terminate_run(&mut self, handle: RunHandle, by: &str, termination: Termination) {
+        let skip_finally = termination == Termination::Cancel { skip_finally: true };
+        let run = self.state.run(handle);
+        let runs_finally = match run.state {
+            RunState::Active => !skip_finally && run.step_handles().any(|step| self.state.step(step).attempts > 0),
+            RunState::Waiting(_) => false,
+            RunState::Cancelling { runs_finally: true, .. } if skip_finally => false,
+            RunState::Cancelling { .. } | RunState::Ended { .. } => return,
+        };
+        let timed_out = termination == Termination::QueueTimeout;
+        self.set_run_state(handle, RunState::Cancelling { by: by.to_owned(), timed_out, runs_finally });
+        self.emit(StateEvent::RunCancelling(handle));
+        for step in self.state.run(handle).step_handles() {
+            self.state.index.requeue(&self.state.tables, step);
+        }
+        self.sweep_run(handle, Timer::Cancel(handle));
+    }
+
+    /// Returns the reason why an unfinished step must stop or must not open, or `None` if it may run.
+    pub(in crate::apply) fn stop_reason(&self, step: &Step) -> Option<EndReason> {
+        let (run, role) = (self.state.run(step.run), self.state.task_spec(step).role);
+        if !run.state.allows(role) {
+            return run.state.cancel_reason();
+        }
+        let is_overdue = match step.cleanup_until {
+            Some(until) => until <= self.now,
+            None if role != TaskRole::Main || !self.state.is_timed_out(run, self.now) => false,
+            // After the timeout, a regular step runs only if it opens in response to a failure.
+            None => step.state == StepState::Open || self.state.upstream_results(step).failed == 0,
+        };
+        is_overdue.then_some(EndReason::TimedOut)
+    }
+
+    /// Starts the `cleanup_timeout` of a step that may run, if its run was cancelled or has timed out.
+    pub(super) fn arm_cleanup_timeout(&mut self, handle: StepHandle) {
+        let step = self.state.step(handle);
+        let run = self.state.run(step.run);
+        let is_stopping =
+            matches!(run.state, RunState::Cancelling { .. }) || self.state.is_timed_out(run, self.now);
+        if is_stopping && step.cleanup_until.is_none() && self.state.may_run(step) {
+            let until = self.now + self.state.spec(run.spec).cleanup_timeout.unwrap_or(CLEANUP_TIMEOUT);
+            self.arm(until, Timer::Timeout(step.run));
+            self.state.tables.steps.update(handle, |step| step.cleanup_until = Some(until));
+        }
+    }
+
+    /// Ends the steps of a run that must stop, and limits the open ones that may go on. If the Raft log
+    /// entry's work budget runs out, arms `resume` to continue.
+    pub(in crate::apply) fn sweep_run(&mut self, handle: RunHandle, resume: Timer) {
+        let Some(run) = self.state.tables.runs.get(handle) else { return };
+        // Go in reverse, so that a step that never started is marked as cancelled instead of as an upstream
+        // failure.
+        for handle in run.step_handles().rev() {
+            // Ending the last step may delete the run's records.
+            let Some(step) = self.state.tables.steps.get(handle) else { return };
+            // A waiting step that the run still allows is decided by its trigger rule first.
+            if step.is_ended() || (step.state == StepState::Waiting && self.state.may_run(step)) {
+                continue;
+            }
+            let Some(reason) = self.stop_reason(step) else {
+                self.arm_cleanup_timeout(handle);
+                continue;
+            };
+            if !self.sweep_step(handle, &reason) {
+                return self.arm(self.now, resume);
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns whether the state of a step's run allows the step to run.
+    pub fn may_run(&self, step: &Step) -> bool {
+        self.run(step.run).state.allows(self.task_spec(step).role)
+    }
+
+    /// Returns the result that a run has at the time `now`, judging only by `steps`.
+    pub(crate) fn outcome_of(
+        &self,
+        run: &Run,
+        steps: impl Iterator<Item = StepHandle>,
+        now: Timestamp,
+    ) -> EndReason {
+        let mut failures = steps.filter_map(|step| self.step(step).first_failure.as_ref()).peekable();
+        let Some(&first) = failures.peek() else { return EndReason::Succeeded };
+        run.state.cancel_reason().unwrap_or_else(|| {
+            if self.is_timed_out(run, now) && failures.any(|failure| *failure == EndReason::TimedOut) {
+                EndReason::TimedOut
+            } else {
+                first.clone()
+            }
+        })
+    }
+}
