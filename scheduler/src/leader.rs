@@ -78,6 +78,13 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    /// Returns `true` if the time between two readings of the monotonic clock counts as a stall.
+    fn is_stall(self, from: Millis, to: Millis) -> bool {
+        to.0.saturating_sub(from.0) > self.lease.0 / STALL_DIVISOR
+    }
+}
+
 /// The origin of a proposal, used to route its outcome.
 #[derive(Debug)]
 enum Purpose {
@@ -148,14 +155,14 @@ impl Leader {
 
     /// Handles an input received at `now`. Returns the actions to perform, in order.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Output> {
-        let gap = Millis(now.monotonic.0.saturating_sub(self.last_input.0));
-        self.last_input = self.last_input.max(now.monotonic);
-        self.time = now.time;
-        if gap.0 > self.config.lease.0 / STALL_DIVISOR {
+        if self.was_stalled(now) {
+            let gap = Millis(now.monotonic.0 - self.last_input.0);
             tracing::warn!(gap_ms = gap.0, "the leader was stalled; extending node leases");
             self.tasks.leases.extend(gap);
             self.tasks.disconnections.extend(gap);
         }
+        self.last_input = self.last_input.max(now.monotonic);
+        self.time = now.time;
         match input {
             Input::View(view) => self.on_view(view, now),
             Input::Opened(connection) => {
@@ -184,6 +191,11 @@ impl Leader {
 
     pub fn term(&self) -> u64 {
         self.term
+    }
+
+    /// Returns `true` if the time since the last input counts as a stall.
+    fn was_stalled(&self, now: Now) -> bool {
+        self.config.is_stall(self.last_input, now.monotonic)
     }
 
     /// The number of nodes with a session.

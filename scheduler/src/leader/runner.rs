@@ -1,11 +1,16 @@
 //! Drives a [`Leader`] while this member is the leader: feeds it views, time and agent messages, and executes
 //! its outputs.
+//!
+//! A stalled leader may have been replaced without knowing it. It therefore gets no input until a quorum has
+//! confirmed its leadership (`docs/adr/0056`).
 
 pub(crate) mod addresses;
 mod connections;
 mod failures;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,7 +26,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Config, ConnectionId, Input, Leader, NotApplied, Now, Output, ProposalId};
 use crate::raft_log::{Log, Request};
@@ -56,6 +61,10 @@ type Outcome = (ProposalId, Result<(EntryId, Arc<Applied>), NotApplied>);
 /// The proposals in flight: one per leader task, plus agent reports. They must enter the log in order,
 /// because applying an agent's report assumes that its earlier reports were applied.
 type Proposals = FuturesUnordered<BoxFuture<'static, Outcome>>;
+
+/// The term has ended, or the server is stopping.
+#[derive(Debug)]
+struct LeadershipEnded;
 
 impl Runner {
     /// Creates the runner, and the [`Connections`] through which agents reach it.
@@ -105,28 +114,33 @@ impl Runner {
     /// Runs the leader for one term.
     async fn lead(&mut self, term: u64) {
         tracing::info!(term, "became the leader");
+        let Err(LeadershipEnded) = self.drive_leader(term).await;
+        // Disconnect the agents, so that they find the new leader.
+        self.early.clear();
+        self.agents.clear();
+        tracing::info!(term, "no longer the leader");
+    }
+
+    async fn drive_leader(&mut self, term: u64) -> Result<Infallible, LeadershipEnded> {
         self.log.init_feature_level(term).await;
+        // A stall since the election would go unnoticed, because no earlier input marks its start.
+        let now = self.confirm_leadership(term).await?;
         let mut views = self.log.views();
         self.failures.skip_to(&views.latest());
-        let mut leader = Leader::new(self.config, self.cluster, term, views.latest(), self.now());
-        let mut status = self.log.node().status();
+        let mut leader = Leader::new(self.config, self.cluster, term, views.latest(), now);
         let mut proposals = Proposals::new();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let stop = self.tasks.token();
+        let mut ended = pin!(self.wait_for_end(term));
         self.servers.mark_changed();
         for event in std::mem::take(&mut self.early) {
             let input = self.admit(event);
-            self.dispatch(&mut leader, input, &mut proposals);
+            self.dispatch(&mut leader, input, &mut proposals).await?;
         }
         loop {
             // Not `biased`, so that a flood of views cannot starve agent messages and ticks.
             let input = tokio::select! {
-                () = stop.cancelled() => break,
-                changed = status.wait_for(|status| status.leader_ready_term != Some(term)) => {
-                    drop(changed);
-                    break;
-                }
+                () = &mut ended => break,
                 Some((ticket, outcome)) = proposals.next() => Input::Outcome(ticket, outcome),
                 view = views.changed() => match view {
                     Some(view) => {
@@ -140,8 +154,8 @@ impl Runner {
                     // handling a typical message.
                     Some(event) => {
                         let input = self.admit(event);
-                        self.dispatch(&mut leader, input, &mut proposals);
-                        self.drain_events(EVENT_BATCH_MAX, &mut leader, &mut proposals);
+                        self.dispatch(&mut leader, input, &mut proposals).await?;
+                        self.drain_events(EVENT_BATCH_MAX, &mut leader, &mut proposals).await?;
                         continue;
                     }
                     None => break,
@@ -151,30 +165,81 @@ impl Runner {
                 _ = tick.tick() => {
                     // Handle all queued heartbeats first, so that the server's own lag does not cause leases
                     // to expire.
-                    self.drain_events(self.events.len(), &mut leader, &mut proposals);
+                    self.drain_events(self.events.len(), &mut leader, &mut proposals).await?;
                     Input::Tick
                 }
             };
-            self.dispatch(&mut leader, input, &mut proposals);
+            self.dispatch(&mut leader, input, &mut proposals).await?;
         }
-        // Disconnect the agents, so that they find the new leader.
-        self.agents.clear();
-        tracing::info!(term, "no longer the leader");
+        Err(LeadershipEnded)
+    }
+
+    /// Waits until `term` ends or the server stops.
+    fn wait_for_end(&self, term: u64) -> impl Future<Output = ()> + use<> {
+        let (stop, mut status) = (self.tasks.token(), self.log.node().status());
+        async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                _ = status.wait_for(|status| status.leader_ready_term != Some(term)) => {}
+            }
+        }
+    }
+
+    /// Waits until a quorum confirms that this member is still the leader in `term`. Returns a time at which
+    /// that confirmation was recent.
+    async fn confirm_leadership(&self, term: u64) -> Result<Now, LeadershipEnded> {
+        let rounds = async {
+            loop {
+                let started = self.now();
+                if self.log.node().confirm_leadership(term).await.is_err() {
+                    sleep(TICK).await;
+                    continue;
+                }
+                // If the process stalled during the round, the responses may predate that stall.
+                let now = self.now();
+                if !self.config.is_stall(started.monotonic, now.monotonic) {
+                    return now;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_for_end(term) => Err(LeadershipEnded),
+            now = rounds => Ok(now),
+        }
     }
 
     /// Passes up to `limit` queued agent events to the leader.
-    fn drain_events(&mut self, limit: usize, leader: &mut Leader, proposals: &mut Proposals) {
+    async fn drain_events(
+        &mut self,
+        limit: usize,
+        leader: &mut Leader,
+        proposals: &mut Proposals,
+    ) -> Result<(), LeadershipEnded> {
         for _ in 0..limit {
-            let Ok(event) = self.events.try_recv() else { return };
+            let Ok(event) = self.events.try_recv() else { break };
             let input = self.admit(event);
-            self.dispatch(leader, input, proposals);
+            self.dispatch(leader, input, proposals).await?;
         }
+        Ok(())
     }
 
-    fn dispatch(&mut self, leader: &mut Leader, input: Input, proposals: &mut Proposals) {
-        for output in leader.handle(input, self.now()) {
+    /// Passes an input to the leader and executes its outputs. After a stall, this first waits for a quorum.
+    /// The leader sees that wait as part of the stall, and extends the node leases by both.
+    async fn dispatch(
+        &mut self,
+        leader: &mut Leader,
+        input: Input,
+        proposals: &mut Proposals,
+    ) -> Result<(), LeadershipEnded> {
+        let mut now = self.now();
+        if leader.was_stalled(now) {
+            now = self.confirm_leadership(leader.term()).await?;
+        }
+        for output in leader.handle(input, now) {
             self.perform(leader.term(), output, proposals);
         }
+        Ok(())
     }
 
     fn admit(&mut self, event: ConnectionEvent) -> Input {

@@ -9,4 +9,5 @@ mod schedules;
 mod sdk_examples;
 mod slow_disks;
 mod submissions;
+mod suspended_leader;
 mod word_count;

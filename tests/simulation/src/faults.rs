@@ -279,6 +279,8 @@ impl Simulation {
             self.agents[agent].unsupervised.push((self.now, until));
         } else {
             let server = self.faults.pick_server();
+            // Stay below a lease. Longer pauses are safe only with the quorum check in the server's leader
+            // runner, which is not simulated.
             self.server(server).paused_until = self.now + duration.min(4_000);
         }
     }

@@ -95,6 +95,16 @@ impl<O: Send + 'static> NodeHandle<O> {
         Ok(index)
     }
 
+    /// Waits until a quorum confirms that this member was the leader in `term` at some time after the call
+    /// began. Unlike [`NodeHandle::read_index`], this never asks another leader and does not wait for entries
+    /// to be applied.
+    pub async fn confirm_leadership(&self, term: u64) -> Result<(), ReadError> {
+        self.input_queue.read().await?;
+        // The status is at least as recent as the response, so this rejects a round of a later term.
+        let status = self.status.borrow();
+        if status.term == term { Ok(()) } else { Err(ReadError::NotLeader { leader: status.leader }) }
+    }
+
     /// Waits until this member has applied the entry at `index`. Times out after a few seconds, because a
     /// member that lags far behind should not serve requests.
     pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {

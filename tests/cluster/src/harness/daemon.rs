@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 use crate::harness::waiting::until;
@@ -44,6 +45,19 @@ impl Daemon {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
+    }
+
+    /// Sends SIGSTOP and waits until all threads of the process have stopped.
+    pub(crate) fn suspend(&self) -> Result<()> {
+        signal(self.pid(), Signal::SIGSTOP)?;
+        let status = waitpid(Pid::from_raw(i32::try_from(self.pid())?), Some(WaitPidFlag::WUNTRACED))?;
+        ensure!(matches!(status, WaitStatus::Stopped(..)), "cannot suspend {}: {status:?}", self.name);
+        Ok(())
+    }
+
+    /// Resumes a suspended process.
+    pub(crate) fn resume(&self) -> Result<()> {
+        signal(self.pid(), Signal::SIGCONT)
     }
 
     /// Sends SIGTERM and waits for the process to exit.
