@@ -158,7 +158,7 @@ impl<'a> Supervisor<'a> {
         self.has_finished()
     }
 
-    /// Returns true once the child has exited, unless the grace period goes on for other processes.
+    /// Returns true once the child has exited, unless the grace period continues for other processes.
     fn has_finished(&self) -> bool {
         self.exit_status.is_some() && !self.termination.awaits_other_processes()
     }

@@ -159,13 +159,14 @@ fn disconnect_timeout_kills_container_when_engine_hangs() {
 #[test]
 fn disconnect_timeout_is_enforced_without_agent() {
     let fixture = fixture!();
-    let expiring = with_disconnect_timeout(&fixture);
     let unlimited = fixture.script("exec sleep 300");
     let mut agent = fixture.start();
-    for launch in [&expiring, &unlimited] {
-        agent.executor.start(launch.clone());
-        agent.wait_started(launch);
-    }
+    agent.executor.start(unlimited.clone());
+    agent.wait_started(&unlimited);
+    // Start this container last, because its timeout runs from now on.
+    let expiring = with_disconnect_timeout(&fixture);
+    agent.executor.start(expiring.clone());
+    agent.wait_started(&expiring);
     drop(agent);
     wait_for("the disconnect timeout", || !is_running(&fixture, &expiring));
     assert!(is_running(&fixture, &unlimited));

@@ -35,6 +35,14 @@ impl CompiledSchedule {
         when: &Recurrence,
         owner: ScheduleOwner<'_>,
     ) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
+        CompiledSchedule::compile(when, owner, &mut 0)
+    }
+
+    fn compile(
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        evaluations: &mut u64,
+    ) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
         let mut diagnostics = Vec::new();
         let zone = (!when.timezone.is_empty()).then(|| zone::find(&when.timezone)).transpose();
         let zone = zone.unwrap_or_else(|diagnostic| {
@@ -58,7 +66,7 @@ impl CompiledSchedule {
             not_after: when.not_after.unwrap_or(Timestamp::MAX),
         };
         if diagnostics.is_empty() {
-            diagnostics.extend(plan.check(when).err());
+            diagnostics.extend(plan.check(when, evaluations).err());
         }
         if diagnostics.is_empty() { Ok(plan) } else { Err(diagnostics) }
     }
@@ -66,10 +74,17 @@ impl CompiledSchedule {
     /// Returns the first fire time after `after`. Returns `None` if the schedule has ended, or if the
     /// exceptions exclude so many consecutive times that `EVALUATIONS_MAX` is reached.
     pub fn next_after(&self, after: Timestamp) -> Option<FireTime> {
+        self.search(after, &mut 0)
+    }
+
+    /// Like [`CompiledSchedule::next_after`], and adds the work that it took to `evaluations`.
+    fn search(&self, after: Timestamp, evaluations: &mut u64) -> Option<FireTime> {
+        let sources = (self.patterns.len() + self.except.len()).max(1);
         let after = after.max(self.not_before - Millis(1));
         let mut candidates: Vec<Option<FireTime>> =
             self.patterns.iter().map(|pattern| pattern.next_after(after)).collect();
-        for _ in 0..EVALUATIONS_MAX / (self.patterns.len() + self.except.len()).max(1) {
+        for _ in 0..EVALUATIONS_MAX / sources {
+            *evaluations += sources as u64;
             let next = candidates.iter().flatten().min_by_key(|next| next.at).copied()?;
             if next.at > self.not_after {
                 return None;
@@ -87,7 +102,7 @@ impl CompiledSchedule {
 
     /// Validates the schedule as a whole. Rejects a mix of cron dialects, which the spec syntax cannot
     /// represent, and bounds or exceptions that exclude every fire time.
-    fn check(&self, when: &Recurrence) -> Result<(), ScheduleDiagnostic> {
+    fn check(&self, when: &Recurrence, evaluations: &mut u64) -> Result<(), ScheduleDiagnostic> {
         let has = |matches: fn(&Pattern) -> bool| when.patterns.iter().chain(&when.except).any(matches);
         if has(|pattern| matches!(pattern, Pattern::Cron(_)))
             && has(|pattern| matches!(pattern, Pattern::Quartz(_)))
@@ -96,7 +111,7 @@ impl CompiledSchedule {
             return Err(ScheduleDiagnostic::invalid(message, "use the same dialect for all expressions"));
         }
         let can_fire = self.patterns.iter().any(|pattern| pattern.next_after(Timestamp(0)).is_some());
-        if can_fire && self.next_after(Timestamp(0)).is_none() {
+        if can_fire && self.search(Timestamp(0), evaluations).is_none() {
             let message = "the schedule never fires: its bounds and exceptions exclude every time";
             return Err(ScheduleDiagnostic::new(
                 Code::ScheduleRange,
@@ -123,6 +138,7 @@ pub struct ScheduleCache {
     entries: HashMap<u128, CacheEntry>,
     /// When the cache is next cleared.
     expires_at: Timestamp,
+    evaluations: u64,
 }
 
 #[derive(Debug)]
@@ -142,7 +158,7 @@ impl ScheduleCache {
             hash::of(when)
         };
         self.entries.entry(key).or_insert_with(|| CacheEntry {
-            plan: CompiledSchedule::new(when, owner).ok(),
+            plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
             memo: [(Timestamp::MAX, None); MEMO_SIZE],
             next: 0,
         })
@@ -168,10 +184,16 @@ impl Calendar for ScheduleCache {
         if let Some((_, result)) = entry.memo.iter().find(|(key_time, _)| *key_time == after) {
             return *result;
         }
-        let result = entry.plan.as_ref()?.next_after(after).map(|next| next.at);
+        let mut evaluations = 0;
+        let result = entry.plan.as_ref()?.search(after, &mut evaluations).map(|next| next.at);
         entry.memo[entry.next] = (after, result);
         entry.next = (entry.next + 1) % MEMO_SIZE;
+        self.evaluations += evaluations;
         result
+    }
+
+    fn evaluations(&self) -> u64 {
+        self.evaluations
     }
 }
 

@@ -7,8 +7,8 @@ pub(crate) mod schedule;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec, Missed,
-    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec,
-    UpstreamJobs, Wait,
+    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskRole,
+    TaskSpec, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 

@@ -162,3 +162,23 @@ tasks: [{ name: load, exec: { command: [x] } }]
     let parsed = parse(text.as_bytes(), "job.yaml").unwrap();
     insta::assert_snapshot!("warnings_of_a_schedule", parsed.report([]).render(false));
 }
+
+#[test]
+fn overlap_that_discards_missed_times_warns() {
+    for (rules, expected) in [
+        ("catch_up: all, overlap: skip", 1),
+        ("catch_up: { policy: all, window: 7d }, overlap: cancel_other", 1),
+        ("catch_up: all, overlap: buffer_all", 0),
+        ("catch_up: latest, overlap: skip", 0),
+        ("catch_up: all", 0),
+        ("overlap: skip", 0),
+    ] {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: orders\nschedule: {{ every: 1h, {rules} }}\n\
+             tasks: [{{ name: load, exec: {{ command: [x] }} }}]\n"
+        );
+        let warnings = parse(text.as_bytes(), "job.yaml").unwrap().warnings;
+        assert_eq!(warnings.len(), expected, "{rules}: {warnings:?}");
+        assert!(warnings.iter().all(|warning| warning.message.contains("missed times")), "{warnings:?}");
+    }
+}

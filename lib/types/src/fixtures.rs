@@ -139,6 +139,10 @@ pub fn every(period: Millis, overlap: Overlap) -> Schedule {
 pub struct SimpleCalendar;
 
 impl Calendar for SimpleCalendar {
+    fn evaluations(&self) -> u64 {
+        0
+    }
+
     fn supports(&mut self, _: &Recurrence, _: ScheduleOwner<'_>) -> bool {
         true
     }

@@ -41,6 +41,8 @@ pub enum Hold {
     /// Another run for the same logical date is in progress.
     SameDate(RunId),
     Inputs(Blocker),
+    /// The batch with this ID has as many runs in progress as it allows. Only retries can cause this.
+    BatchLimit(u64),
     JobPaused,
     BatchPaused(u64),
     /// The job has this many runs in progress, which is its `max_active_runs`.
@@ -55,7 +57,9 @@ impl Hold {
         match self {
             Hold::Jitter(until) => RunWait::Until(until),
             Hold::Interval => RunWait::Interval,
-            Hold::IntervalOverflow | Hold::Upstream(_) | Hold::SameDate(_) => RunWait::Runs,
+            Hold::IntervalOverflow | Hold::Upstream(_) | Hold::SameDate(_) | Hold::BatchLimit(_) => {
+                RunWait::Runs
+            }
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
             Hold::MaxActiveRuns(_) | Hold::Overlap(_) => RunWait::Queued,
@@ -79,7 +83,7 @@ impl State {
     /// Returns everything that keeps a run from starting. Concurrency limits come last, so that a run joins its
     /// job's queue only when nothing else holds it.
     pub(crate) fn holds<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = Hold> + 'a {
-        let checks: [fn(&State, &Run) -> Option<Hold>; 6] = [
+        let checks: [fn(&State, &Run) -> Option<Hold>; 7] = [
             |_, run| match run.state {
                 RunState::Waiting(RunWait::Until(until)) => Some(Hold::Jitter(until)),
                 _ => None,
@@ -88,6 +92,7 @@ impl State {
             |state, run| state.blocker_of_run(run).map(Hold::Inputs),
             State::same_date_hold,
             State::pause_hold,
+            State::batch_hold,
             State::concurrency_hold,
         ];
         checks.into_iter().filter_map(move |check| check(self, run))
@@ -123,7 +128,7 @@ impl State {
     }
 
     /// Returns the logical dates for which the upstream job at `position` must have succeeded.
-    fn required_dates<'a>(&self, run: &'a Run, after: &UpstreamJobs, position: usize) -> &'a [Timestamp] {
+    fn required_dates<'a>(&'a self, run: &'a Run, after: &UpstreamJobs, position: usize) -> &'a [Timestamp] {
         let same_date = std::slice::from_ref(&run.logical_date);
         match (after.join, run.cause) {
             (JoinPolicy::Window, _) => run
@@ -131,8 +136,16 @@ impl State {
                 .as_ref()
                 .and_then(|interval| interval.times.get(position))
                 .map_or(&[], Vec::as_slice),
+            // The upstream jobs need not share any dates, so use the last one that each had by then.
+            (JoinPolicy::Latest, RunCause::Backfill { .. }) if after.jobs.len() > 1 => {
+                let upstream = self.job_named(self.job(run.job).tenant, &after.jobs[position]);
+                let last = upstream.and_then(|job| {
+                    self.tables.outcomes.range((job, Timestamp(0))..=(job, run.logical_date)).next_back()
+                });
+                last.map_or(same_date, |((_, date), _)| std::slice::from_ref(date))
+            }
             (JoinPolicy::SameRun, RunCause::After(_)) | (_, RunCause::Backfill { .. }) => same_date,
-            (JoinPolicy::SameRun, RunCause::Manual(_)) if !run.is_ad_hoc() => same_date,
+            (JoinPolicy::SameRun, RunCause::Manual(_)) if !run.ad_hoc => same_date,
             // No upstream run corresponds to the logical date of the remaining runs.
             (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
         }
@@ -164,18 +177,21 @@ impl State {
             }
             let status = self.date_status(upstream, date);
             // A run that its upstream jobs triggered must not get stuck when their outcomes are evicted.
-            let is_excused = matches!(run.cause, RunCause::After(_))
+            let is_evicted = Some(date) <= self.job(upstream).evicted_until;
+            let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
                 || (after.allow_gaps && self.is_decided(upstream, date));
-            (status != DateStatus::Missing || !is_excused).then_some((date, status))
+            (status != DateStatus::Missing || !allows_missing).then_some((date, status))
         })
     }
 
     /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
     /// that declares data, this is the same test that `inputs` applies.
     fn provides(&self, job: JobHandle, date: Timestamp) -> bool {
-        match self.window_of(job, date) {
-            Some(window) => self.window_blocker(window).is_none(),
-            None => self.date_status(job, date) == DateStatus::Succeeded,
+        match self.window_of(job, date).map(|window| self.window_blocker(window)) {
+            Some(None) => true,
+            // A window has no record if its run predates the job's data declaration.
+            Some(Some(Blocker::Missing(_))) | None => self.date_status(job, date) == DateStatus::Succeeded,
+            Some(Some(_)) => false,
         }
     }
 
@@ -206,10 +222,9 @@ impl State {
         let covers_date = match run.cause {
             RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
             RunCause::After(_) => self.joins_on_date(run),
-            RunCause::Manual(_)
-            | RunCause::Inputs { .. }
-            | RunCause::Repair { .. }
-            | RunCause::TriggerEvents { .. } => false,
+            // Runs with explicit parameters do different work, for example one for each customer.
+            RunCause::Manual(_) => !run.ad_hoc && run.params.is_none() && !run.is_forced_start(),
+            RunCause::Inputs { .. } | RunCause::Repair { .. } | RunCause::TriggerEvents { .. } => false,
         };
         if !covers_date {
             return None;
@@ -231,6 +246,14 @@ impl State {
         }
         let id = run.cause.batch().filter(|_| requested.is_none())?;
         (self.tables.batches.get(&id)?.state == BatchState::Paused).then_some(Hold::BatchPaused(id))
+    }
+
+    fn batch_hold(&self, run: &Run) -> Option<Hold> {
+        let id = run.cause.batch()?;
+        let limit = self.tables.batches.get(&id)?.max_parallel as usize;
+        let running =
+            self.index.running_runs_of(run.job).filter(|other| self.run(*other).cause.batch() == Some(id));
+        (running.take(limit).count() >= limit).then_some(Hold::BatchLimit(id))
     }
 
     fn concurrency_hold(&self, run: &Run) -> Option<Hold> {
@@ -279,6 +302,6 @@ impl State {
     }
 
     pub(crate) fn has_too_many_waiting(&self, job: JobHandle) -> bool {
-        self.index.waiting_runs_of(job, Timestamp(0)..=Timestamp::MAX).nth(WAITING_MAX - 1).is_some()
+        self.index.count_waiting(job) >= WAITING_MAX
     }
 }

@@ -224,7 +224,9 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
-            (StepState::Waiting, RunState::Active) => step.waits_for > 0 || state.unfinished_sources(step).next().is_some(),
+            (StepState::Waiting, RunState::Active) => {
+                step.waits_for > 0 || state.unfinished_sources(step).next().is_some()
+            }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),
             (StepState::Succeeded | StepState::Failed | StepState::Skipped, _) => true,

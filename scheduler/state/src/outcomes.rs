@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::model::{OutcomeKind, RunState, Window};
+use berth_types::model::{OutcomeKind, Run, RunCause, RunState, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -17,12 +17,21 @@ const ANCESTORS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateStatus {
-    /// The date never got a run, or its outcome is no longer retained.
+    /// No run has started for the date or is waiting to, or its outcome is no longer retained.
     Missing,
     Unfinished(RunId),
     /// The date's last run failed or was cancelled.
     Failed(RunId),
     Succeeded,
+}
+
+/// Where a new run gets its time zone, unless its job's own schedule or data names one.
+#[derive(Debug, Clone)]
+pub(crate) enum Timezone {
+    /// From the first of its job's [`State::scheduled_sources`].
+    OfSource,
+    /// From another run. `None` is UTC.
+    Inherited(Option<Arc<String>>),
 }
 
 impl State {
@@ -32,13 +41,25 @@ impl State {
         if outcome.succeeded {
             return DateStatus::Succeeded;
         }
-        match self.run_with_id(id).map(|run| &self.run(run).state) {
-            Some(RunState::Ended { .. }) | None => DateStatus::Failed(id),
+        match self.run_with_id(id).map(|run| self.run(run)) {
+            Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => {
+                DateStatus::Missing
+            }
+            Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
             Some(_) => DateStatus::Unfinished(id),
         }
     }
 
-    /// Returns true if a backfill has nothing to do for a date, because it has succeeded or its data is fresh.
+    /// Returns true if a user gave the run other parameters than the job's automatic runs get. It may do different
+    /// work, such as that of a single customer, so its result says nothing about its logical date.
+    pub(crate) fn is_variant(&self, run: &Run) -> bool {
+        let spec = self.spec(run.spec);
+        matches!(run.cause, RunCause::Manual(_))
+            && run.params.is_some()
+            && (spec.schedule.is_some() || spec.after.is_some())
+    }
+
+    /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.
     pub fn is_done(&self, job: JobHandle, date: Timestamp) -> bool {
         self.date_status(job, date) == DateStatus::Succeeded
             || self.window_of(job, date).is_some_and(|window| self.window_blocker(window).is_none())
@@ -78,20 +99,15 @@ impl State {
         sources
     }
 
-    /// Returns the time zone of a job's runs, or `None` for UTC. A job's own schedule or data takes precedence
-    /// over `inherited`, the zone of an upstream run, and that over the schedules of its upstream jobs.
-    pub(crate) fn timezone_of(
-        &self,
-        job: JobHandle,
-        inherited: Option<Option<Arc<String>>>,
-    ) -> Option<Arc<String>> {
+    /// Returns the time zone of a new run of a job, or `None` for UTC.
+    pub(crate) fn timezone_of(&self, job: JobHandle, fallback: Timezone) -> Option<Arc<String>> {
         let spec = self.spec(self.job(job).spec);
         let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
-        let zone = match (&spec.schedule, of_data, inherited) {
+        let zone = match (&spec.schedule, of_data, fallback) {
             (Some(schedule), ..) => &schedule.when.timezone,
             (None, Some(zone), _) => zone,
-            (None, None, Some(inherited)) => return inherited,
-            (None, None, None) => {
+            (None, None, Timezone::Inherited(zone)) => return zone,
+            (None, None, Timezone::OfSource) => {
                 spec.after.as_ref()?;
                 let source = *self.scheduled_sources(job).first()?;
                 &self.spec(self.job(source).spec).schedule.as_ref()?.when.timezone

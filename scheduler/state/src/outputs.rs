@@ -11,6 +11,10 @@ pub enum Error {
     #[error("task `{task}` wrote no output `{key}`; to output an empty list, write `{key}=`")]
     NotWritten { task: String, key: String },
     #[error(
+        "output `{key}` is unavailable because task `{task}` did not succeed; pass it in `${{run.dir}}` instead"
+    )]
+    NotSucceeded { task: String, key: String },
+    #[error(
         "task `{task}` wrote no output `{key}`, but wrote `{other}`; to output an empty list, write `{key}=`"
     )]
     OtherKeys { task: String, key: String, other: String },
@@ -55,11 +59,12 @@ impl<'a> StepOutput<'a> {
         Ok(self.lists().flat_map(|(_, values)| values))
     }
 
-    /// Like [`StepOutput::values`], but a task that ran and is not an array must have written the key.
+    /// Like [`StepOutput::values`], but a task that is not an array must have written the key unless it was
+    /// skipped.
     /// Otherwise a forgotten value would turn a path such as `/data/${...}` into its parent directory.
     pub(crate) fn values_for_text(self) -> Result<impl Iterator<Item = &'a String>, Error> {
         let values = self.values()?;
-        if !self.is_array() && self.step.size > 0 {
+        if !self.is_array() && (self.step.size > 0 || self.step.state == StepState::Failed) {
             self.of_task(0)?;
         }
         Ok(values)
@@ -112,7 +117,14 @@ impl<'a> StepOutput<'a> {
         let outputs =
             self.state.tables().outputs.get(&self.step.task(index)).filter(|_| index < self.step.size);
         let values = outputs.and_then(|outputs| outputs.get(self.key));
-        values.ok_or_else(|| Error::NotWritten { task: self.task_name(index), key: self.key.to_owned() })
+        values.ok_or_else(|| {
+            let (task, key) = (self.task_name(index), self.key.to_owned());
+            if self.step.state == StepState::Failed && self.step.succeeded == 0 {
+                Error::NotSucceeded { task, key }
+            } else {
+                Error::NotWritten { task, key }
+            }
+        })
     }
 
     fn is_array(self) -> bool {

@@ -84,6 +84,8 @@ impl State {
     /// Returns the number of steps, tasks and attempts in unfinished runs.
     pub(crate) fn active_records(&self) -> u64 {
         let all = self.tables.steps.len() + self.tables.tasks.len() + self.tables.attempts.len();
+        // Sixteen scheduled times take about as much memory as one record.
+        let all = all + self.index.interval_times / 16;
         (all as u64).saturating_sub(self.index.history.total().records)
     }
 

@@ -61,7 +61,12 @@ pub(crate) enum Batch {
 #[derive(Debug, Args)]
 pub(crate) struct BatchArg {
     /// Batch ID (see `berth batch list`)
+    #[arg(value_parser = parse_id)]
     id: u64,
+}
+
+fn parse_id(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "a batch ID is a number; run `berth batch list` to find it")
 }
 
 /// The options of a command that starts a batch.

@@ -1,10 +1,12 @@
 //! `berth why`
 
-use berth_client::api::{RunView, TaskState, TaskView, WaitingStep, WhyReply};
+use berth_client::api::{JobView, RunView, TaskState, TaskView, WaitingStep, WhyReply};
 use berth_client::{Client, TaskFilter};
+use berth_spec::escape;
 use berth_types::name::pluralize;
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
+use serde_json::Value;
 
 use super::run::find;
 use crate::args::completion;
@@ -13,7 +15,7 @@ use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::{labels, units};
 use crate::session::Session;
-use crate::session::contexts::default_tenant;
+use crate::session::contexts::{default_tenant, split_qualified};
 use crate::view;
 
 #[derive(Debug, Args)]
@@ -29,7 +31,16 @@ pub(crate) struct Why {
 impl Why {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let (run, task_arg) = Box::pin(self.find(&client)).await?;
+        let (run, task_arg) = match Box::pin(self.find(&client)).await {
+            Err(failure) if failure.exit() == Exit::NotFound => {
+                let (tenant, job) = split_qualified(&self.target, &self.tenant);
+                let waits = Box::pin(describe_wait_for_first_run(&client, tenant, job)).await;
+                let waits = waits.ok_or(failure)?;
+                let text = || format!("job {tenant}/{job} has no runs\n{waits}");
+                return session.output.data(text, || to_json(&WhyReply::default(), &waits));
+            }
+            found => found?,
+        };
         let (task, index) = task_arg.map(split_index).transpose()?.unzip();
         let mut why = client.why(&run.id, task).await?;
         let mut selected = None;
@@ -55,27 +66,29 @@ impl Why {
             .collect();
         let state = match (&run.reason, why.steps.is_empty() && disconnected.is_empty()) {
             (Some(reason), _) => {
-                format!(" has finished: {}", berth_spec::escape(&labels::reason(Some(reason))))
+                format!(" has finished: {}", escape(&labels::reason(Some(reason))))
             }
             (None, true) => task_arg
                 .map_or(": no tasks are waiting".to_owned(), |task| format!(": {task} is not waiting")),
             (None, false) => String::new(),
         };
-        let job_blockers = if run.reason.is_some() {
-            Box::pin(describe_job_blockers(&client, &run)).await
+        let job_waits = if run.reason.is_some()
+            && let Ok(job) = Box::pin(client.job(&run.tenant, &run.job, 0)).await
+        {
+            Box::pin(describe_job_waits(&client, &job)).await
         } else {
             String::new()
         };
         let text = || {
             format!(
-                "run {} of {}/{}{state}\n{job_blockers}{disconnected}{}",
+                "run {} of {}/{}{state}\n{job_waits}{disconnected}{}",
                 labels::short_id(&run.id),
                 run.tenant,
                 run.job,
                 view::why::why(&why)
             )
         };
-        session.output.data(text, || json::render(&why))
+        session.output.data(text, || to_json(&why, &job_waits))
     }
 
     /// Resolves `a/b` as job `b` of tenant `a`, or failing that, as task `b` of the run or job `a`.
@@ -90,16 +103,63 @@ impl Why {
     }
 }
 
-/// Describes any problem with the run's job: it is stopped, it is paused, or its data is stale. Request
-/// errors are ignored.
-async fn describe_job_blockers(client: &Client, RunView { tenant, job, .. }: &RunView) -> String {
-    let mut text = match client.job(tenant, job, 0).await {
-        Ok(view) if !view.enabled => "the job is stopped; run `berth job apply` to re-enable it\n".to_owned(),
-        Ok(view) if view.pause.is_some() => {
-            format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n")
-        }
-        _ => String::new(),
+/// Renders the reply, together with the job's own waits if it has any.
+fn to_json(why: &WhyReply, job_waits: &str) -> Value {
+    let mut json = json::render(why);
+    if !job_waits.is_empty() {
+        json["job_waits"] = job_waits.lines().collect::<Vec<_>>().into();
+    }
+    json
+}
+
+/// Describes what a job without runs is waiting for. Returns `None` if there is no such job, or if it is not
+/// waiting for anything.
+async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -> Option<String> {
+    let job = client.job(tenant, job, 1).await.ok().filter(|job| job.runs.is_empty())?;
+    let mut text = describe_job_waits(client, &job).await;
+    if let Some(next) = job.next_fire_ms.filter(|_| job.enabled && job.pause.is_none()) {
+        text += &format!("the next scheduled time is {}\n", units::timestamp(next));
+    }
+    Some(text).filter(|text| !text.is_empty())
+}
+
+/// Describes the waits of a job that do not belong to a run, one per line: it is stopped or paused, or it has
+/// queued events, unfinished batches, upstream jobs or stale data. Request errors are ignored.
+async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
+    let JobView { tenant, name: job, spec, .. } = job_view;
+    let mut text = match (job_view.enabled, &job_view.pause) {
+        (false, _) => "the job is stopped; run `berth job apply` to re-enable it\n".to_owned(),
+        (true, Some(_)) => format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n"),
+        (true, None) => String::new(),
     };
+    if spec.as_ref().is_some_and(|spec| spec.events.is_some())
+        && let Ok(events) = client.events(tenant, job).await
+        && events.waiting > 0
+    {
+        let queued = pluralize(events.waiting, "queued event");
+        text += &format!("the job has {queued}: {}\n", escape(&events.wait_reason));
+    }
+    for batch in job_view.batches.iter().filter(|batch| batch.ended_ms.is_none()) {
+        let (kind, id, state) = (&batch.kind, batch.id, &batch.state);
+        text += &if matches!(state.as_str(), "paused" | "failed") {
+            format!("{kind} {id} is {state}; run `berth batch resume {id}` to resume it\n")
+        } else {
+            format!("{kind} {id} is {state}; run `berth batch show {id}` to see what it is waiting for\n")
+        };
+    }
+    if let Some(after) = spec.as_ref().and_then(|spec| spec.after.as_ref()) {
+        text += &format!("the next run depends on upstream jobs: {}\n", escape(&job_view.schedule_text));
+        for name in &after.jobs {
+            let Ok(upstream) = client.job(tenant, name, 1).await else { continue };
+            text += &match upstream.runs.first() {
+                Some(run) => {
+                    let (date, status) = (units::timestamp(run.logical_date_ms), labels::run_status(run));
+                    format!("  latest run of {tenant}/{name}, for {date}: {status}\n")
+                }
+                None => format!("  {tenant}/{name} has no runs\n"),
+            };
+        }
+    }
     let datasets = client.datasets(tenant).await.unwrap_or_default();
     if let Some(dataset) =
         datasets.iter().find(|dataset| (&dataset.tenant, &dataset.job) == (tenant, job) && dataset.stale > 0)

@@ -69,9 +69,13 @@ fn candidates(program: &str, launch: &Launch, image: &ImageConfig) -> Vec<String
     search_paths(program, launch, image)
 }
 
+/// `NAME_MAX` on Linux.
+const NAME_BYTES_MAX: usize = 255;
+
 /// Returns the paths that execvp(3) would try for `program`.
 pub(super) fn search_paths(program: &str, launch: &Launch, image: &ImageConfig) -> Vec<String> {
-    if program.contains('/') {
+    // No file has a longer name, and repeating it for every directory would multiply its size.
+    if program.contains('/') || program.len() > NAME_BYTES_MAX {
         return vec![program.to_owned()];
     }
     let task_path = launch.params.env.iter().find(|(key, _)| key == "PATH").map(|(_, value)| value.as_str());

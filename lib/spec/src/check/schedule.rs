@@ -1,7 +1,7 @@
 //! Checks that a schedule's expressions are valid and that it fires at least once.
 
 use berth_calendar::{CompiledSchedule, Part, ScheduleDiagnostic, warnings};
-use berth_types::job_spec::{Missed, PATTERNS_MAX, ScheduleOwner};
+use berth_types::job_spec::{Missed, Overlap, PATTERNS_MAX, ScheduleOwner};
 
 use crate::build::schedule::PartialSchedule;
 use crate::code::{Code, Severity};
@@ -56,6 +56,7 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleFields>, reader:
         }
     }
     warn_ignored_fields(&schedule.value, reader);
+    warn_defeated_catch_up(&schedule.value, reader);
 }
 
 /// Converts a calendar error to a diagnostic with the matching source span.
@@ -74,6 +75,24 @@ fn to_diagnostic(
         Part::Whole => (schedule.key, &schedule.path),
     };
     Diagnostic::new(error.code, span, error.message).maybe_help(error.help).at_path(path)
+}
+
+/// Warns if an explicit `overlap` policy discards the runs that an explicit `catch_up: all` asks for.
+fn warn_defeated_catch_up(fields: &ScheduleFields, reader: &mut Reader<'_>) {
+    if let (Slot::Valid(catch_up), Slot::Valid(overlap)) = (&fields.catch_up, &fields.overlap)
+        && catch_up.value.0.missed == Missed::All
+        && matches!(overlap.value.0, Overlap::Skip | Overlap::CancelOther)
+    {
+        let message = format!(
+            "with `overlap: {}`, `catch_up: all` may run only one of the missed times, because they are all \
+             due at once",
+            overlap.value.0.as_str()
+        );
+        let diagnostic = Diagnostic::new(Code::IllegalValue, overlap.key, message)
+            .help("set `overlap: buffer_all` to run them in order, or set `catch_up: latest`")
+            .at_path(&overlap.path);
+        reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
+    }
 }
 
 /// Warns about fields that have no effect under the selected catch-up policy.

@@ -255,6 +255,9 @@ pub trait Calendar {
         owner: ScheduleOwner<'_>,
         after: Timestamp,
     ) -> Option<Timestamp>;
+
+    /// Returns the number of pattern evaluations so far. One call can take anywhere from one to 200,000 of them.
+    fn evaluations(&self) -> u64;
 }
 
 /// The job that a schedule belongs to. Cron patterns that contain `H` hash the job's name to spread load over

@@ -62,6 +62,8 @@ pub struct Run {
     /// The run was submitted together with its spec. Other runs switch to the job's latest version while they
     /// wait to start.
     pub pinned: bool,
+    /// The logical date is only the time at which a user or an event requested the run.
+    pub ad_hoc: bool,
     /// What a run with `join: window` depends on. `None` until the leader has computed it.
     pub interval: Option<Arc<Interval>>,
 }
@@ -92,6 +94,7 @@ canonical!(Run {
     23: forced,
     24: pinned,
     25: interval,
+    26: ad_hoc,
     40: target,
     60: user,
 });
@@ -104,7 +107,7 @@ pub struct Interval {
     pub from: Timestamp,
     /// The scheduled times of each upstream job, by position in `after`. Cleared when the run starts.
     pub times: Vec<Vec<Timestamp>>,
-    /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, so that they cannot be checked.
+    /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, or if finding them was too expensive.
     pub overflowed: bool,
 }
 
@@ -113,6 +116,11 @@ canonical!(Interval { 1: from, 2: times, 3: overflowed });
 impl Interval {
     /// The maximum number of scheduled times in an interval, summed over all upstream jobs.
     pub const TIMES_MAX: usize = 10_000;
+
+    /// Returns the number of scheduled times, summed over all upstream jobs.
+    pub fn count(&self) -> usize {
+        self.times.iter().map(Vec::len).sum()
+    }
 }
 
 /// The trigger that created a run.
@@ -244,7 +252,7 @@ pub enum RunWait {
     Until(Timestamp),
     /// The leader must compute the run's [`Interval`].
     Interval,
-    /// Upstream runs must succeed, or another run for the same logical date must finish.
+    /// Upstream runs must succeed, or another run for the same logical date or of the same batch must finish.
     Runs,
     /// The run's job or batch must be resumed.
     Paused,
@@ -353,12 +361,6 @@ impl Run {
     /// Returns true if the run ignores its job's concurrency limits.
     pub fn is_forced_start(&self) -> bool {
         self.forced && self.retries.is_none()
-    }
-
-    /// Returns true if the logical date is merely the time at which the run was requested.
-    pub fn is_ad_hoc(&self) -> bool {
-        matches!(self.cause, RunCause::Manual(_) | RunCause::TriggerEvents { .. })
-            && self.logical_date == self.created
     }
 
     /// Returns the handle of the step for the task at this position in the spec.
@@ -470,6 +472,7 @@ pub struct RunOrigin {
     /// The number of times the run had been retried.
     pub retries: u32,
     pub timezone: Option<Arc<String>>,
+    pub ad_hoc: bool,
 }
 
 canonical!(RunOrigin {
@@ -481,5 +484,6 @@ canonical!(RunOrigin {
     6: upstream,
     7: step_size,
     8: retries,
-    9: timezone
+    9: timezone,
+    10: ad_hoc
 });

@@ -19,18 +19,19 @@ impl State {
         let dependency = |what| WaitReason::Window { what };
         Some(match hold {
             Hold::Jitter(at) => WaitReason::Fire { at },
-            Hold::Interval => {
-                dependency("waiting for the leader to list the upstream scheduled times".into())
-            }
+            Hold::Interval => dependency("checking the upstream runs in its interval".into()),
             Hold::IntervalOverflow => dependency(format!(
-                "the upstream jobs have more than {} scheduled times in this run's interval, too many to check; \
-                 schedule job {job} more often, or add a job in between",
+                "the upstream jobs have more than {} scheduled times in this run's interval, or exceptions that take too long to evaluate; \
+                 schedule job {job} more often, add a job in between, or simplify `except`",
                 Interval::TIMES_MAX
             )),
             Hold::Upstream(position) => dependency(self.describe_upstream(run, position)?),
             Hold::Inputs(blocker) => dependency(blocker.describe_for(self, Some(run))),
             Hold::SameDate(other) => WaitReason::Overlap {
                 what: format!("run {other} for the same logical date must finish first"),
+            },
+            Hold::BatchLimit(id) => WaitReason::Overlap {
+                what: format!("batch {id} has as many runs in progress as its `--max-parallel`"),
             },
             Hold::JobPaused => {
                 WaitReason::Paused { what: format!("the job is paused; run `berth job resume {job}`") }
@@ -78,9 +79,13 @@ impl State {
             .filter(|(date, status)| {
                 *date <= self.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
             })
-            .map(|(date, _)| date.rfc3339());
+            .map(|(date, _)| *date);
         if let Some(first) = absent.next() {
-            text += &match absent.next_back() {
+            // A backfill supplies only times of the current schedule.
+            let upstream = self.job(self.job_named(self.job(run.job).tenant, name)?);
+            let is_current = upstream.past_schedules.last().is_none_or(|past| past.until < first);
+            let first = first.rfc3339();
+            text += &match absent.next_back().filter(|_| is_current).map(Timestamp::rfc3339) {
                 Some(last) => {
                     format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
                 }
@@ -88,6 +93,9 @@ impl State {
             };
         } else if unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
             text += &format!("; run `berth repair {name} --stale`");
+        }
+        if matches!(run.cause, RunCause::Manual(_)) && run.retries.is_none() {
+            text += "; to start without it, cancel this run and use `--force`";
         }
         Some(text)
     }

@@ -67,7 +67,7 @@ impl Change<'_> {
             return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
         }
         if submit.start.is_some() {
-            existing.map_or_else(|| self.check_run_limits(), |job| self.check_room_for_run(job))?;
+            existing.map_or_else(|| self.check_run_limits(), |job| self.check_run_capacity(job))?;
             let registered = || existing.map(|job| self.state.spec(self.state.job(job).spec));
             let spec = submit
                 .spec
@@ -101,10 +101,9 @@ impl Change<'_> {
         if let Some(upload) = upload {
             self.use_upload(&upload, job);
         }
-        let logical_date = submit.as_of.unwrap_or(self.now);
         let run = submit.start.map(|key| {
             let Submit { params, no_downstream, force: forced, .. } = submit;
-            let request = RunRequest::new(RunCause::Manual(key), logical_date);
+            let request = self.dated_request(job, RunCause::Manual(key), submit.as_of);
             self.request_run(job, RunRequest { params, no_downstream, forced, pinned, ..request })
         });
         Ok(Reply::Submitted { job, version: self.state.job(job).version, changed, run })

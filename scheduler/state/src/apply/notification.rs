@@ -47,7 +47,7 @@ impl Change<'_> {
         };
         let (date, is_retry) = (date.min(run.created), run.retries.is_some());
         let record = self.state.job(job);
-        let is_newest = date >= record.health_date;
+        let is_newest = date >= record.health_date && !self.state.is_variant(run);
         let new_streak = || Arc::new(FailureStreak { since: at, first: id, runs: 1 });
         let (failing, event) = match (reason, record.failing.clone()) {
             (EndReason::Succeeded, Some(failing)) if is_newest => {
@@ -56,7 +56,7 @@ impl Change<'_> {
             (EndReason::Succeeded, failing) => {
                 (failing, (!root.is_batch()).then_some(NotificationEvent::Succeeded { run: id }))
             }
-            // The user who started a batch, or reran an older date, is watching the result.
+            // The user who started a batch, or ran an older date or other parameters, is watching the result.
             _ if root.is_batch() || (root == RootCause::Manual && !is_newest) => return,
             // A retried run was already counted when it first failed.
             (_, Some(failing)) => {
@@ -70,7 +70,10 @@ impl Change<'_> {
             ),
         };
         self.state.tables.jobs.update(job, |job| {
-            (job.failing, job.health_date) = (failing, job.health_date.max(date));
+            job.failing = failing;
+            if is_newest {
+                job.health_date = date;
+            }
         });
         let Some(event) = event else { return };
         self.notify(job, &event);

@@ -25,6 +25,7 @@ use berth_types::time::Timestamp;
 use super::Change;
 use crate::State;
 use crate::admission::WAITING_MAX;
+use crate::outcomes::Timezone;
 use stop::Termination;
 
 pub(super) use admit::ALL_DATES;
@@ -33,8 +34,9 @@ pub(super) use admit::ALL_DATES;
 pub(super) struct RunRequest {
     pub(super) cause: RunCause,
     pub(super) logical_date: Timestamp,
-    /// The time zone of the upstream run, if the run inherits it. The inner `None` is UTC.
-    pub(super) timezone: Option<Option<Arc<String>>>,
+    /// See [`Run::ad_hoc`].
+    pub(super) ad_hoc: bool,
+    pub(super) timezone: Timezone,
     pub(super) params: Values,
     /// The upstream run that triggered this one.
     pub(super) upstream: Option<RunHandle>,
@@ -54,7 +56,8 @@ impl RunRequest {
         RunRequest {
             cause,
             logical_date,
-            timezone: None,
+            ad_hoc: false,
+            timezone: Timezone::OfSource,
             params: Values::new(),
             upstream: None,
             no_downstream: false,
@@ -79,11 +82,30 @@ impl Change<'_> {
     }
 
     /// Like [`Change::check_run_limits`], but also checks the job's limit of waiting runs.
-    pub(super) fn check_room_for_run(&self, job: JobHandle) -> Result<(), Rejection> {
+    pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
         if self.state.has_too_many_waiting(job) {
             return Err(Rejection::Full { what: "waiting runs per job".into(), limit: WAITING_MAX as u64 });
         }
         self.check_run_limits()
+    }
+
+    /// Returns a request for `logical_date`, or an ad hoc request for the present if that is `None`.
+    pub(super) fn dated_request(
+        &mut self,
+        job: JobHandle,
+        cause: RunCause,
+        logical_date: Option<Timestamp>,
+    ) -> RunRequest {
+        let mut date = logical_date.unwrap_or(self.now);
+        // Downstream jobs run once per logical date, so an ad hoc date must differ from every other one, and from
+        // scheduled times, which are whole seconds.
+        if logical_date.is_none() && self.state.downstream_of(job).next().is_some() {
+            date = self.unique_timestamp();
+            if date.0.is_multiple_of(1000) {
+                date = self.unique_timestamp();
+            }
+        }
+        RunRequest { ad_hoc: logical_date.is_none(), ..RunRequest::new(cause, date) }
     }
 
     /// Creates a run of a job's current version, submits it to admission, and returns its ID. Does nothing if a
@@ -154,6 +176,7 @@ impl Change<'_> {
             user,
             forced,
             pinned,
+            ad_hoc: request.ad_hoc,
             interval: None,
         };
         self.state.index.add_run(handle, &run);
@@ -260,7 +283,11 @@ impl Change<'_> {
         self.end_window(handle, reason.is_success());
         match reason {
             EndReason::Succeeded => self.record_run(handle, true),
-            EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
+            EndReason::Skipped(SkipReason::AlreadySucceeded) => {
+                if self.is_outcome(handle) {
+                    self.record_run(handle, true);
+                }
+            }
             EndReason::Skipped(reason)
                 if self.is_outcome(handle)
                     || self.state.tables.outcomes.get(&(job, logical_date)).is_none() =>
@@ -269,7 +296,7 @@ impl Change<'_> {
             }
             _ => {}
         }
-        self.wake_runs(job, logical_date..=logical_date);
+        self.wake_siblings(handle);
         self.enqueue_polled_files(handle);
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);

@@ -113,6 +113,7 @@ impl<'a> LaunchContext<'a> {
             step_size: self.step.size,
             retries: self.run.times_retried(),
             timezone: self.run.timezone.clone(),
+            ad_hoc: self.run.ad_hoc,
         }
     }
 

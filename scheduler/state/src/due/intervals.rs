@@ -1,59 +1,128 @@
 //! Computes the interval of a run with `join: window`: the scheduled times of its upstream jobs between the
 //! previous scheduled time of its own job and its logical date.
 //!
-//! The result depends only on the schedules, not on what has run, so it is the same whatever requested the run.
+//! The interval depends only on the schedules, so it is the same whatever requested the run.
 
 use berth_types::command::RunInterval;
+use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
 use berth_types::model::{Interval, Job, Run};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::State;
+use crate::outcomes::DateStatus;
 
 /// Maximum number of runs per command.
 const RUNS_MAX: usize = 256;
+/// Maximum number of calendar evaluations for one run. A command takes no further runs once it has used this many,
+/// so that a schedule with expensive exceptions cannot stall the leader.
+const EVALUATIONS_MAX: u64 = 150_000;
 
-/// Computes the missing intervals of waiting runs, as many as fit in one command.
+/// Computes the missing intervals of waiting runs, as many as fit in one command. Computes none while the cluster
+/// is at its limit of records, because intervals count toward it.
 pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval> {
-    let (mut intervals, mut times) = (Vec::new(), 0);
+    let (mut intervals, mut times, first) = (Vec::new(), 0, calendar.evaluations());
     for &handle in &state.index().runs_without_interval {
-        let run = state.run(handle);
-        let Some(interval) = interval_of(state, calendar, run) else { continue };
-        times +=
-            if interval.overflowed { Interval::TIMES_MAX } else { interval.times.iter().map(Vec::len).sum() };
-        intervals.push(RunInterval { run: handle, version: run.version, interval });
-        if intervals.len() >= RUNS_MAX || times >= Interval::TIMES_MAX {
+        if intervals.len() >= RUNS_MAX
+            || times >= Interval::TIMES_MAX
+            || calendar.evaluations() - first >= EVALUATIONS_MAX
+            || state.active_records() >= state.limits.records
+        {
             break;
         }
+        let run = state.run(handle);
+        let mut limited = LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar };
+        let Some(mut interval) = interval_of(state, &mut limited, run) else { continue };
+        times += interval.count();
+        interval.overflowed |= limited.is_exhausted();
+        if interval.overflowed {
+            interval.times.clear();
+        }
+        intervals.push(RunInterval { run: handle, version: run.version, interval });
     }
     intervals
+}
+
+/// A calendar that finds no more times once it has reached a number of evaluations.
+struct LimitedCalendar<'a> {
+    calendar: &'a mut dyn Calendar,
+    limit: u64,
+}
+
+impl LimitedCalendar<'_> {
+    fn is_exhausted(&self) -> bool {
+        self.evaluations() >= self.limit
+    }
+}
+
+impl Calendar for LimitedCalendar<'_> {
+    fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool {
+        self.is_exhausted() || self.calendar.supports(when, owner)
+    }
+
+    fn next_after(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        after: Timestamp,
+    ) -> Option<Timestamp> {
+        if self.is_exhausted() { None } else { self.calendar.next_after(when, owner, after) }
+    }
+
+    fn evaluations(&self) -> u64 {
+        self.calendar.evaluations()
+    }
 }
 
 /// Returns `None` if this release cannot evaluate one of the schedules.
 fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<Interval> {
     let (job, spec, until) = (state.job(run.job), state.spec(run.spec), run.logical_date);
     let tenant = &state.tenant(job.tenant).name;
+    // Use the schedule that the run was created under, so that editing it does not move the interval.
+    let past =
+        job.past_schedules.iter().find(|past| past.until > run.created).and_then(|past| past.when.as_ref());
     // The first interval is as long as any other, so ignore when the schedule begins.
-    let own = Recurrence { not_before: None, ..spec.schedule.as_ref()?.when.clone() };
+    let own = Recurrence { not_before: None, ..past.unwrap_or(&spec.schedule.as_ref()?.when).clone() };
     let owner = ScheduleOwner { tenant, job: &job.name };
     if !calendar.supports(&own, owner) {
         return None;
     }
     let mut next_after = |time| calendar.next_after(&own, owner, time).filter(|next| *next > time);
-    let from = previous_time(&mut next_after, until)
-        .or_else(|| Some(until - next_after(until)?.since(until)))
+    // A date between two scheduled times also covers the last complete interval before it.
+    let end = previous_time(&mut next_after, until + Millis(1)).unwrap_or(until);
+    let from = previous_time(&mut next_after, end)
+        .or_else(|| Some(end - next_after(end)?.since(end)))
         .unwrap_or(job.created.min(until));
     let (mut times, mut room) = (Vec::new(), Interval::TIMES_MAX + 1);
     for name in &spec.after.as_ref()?.jobs {
-        let of_job = match state.job_named(job.tenant, name) {
-            Some(upstream) => scheduled_times(state, calendar, state.job(upstream), from, until, room)?,
-            None => Vec::new(),
-        };
+        let mut of_job = Vec::new();
+        if let Some(upstream) = state.job_named(job.tenant, name) {
+            of_job = scheduled_times(state, calendar, state.job(upstream), from, until, room)?;
+            of_job.extend(failed_dates(state, upstream, from, until));
+            of_job.sort_unstable();
+            of_job.dedup();
+            of_job.truncate(room);
+        }
         room -= of_job.len();
         times.push(of_job);
     }
-    let overflowed = room == 0;
-    Some(Interval { from, times: if overflowed { Vec::new() } else { times }, overflowed })
+    Some(Interval { from, times, overflowed: room == 0 })
+}
+
+/// Returns a job's failed logical dates in `(from, until]`. They may have been backfilled under a schedule that has
+/// changed since. Ad hoc dates are left out; they are never whole seconds.
+fn failed_dates(
+    state: &State,
+    job: JobHandle,
+    from: Timestamp,
+    until: Timestamp,
+) -> impl Iterator<Item = Timestamp> {
+    let dates = state.tables().outcomes.range((job, from)..=(job, until)).map(|((_, date), _)| *date);
+    dates.filter(move |date| {
+        *date > from
+            && date.0.is_multiple_of(1000)
+            && matches!(state.date_status(job, *date), DateStatus::Failed(_))
+    })
 }
 
 /// Returns up to `max` scheduled times of a job in `(from, until]`, each from the schedule that was in effect

@@ -53,6 +53,10 @@ pub struct Index {
     running_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
     /// Unfinished runs that have not been admitted, by job and logical date.
     waiting_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
+    /// The number of `waiting_runs` of each job that has any.
+    waiting_counts: OrdMap<JobHandle, usize>,
+    /// The total number of scheduled times in the intervals of `waiting_runs`.
+    pub(crate) interval_times: usize,
     /// Runs that wait only for a concurrency limit, by job, whether a batch caused them, and logical date.
     queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
     /// Waiting runs whose interval the leader has yet to compute.
@@ -218,7 +222,10 @@ impl Index {
         match run.state {
             RunState::Active | RunState::Cancelling { .. } => drop(self.running_runs.insert(key)),
             RunState::Waiting(wait) => {
-                self.waiting_runs.insert(key);
+                if self.waiting_runs.insert(key).is_none() {
+                    *self.waiting_counts.entry(run.job).or_default() += 1;
+                    self.interval_times += run.interval.as_ref().map_or(0, |interval| interval.count());
+                }
                 self.queued_runs.extend((wait == RunWait::Queued).then(|| queued_key(handle, run)));
                 self.runs_without_interval.extend((wait == RunWait::Interval).then_some(handle));
             }
@@ -226,13 +233,17 @@ impl Index {
         }
     }
 
-    /// Reverses [`Index::track_run`]. Call this before the run's state changes.
+    /// Reverses [`Index::track_run`]. Call this before the run's state or interval changes.
     pub(crate) fn untrack_run(&mut self, handle: RunHandle, run: &Run) {
         let key = (run.job, run.logical_date, handle);
         match run.state {
             RunState::Active | RunState::Cancelling { .. } => drop(self.running_runs.remove(&key)),
             RunState::Waiting(_) => {
-                self.waiting_runs.remove(&key);
+                if self.waiting_runs.remove(&key).is_some() {
+                    self.interval_times -= run.interval.as_ref().map_or(0, |interval| interval.count());
+                    let others = self.waiting_counts.remove(&run.job).unwrap_or(1) - 1;
+                    self.waiting_counts.extend((others > 0).then_some((run.job, others)));
+                }
                 self.queued_runs.remove(&queued_key(handle, run));
                 self.runs_without_interval.remove(&handle);
             }
@@ -412,6 +423,10 @@ impl Index {
         self.queued_runs.get_next(&(job, false, Timestamp(0), RunHandle(0))).is_some_and(|key| key.0 == job)
     }
 
+    pub(crate) fn count_waiting(&self, job: JobHandle) -> usize {
+        self.waiting_counts.get(&job).copied().unwrap_or(0)
+    }
+
     pub(crate) fn is_queued(&self, handle: RunHandle, run: &Run) -> bool {
         self.queued_runs.contains(&queued_key(handle, run))
     }
@@ -475,7 +490,9 @@ impl Index {
 
     fn needs_placement(&self, tables: &Tables, step: &Step) -> bool {
         let run = tables.runs.get(step.run).expect("a step's run exists");
-        let task = || &tables.specs.get(run.spec).expect("a run's spec exists").spec.tasks[usize::from(step.position)];
+        let task = || {
+            &tables.specs.get(run.spec).expect("a run's spec exists").spec.tasks[usize::from(step.position)]
+        };
         step.state == StepState::Open && run.state.allows(task().role) && step.placeable(task()) > 0
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("inputs-wait", &RunWait::Inputs);
     let wake = WorkItem::Wake { window: WINDOW, starts: true };
     hashes.add_all(
-        "chore",
+        "work-item",
         &[
             WorkItem::MarkReaders(WINDOW),
             wake,

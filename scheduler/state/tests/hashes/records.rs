@@ -306,6 +306,7 @@ fn a_run() -> Run {
         timezone: Some(Arc::new("Europe/Berlin".into())),
         forced: true,
         pinned: true,
+        ad_hoc: true,
         interval: Some(Arc::new(an_interval())),
     }
 }

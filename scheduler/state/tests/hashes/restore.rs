@@ -28,6 +28,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         upstream: Some(RunId(6)),
         step_size: 7,
         retries: 1,
+        ad_hoc: true,
         timezone: Some(String::from("Europe/Berlin").into()),
     };
     let recovered = RecoveredAttempt {

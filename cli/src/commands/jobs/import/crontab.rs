@@ -30,7 +30,8 @@ const USER_COLUMN: &str =
 const START_DIR: &str = "cron starts commands in the user's home directory, but a task starts in an empty one; \
     use an absolute path or `cd`";
 const BACKGROUND: &str = "a task's processes are killed when its command exits; remove the `&`";
-const LOCK: &str = "runs do not share lock files; limit concurrent runs with `schedule.overlap` or `max_active_runs`";
+const LOCK: &str =
+    "runs do not share lock files; limit concurrent runs with `schedule.overlap` or `max_active_runs`";
 const NOT_A_COMMAND: &str =
     "expected a command; cron's own options and a sixth schedule field are not converted";
 const BACKSLASHES: &str = "some versions of cron reduce it to one backslash; check the command";

@@ -1,7 +1,11 @@
 //! `berth job run`
 
-use berth_client::api::wait_reason;
+use berth_calendar::CompiledSchedule;
+use berth_client::api::{JobView, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
+use berth_proto::convert::job_spec::schedule_from_proto;
+use berth_types::job_spec::ScheduleOwner;
+use berth_types::time::Timestamp;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
@@ -32,8 +36,8 @@ pub(crate) struct Run {
     /// Set a job parameter (repeatable)
     #[arg(short = 'p', long = "param", value_name = "NAME=VALUE", value_parser = parse_param)]
     params: Vec<(String, String)>,
-    /// Logical date of the run: a timestamp, or a duration ago (e.g. 1d); tasks read it from BERTH_LOGICAL_DATE
-    /// [default: now]
+    /// Logical date of the run: a timestamp, or a duration ago (e.g. 1d); tasks read it from BERTH_LOGICAL_DATE.
+    /// A run with -p does not count for this date if the job has a schedule or upstream jobs [default: now]
     #[arg(long, value_name = "TIME")]
     as_of: Option<PastTimestampArg>,
     /// Do not trigger downstream jobs
@@ -64,6 +68,7 @@ pub(crate) struct JobOrFile {
 impl Run {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
+        let (has_date, has_params) = (self.as_of.is_some(), !self.params.is_empty());
         let configure = |submit| {
             let submit =
                 self.params.into_iter().fold(submit, |all: Submit, (name, value)| all.param(name, value));
@@ -74,7 +79,7 @@ impl Run {
             let submit = if self.force { submit.force() } else { submit };
             if self.no_downstream { submit.no_downstream() } else { submit }
         };
-        let Started { submitted, run, warnings } =
+        let Started { submitted, run, mut warnings } =
             start(session, &client, &self.target, &self.upload, configure, self.key).await?;
         if submitted.changed && submitted.version > 1 {
             let version = submitted.version;
@@ -82,6 +87,10 @@ impl Run {
                 "updated the job to version {version}; to see an earlier run's spec: berth run show \
                  RUN --spec"
             ));
+        }
+        if has_date && let Some(message) = Box::pin(date_warning(&client, &run, has_params)).await {
+            session.output.warn(&message);
+            warnings.push(json!({ "severity": "warning", "message": message }));
         }
         let wait_reason = report_waiting(session, &client, &run).await;
         if wait_reason.as_ref().is_some_and(|reason| reason.kind() == wait_reason::Kind::PreviousRun) {
@@ -111,6 +120,36 @@ impl Run {
             session.output.info("if a task could not find its files in ${spec.dir}, rerun with --upload");
         }
         Ok(exit)
+    }
+}
+
+/// Explains why a run does not count for the date that the user probably meant. Request errors are ignored,
+/// because the run has already started.
+async fn date_warning(client: &Client, run: &str, has_params: bool) -> Option<String> {
+    let run = client.run(run).await.ok()?;
+    let job = client.job(&run.tenant, &run.job, 0).await.ok()?;
+    let has_upstream = job.spec.as_ref().is_some_and(|spec| spec.after.is_some());
+    if has_params && (job.schedule.is_some() || has_upstream) {
+        let message = "a run with -p does not count as the job's run for its logical date: it does not \
+            satisfy backfills or downstream jobs, and does not change the job's health";
+        return Some(message.to_owned());
+    }
+    unscheduled_date_warning(&job, Timestamp(run.logical_date_ms))
+}
+
+/// Returns a warning if the job has a schedule and `date` is not one of its times.
+fn unscheduled_date_warning(job: &JobView, date: Timestamp) -> Option<String> {
+    let schedule = schedule_from_proto(job.schedule.clone()?).ok()?;
+    let owner = ScheduleOwner { tenant: &job.tenant, job: &job.name };
+    let schedule = CompiledSchedule::new(&schedule.when, owner).ok()?;
+    let problem = format!("{} is not a scheduled time of {}/{}", date.rfc3339(), job.tenant, job.name);
+    match schedule.next_after(Timestamp(date.0.saturating_sub(1))).map(|next| next.at) {
+        Some(next) if next == date => None,
+        Some(next) => Some(format!(
+            "{problem}, so this run does not count for the next one, {0}; to run that one, use --as-of {0}",
+            next.rfc3339()
+        )),
+        None => Some(format!("{problem}, and the schedule has no later times")),
     }
 }
 
@@ -157,4 +196,24 @@ pub(crate) async fn start(
     .map_err(|failure| failure.with_key(key))?;
     let run = submitted.run.clone().ok_or(Error::Malformed { what: "the run ID" })?;
     Ok(Started { submitted, run, warnings })
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_proto::convert::job_spec::schedule_to_proto;
+
+    use super::*;
+
+    #[test]
+    fn warns_about_a_date_that_is_not_scheduled() {
+        let text = "apiVersion: berth/v1\nkind: Job\nname: j\nschedule: { cron: \"0 3 * * *\" }\n\
+            tasks: [{ name: t, exec: { command: [x] } }]\n";
+        let spec = berth_spec::parse(text.as_bytes(), "job.yaml").unwrap().job;
+        let job = JobView { schedule: spec.schedule.as_ref().map(schedule_to_proto), ..JobView::default() };
+        let hour = |hours: u64| Timestamp(hours * 3_600_000);
+        assert_eq!(unscheduled_date_warning(&job, hour(27)), None);
+        let warning = unscheduled_date_warning(&job, hour(24)).unwrap();
+        assert!(warning.ends_with("--as-of 1970-01-02T03:00:00Z"), "{warning}");
+        assert_eq!(unscheduled_date_warning(&JobView::default(), hour(24)), None);
+    }
 }

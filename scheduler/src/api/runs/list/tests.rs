@@ -35,6 +35,7 @@ fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         timezone: None,
         forced: false,
         pinned: false,
+        ad_hoc: false,
         interval: None,
     }
 }

@@ -16,6 +16,7 @@ use super::{cancel_key, run_key, task_key};
 use crate::apply::Change;
 use crate::apply::run::RunRequest;
 use crate::apply::task::AttemptResult;
+use crate::outcomes::Timezone;
 
 impl Change<'_> {
     /// Takes one step toward adopting a recovered attempt. Task records must be created in index order, so
@@ -156,15 +157,17 @@ impl Change<'_> {
 
     fn create_run_for(&mut self, recovered: &RecoveredAttempt) -> Option<RunHandle> {
         let (labels, id) = (&recovered.labels, recovered.labels.run);
-        let RunOrigin { cause, logical_date, params, no_downstream, upstream, version, timezone, .. } =
-            recovered.origin.clone()?;
+        let RunOrigin {
+            cause, logical_date, params, no_downstream, upstream, version, timezone, ad_hoc, ..
+        } = recovered.origin.clone()?;
         let job = self.state.job_named(self.state.tenant_named(&labels.tenant)?, &labels.job)?;
         let upstream = upstream.and_then(|id| self.state.run_with_id(id));
         let request = RunRequest {
             params,
             upstream,
             no_downstream,
-            timezone: Some(timezone),
+            ad_hoc,
+            timezone: Timezone::Inherited(timezone),
             ..RunRequest::new(cause, logical_date)
         };
         let run = match self.state.tables.previous_specs.get(&(job, version)).cloned() {

@@ -21,12 +21,13 @@ use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
 use berth_types::model::transition::Phased;
-use berth_types::model::{Interval, Job, RunState, RunWait, StepState, Timer, WorkItem};
+use berth_types::model::{Interval, Job, Run, RunState, RunWait, StepState, Timer, WorkItem};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use crate::admission::Admission;
 use crate::apply::Change;
+use crate::outcomes::Timezone;
 
 /// Used as the "cancelled by" name when the overlap policy cancels a run.
 const NEWER_RUN: &str = "a newer run (overlap: cancel_other)";
@@ -69,7 +70,7 @@ impl Change<'_> {
         let is_stopping =
             self.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
         let may_start = (is_next || run.is_forced_start()) && !is_stopping;
-        let checked = run.interval.iter().flat_map(|interval| &interval.times).map(Vec::len).sum();
+        let checked = run.interval.as_ref().map_or(0, |interval| interval.count());
         let admission = self.state.admission(run);
         self.spend_on_edges(checked);
         match admission {
@@ -107,15 +108,33 @@ impl Change<'_> {
         }
     }
 
-    /// Has the job's waiting runs with these logical dates admitted again.
-    pub(in crate::apply) fn wake_runs(&mut self, job: JobHandle, dates: RangeInclusive<Timestamp>) {
-        let runs: Vec<RunHandle> = self.state.index.waiting_runs_of(job, dates).collect();
+    /// Wakes the runs of the same job that may have waited for a finished run: those for its logical date, and
+    /// those of its batch.
+    pub(super) fn wake_siblings(&mut self, finished: RunHandle) {
+        let Run { job, logical_date, cause, .. } = *self.state.run(finished);
+        let dates = if cause.batch().is_some() { ALL_DATES } else { logical_date..=logical_date };
+        self.wake_runs(job, dates, |run| {
+            run.logical_date == logical_date
+                || (run.state == RunState::Waiting(RunWait::Runs) && run.cause.batch() == cause.batch())
+        });
+    }
+
+    /// Enqueues some of a job's waiting runs for readmission.
+    pub(in crate::apply) fn wake_runs(
+        &mut self,
+        job: JobHandle,
+        dates: RangeInclusive<Timestamp>,
+        is_affected: impl Fn(&Run) -> bool,
+    ) {
+        let mut runs: Vec<RunHandle> = self.state.index.waiting_runs_of(job, dates).collect();
+        self.spend_on_edges(runs.len());
+        runs.retain(|run| is_affected(self.state.run(*run)));
         runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
     }
 
     /// Reconsiders everything that waits for a job, after the job was changed or resumed.
     pub(in crate::apply) fn wake_job(&mut self, job: JobHandle) {
-        self.wake_runs(job, ALL_DATES);
+        self.wake_runs(job, ALL_DATES, |_| true);
         self.wake_downstream(job, ALL_DATES);
         self.fill_free_slots(job);
     }
@@ -163,12 +182,21 @@ impl Change<'_> {
             if record.is_some_and(|run| {
                 run.state == RunState::Waiting(RunWait::Interval) && run.version == version
             }) {
-                self.state.tables.runs.update(run, |run| run.interval = Some(Arc::new(interval)));
+                self.set_interval(run, Some(interval));
                 self.park(run, RunWait::Runs);
                 self.enqueue_work(WorkItem::Admit(run));
             }
         }
         Reply::Done
+    }
+
+    fn set_interval(&mut self, handle: RunHandle, interval: Option<Interval>) {
+        let index = &mut self.state.index;
+        self.state.tables.runs.update(handle, |run| {
+            index.untrack_run(handle, run);
+            run.interval = interval.map(Arc::new);
+            index.track_run(handle, run);
+        });
     }
 
     /// Records what a waiting run waits for.
@@ -214,11 +242,14 @@ impl Change<'_> {
         self.set_run_state(handle, RunState::Active);
         if let Some(&Interval { from, .. }) = self.state.run(handle).interval.as_deref() {
             let interval = Interval { from, times: Vec::new(), overflowed: false };
-            self.state.tables.runs.update(handle, |run| run.interval = Some(Arc::new(interval)));
+            self.set_interval(handle, Some(interval));
         }
         self.arm_run_timeout(handle);
         self.begin_window(handle);
-        self.record_run(handle, false);
+        // A run whose result was only marked executes nothing, so it does not displace another run's success.
+        if self.state.run(handle).steps_open > 0 {
+            self.record_run(handle, false);
+        }
         // `to_open` is a stack, so push in reverse to open the first steps first.
         for handle in self.state.run(handle).step_handles().rev() {
             let step = self.state.step(handle);
@@ -231,7 +262,8 @@ impl Change<'_> {
     }
 
     /// Moves a run that has never started to its job's latest version. The run keeps its version if the new one
-    /// rejects its parameters, or would materialize a different time window.
+    /// rejects its parameters, would materialize a different time window, or has more tasks while the cluster is at
+    /// its limit of records.
     fn switch_to_latest_version(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let Job { spec, version, .. } = *self.state.job(run.job);
@@ -243,6 +275,8 @@ impl Change<'_> {
         let params = run.params.as_deref().cloned().unwrap_or_default();
         if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
             || job_spec::params_error(&latest.params, &params).is_some()
+            || (latest.tasks.len() > usize::from(run.steps)
+                && self.state.active_records() >= self.state.limits.records)
         {
             return;
         }
@@ -256,12 +290,13 @@ impl Change<'_> {
         let (first_step, steps) = self.create_steps(handle, &latest);
         self.state.retain_spec(spec);
         self.state.release_spec(run.spec);
-        let timezone = self.state.timezone_of(run.job, Some(run.timezone));
+        let timezone = self.state.timezone_of(run.job, Timezone::Inherited(run.timezone));
         self.state.tables.runs.update(handle, |run| {
             (run.spec, run.version, run.timezone) = (spec, version, timezone);
             (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
-            (run.target, run.interval) = (target.map(Arc::new), None);
+            run.target = target.map(Arc::new);
         });
+        self.set_interval(handle, None);
         self.arm_queue_timeout(handle);
         if moves_deadline {
             self.arm_deadline(handle);

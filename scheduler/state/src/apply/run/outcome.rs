@@ -12,18 +12,22 @@ impl Change<'_> {
     /// Makes a run the outcome of its logical date. An ad hoc date is recorded only if other jobs depend on it.
     pub(in crate::apply) fn record_run(&mut self, handle: RunHandle, succeeded: bool) {
         let run = self.state.run(handle);
-        if !run.is_ad_hoc() || self.state.downstream_of(run.job).next().is_some() {
+        let counts = if run.ad_hoc {
+            self.state.downstream_of(run.job).next().is_some()
+        } else {
+            !self.state.is_variant(run)
+        };
+        if counts {
             let outcome = Outcome { succeeded, ..Outcome::new(OutcomeKind::Run(run.id)) };
             self.record_outcome(run.job, run.logical_date, outcome);
         }
     }
 
-    /// Records a run that has to wait, unless its logical date already has a better outcome.
+    /// Records a run that has to wait, unless its logical date already has another run.
     pub(super) fn record_waiting_run(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
-        match self.state.date_status(run.job, run.logical_date) {
-            DateStatus::Missing | DateStatus::Failed(_) => self.record_run(handle, false),
-            DateStatus::Unfinished(_) | DateStatus::Succeeded => {}
+        if self.state.date_status(run.job, run.logical_date) == DateStatus::Missing {
+            self.record_run(handle, false);
         }
     }
 

@@ -84,7 +84,7 @@ impl Change<'_> {
                 blocker.describe(self.state)
             )));
         }
-        self.check_room_for_run(run.job)?;
+        self.check_run_capacity(run.job)?;
         Ok(handle)
     }
 

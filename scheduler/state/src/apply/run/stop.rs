@@ -1,6 +1,6 @@
 //! Stopping a run because it was cancelled or has timed out. See `docs/adr/0062`.
 //!
-//! [`Change::stop_reason`] is the only place that decides whether a step may go on. Opening a step, placing a
+//! [`Change::stop_reason`] is the only place that decides whether a step may continue. Opening a step, placing a
 //! task, retrying a task and sweeping a run all ask it. A step that outlasts a cancellation or the run's
 //! `timeout` gets a time limit of its own, so the run always finishes.
 
@@ -31,7 +31,9 @@ impl Change<'_> {
         let skip_finally = termination == Termination::Cancel { skip_finally: true };
         let run = self.state.run(handle);
         let runs_finally = match run.state {
-            RunState::Active => !skip_finally && run.step_handles().any(|step| self.state.step(step).attempts > 0),
+            RunState::Active => {
+                !skip_finally && run.step_handles().any(|step| self.state.step(step).attempts > 0)
+            }
             RunState::Waiting(_) => false,
             RunState::Cancelling { runs_finally: true, .. } if skip_finally => false,
             RunState::Cancelling { .. } | RunState::Ended { .. } => return,
@@ -73,7 +75,7 @@ impl Change<'_> {
         }
     }
 
-    /// Ends the steps of a run that must stop, and limits the open ones that may go on. If the Raft log
+    /// Ends the steps of a run that must stop, and limits the open ones that may continue. If the Raft log
     /// entry's work budget runs out, arms `resume` to continue.
     pub(in crate::apply) fn sweep_run(&mut self, handle: RunHandle, resume: Timer) {
         let Some(run) = self.state.tables.runs.get(handle) else { return };

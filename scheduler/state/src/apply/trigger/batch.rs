@@ -56,7 +56,7 @@ impl Change<'_> {
             |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
         match (batch.state, action) {
             (BatchState::Succeeded, _) => return invalid("it has already succeeded"),
-            (BatchState::Cancelled, _) => return invalid("it was cancelled; start a new one"),
+            (BatchState::Cancelled, _) => return invalid("it has already been cancelled"),
             (_, BatchAction::Pause) if batch.ended.is_some() => return invalid("it has already failed"),
             (_, BatchAction::Resume) if job.is_some_and(|job| job.is_none_or(|job| job.deleted)) => {
                 return invalid("its job was deleted");

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult};
-use berth_types::model::{Outcome, OutcomeKind, RootCause, RunCause, RunState, RunWait, WorkItem};
+use berth_types::model::{Outcome, OutcomeKind, RootCause, RunCause, RunState, RunWait, StepState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, run_id};
-use crate::outcomes::DateStatus;
+use crate::outcomes::{DateStatus, Timezone};
 
 impl Change<'_> {
     /// Propagates a run's result to the downstream jobs of its job.
@@ -20,7 +20,7 @@ impl Change<'_> {
         let (job, logical_date, no_downstream) = (run.job, run.logical_date, run.no_downstream);
         let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
         self.wake_downstream(job, logical_date..=logical_date);
-        if no_downstream || matches!(reason, EndReason::Skipped(_)) {
+        if no_downstream {
             return;
         }
         let downstream_jobs: Vec<JobHandle> = self.state.downstream_of(job).collect();
@@ -28,6 +28,14 @@ impl Change<'_> {
             let spec = Arc::clone(self.state.spec(self.state.job(downstream).spec));
             let Some(after) = &spec.after else { continue };
             match (after.on, after.join) {
+                // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
+                (UpstreamResult::Succeeded, JoinPolicy::SameRun)
+                    if *reason == EndReason::Skipped(SkipReason::AlreadySucceeded)
+                        && self.run_for_date(downstream, logical_date).is_none() =>
+                {
+                    self.join_same_date(downstream, after, handle);
+                }
+                _ if matches!(reason, EndReason::Skipped(_)) => {}
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun) if !reason.is_success() => {
                     self.skip_downstream(downstream, logical_date, SkipReason::Upstream);
                 }
@@ -53,20 +61,21 @@ impl Change<'_> {
         }
     }
 
-    /// Has the waiting runs of downstream jobs admitted again, if they may depend on these logical dates of `job`.
+    /// Wakes the waiting runs of downstream jobs that may depend on these logical dates of `job`.
     pub(in crate::apply) fn wake_downstream(&mut self, job: JobHandle, dates: RangeInclusive<Timestamp>) {
         let (first, last) = dates.into_inner();
-        let mut runs = Vec::new();
-        for downstream in self.state.downstream_of(job) {
-            let has_intervals = self.state.spec(self.state.job(downstream).spec).schedule.is_some();
-            let until = if has_intervals { Timestamp::MAX } else { last };
-            runs.extend(self.state.index.waiting_runs_of(downstream, first..=until).filter(|run| {
-                let run = self.state.run(*run);
+        for downstream in self.state.downstream_of(job).collect::<Vec<_>>() {
+            let after = self.state.spec(self.state.job(downstream).spec).after.as_ref();
+            let until = if after.is_some_and(|after| after.join == JoinPolicy::SameRun) {
+                last
+            } else {
+                Timestamp::MAX
+            };
+            self.wake_runs(downstream, first..=until, |run| {
                 run.state == RunState::Waiting(RunWait::Runs)
                     && run.interval.as_ref().is_none_or(|interval| interval.from < last)
-            }));
+            });
         }
-        runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
     }
 
     /// Withdraws the success of a run that is being retried. Downstream runs that have not started yet wait until
@@ -94,7 +103,7 @@ impl Change<'_> {
         let run = self.state.run(upstream);
         RunRequest {
             upstream: Some(upstream),
-            timezone: Some(run.timezone.clone()),
+            timezone: Timezone::Inherited(run.timezone.clone()),
             ..RunRequest::new(RunCause::After(run.root_cause()), run.logical_date)
         }
     }
@@ -103,13 +112,14 @@ impl Change<'_> {
     fn join_same_date(&mut self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
         let (mut request, tenant) = (self.request_after(upstream), self.state.job(job).tenant);
         let has_succeeded = |name: &String| {
-            let status = |job| self.state.date_status(job, request.logical_date);
-            self.state.job_named(tenant, name).map(status) == Some(DateStatus::Succeeded)
+            self.state
+                .job_named(tenant, name)
+                .is_some_and(|job| self.state.is_done(job, request.logical_date))
         };
         if after.jobs.iter().all(has_succeeded) {
             if after.jobs.len() > 1 {
                 // The time zone must not depend on which upstream job finished last.
-                request.timezone = None;
+                request.timezone = Timezone::OfSource;
             }
             self.request_downstream(job, request);
         }
@@ -128,7 +138,7 @@ impl Change<'_> {
             self.state.tables.joins.insert(job, join);
             return;
         }
-        let (logical_date, timezone) = (join.logical_date, Some(join.timezone));
+        let (logical_date, timezone) = (join.logical_date, Timezone::Inherited(join.timezone));
         self.request_downstream(job, RunRequest { logical_date, timezone, ..self.request_after(upstream) });
     }
 
@@ -139,7 +149,7 @@ impl Change<'_> {
         let record = self.state.job(job);
         if !record.enabled || record.pause.is_some() {
             self.skip_downstream(job, request.logical_date, SkipReason::Paused);
-        } else if self.check_room_for_run(job).is_err() {
+        } else if self.check_run_capacity(job).is_err() {
             self.skip_downstream(job, request.logical_date, SkipReason::Full);
         } else {
             self.request_run(job, request);
@@ -170,12 +180,13 @@ impl Change<'_> {
         (interval.from < date).then_some(id)
     }
 
-    /// Marks a run as outdated because an upstream job has replaced its input, unless it has yet to start. If
+    /// Marks a run as outdated because an upstream job has replaced its input, unless all of its work is still ahead. If
     /// `retries` is set, the run is retried once it has finished.
     fn mark_outdated(&mut self, id: RunId, retries: bool) {
         let Some(run) = self.state.run_with_id(id) else { return };
+        let mut steps = self.state.run(run).step_handles().map(|step| self.state.step(step));
         let finished = match self.state.run(run).state {
-            RunState::Waiting(_) if self.state.run(run).retries.is_none() => return,
+            RunState::Waiting(_) if steps.all(|step| step.state == StepState::Waiting) => return,
             RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => false,
             RunState::Ended { .. } => true,
         };

@@ -129,10 +129,11 @@ impl Change<'_> {
             return self.set_due(job, Some(batch.due));
         }
         self.set_due(job, None);
+        let first =
+            self.state.trigger_events(job, batch.numbers.clone()).next().expect("a batch is not empty");
+        let request = self.dated_request(job, RunCause::TriggerEvents { at: first.at }, batch.window_end);
+        let id = run_id(self.state, job, request.cause, request.logical_date);
         let events = || self.state.trigger_events(job, batch.numbers.clone());
-        let cause = RunCause::TriggerEvents { at: events().next().expect("a batch is not empty").at };
-        let logical_date = batch.window_end.unwrap_or(self.now);
-        let id = run_id(self.state, job, cause, logical_date);
         // A restored cluster may already have recovered this run from an agent. In that case, the run did not
         // receive the events that arrived after the backup.
         let until = self
@@ -143,7 +144,7 @@ impl Change<'_> {
         let later = events().skip(1).filter(|event| event.at > until).count() as u64;
         let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
         let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
-        self.request_run(job, RunRequest { params, ..RunRequest::new(cause, logical_date) });
+        self.request_run(job, RunRequest { params, ..request });
         self.mark_consumed(job, batch.numbers.start..batch.numbers.end - later, id);
         self.recheck_event_queue(job);
     }

@@ -186,14 +186,11 @@ impl Change<'_> {
         following: Option<Timestamp>,
     ) {
         let FireDecision { logical_date, skip, count } = decision;
-        // A manual run or a backfill may have got there first.
-        let status = self.state.date_status(job, logical_date);
-        if status != DateStatus::Succeeded {
-            let request = RunRequest::new(RunCause::Schedule { generation }, logical_date);
-            let requested = skip.map_or_else(|| self.request_scheduled_run(job, request, following), Err);
-            if let (Err(reason), DateStatus::Missing) = (requested, status) {
-                self.record_skip(job, logical_date, reason, count);
-            }
+        let request = RunRequest::new(RunCause::Schedule { generation }, logical_date);
+        let requested = skip.map_or_else(|| self.request_scheduled_run(job, request, following), Err);
+        // A manual run or a backfill may already have a run for this date.
+        if let (Err(reason), DateStatus::Missing) = (requested, self.state.date_status(job, logical_date)) {
+            self.record_skip(job, logical_date, reason, count);
         }
         self.emit(StateEvent::FireDecided { job, logical_date });
     }
@@ -204,10 +201,12 @@ impl Change<'_> {
         request: RunRequest,
         following: Option<Timestamp>,
     ) -> Result<(), SkipReason> {
-        self.check_room_for_run(job).map_err(|_| SkipReason::Full)?;
+        self.check_run_capacity(job).map_err(|_| SkipReason::Full)?;
         let start = request.logical_date + self.jitter_delay(job, request.logical_date, following);
         let not_before = Some(start).filter(|start| *start > self.now);
-        if not_before.is_none() {
+        // Admission skips a date that has succeeded, so no other run has to make way for it.
+        if not_before.is_none() && self.state.date_status(job, request.logical_date) != DateStatus::Succeeded
+        {
             self.apply_overlap_policy(job)?;
         }
         self.request_run(job, RunRequest { not_before, ..request });

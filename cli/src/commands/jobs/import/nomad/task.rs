@@ -112,7 +112,8 @@ pub(super) fn task(
     let attempts = restarts.saturating_add(1).saturating_mul(reschedules.saturating_add(1));
     let duration = |nanos: u64| format!("{}ms", nanos / NANOS_PER_MILLI);
     let backoff = json!({ "initial": duration(delay_ns), "factor": 1, "max": duration(delay_ns) });
-    let stop_signal = text(source, "/KillSignal").or_else(|| (executor == "exec").then(|| "SIGINT".to_owned()));
+    let stop_signal =
+        text(source, "/KillSignal").or_else(|| (executor == "exec").then(|| "SIGINT".to_owned()));
     Ok(json!({
         "name": name,
         executor: program,

@@ -3,7 +3,7 @@
 use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
-use berth_types::job_spec::{self, JobSpec, TaskRole, TaskSpec, TriggerDecision};
+use berth_types::job_spec::{self, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision};
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
 use berth_types::reason::EndReason;
 
@@ -103,11 +103,25 @@ fn step_actions(
     }
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
+    let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());
     for ((position, task), before) in (0u16..).zip(tasks).zip(before) {
         let step = state.step(run.step(position));
+        let is_requested =
+            from.contains(&task.name) || task.after.iter().any(|at| requested[usize::from(*at)]);
+        requested.push(is_requested);
         let retried =
             task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
         let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
+        // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
+        let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
+        if retried > 0 && is_fan_out && step.succeeded > 0 && !is_requested {
+            return Err(Rejection::Invalid(format!(
+                "cannot retry run {}: task `{name}` would process values again that it has already processed; to \
+                 allow that, add `--from {name}`",
+                run.id,
+                name = task.name
+            )));
+        }
         let resumes = step.size > 0 && step.mark.is_none() && task.count == before.count;
         actions.push(match step.state {
             _ if retried > 0 || from.contains(&task.name) => StepAction::Reset { waits_for },

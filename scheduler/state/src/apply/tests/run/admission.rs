@@ -4,16 +4,18 @@ mod model;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, BatchAction, Command, Emit, PauseRequest, RetryRun, Submit};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle};
 use berth_types::job_spec::{
-    CatchUp, Deadline, Events, JobSpec, JoinPolicy, Missed, Notify, Overlap, Schedule, UpstreamJobs,
-    UpstreamResult,
+    Calendar, CatchUp, Deadline, Events, JobSpec, JoinPolicy, Missed, Notify, Overlap, Recurrence, Schedule,
+    ScheduleOwner, UpstreamJobs, UpstreamResult,
 };
 use berth_types::model::{BatchState, RootCause, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
+use crate::due;
+use crate::outcomes::DateStatus;
 use crate::testing::{Cluster, every, submit};
 
 const MINUTE: u64 = 60_000;
@@ -259,6 +261,129 @@ fn cancelling_a_queued_retry_ends_it() {
 }
 
 #[test]
+fn retries_respect_the_limit_of_their_batch() {
+    let mut jobs = Jobs::new([job("a")]);
+    jobs.backfill("a", 1..=4, 1, false);
+    for failed in [(); 4].map(|()| jobs.end_next("a", BAD)) {
+        jobs.retry(failed, &[]);
+    }
+    for date in 1..=4 {
+        assert_eq!(jobs.running("a"), [date]);
+        jobs.end_next("a", OK);
+    }
+}
+
+#[test]
+fn runs_requested_at_the_same_time_each_trigger_downstream_jobs() {
+    let mut jobs = Jobs::new([on_events("a"), after(job("b"), &["a"], JoinPolicy::SameRun)]);
+    jobs.pause("a", true);
+    ["1", "2", "3", "4", "5"].into_iter().for_each(|id| jobs.emit(id));
+    jobs.pause("a", false);
+    assert_eq!((jobs.drain("a").len(), jobs.drain("b").len()), (3, 3));
+}
+
+#[test]
+fn skipped_run_still_triggers_downstream_jobs() {
+    let mut jobs =
+        Jobs::new([scheduled("a", 1, Overlap::Skip), after(job("b"), &["a"], JoinPolicy::SameRun)]);
+    let (start, as_of) = (Some(RequestId(1)), Some(Timestamp((START + 1) * MINUTE)));
+    let (tenant, job) = ("default".into(), "a".into());
+    jobs.execute(Command::Submit(Submit {
+        tenant,
+        job,
+        start,
+        as_of,
+        no_downstream: true,
+        ..Submit::default()
+    }));
+    assert_eq!((jobs.drain("a"), jobs.drain("b")), (vec![START + 1], vec![]));
+    jobs.minutes(1);
+    assert_eq!((jobs.drain("a"), jobs.drain("b")), (vec![], vec![START + 1]));
+}
+
+#[test]
+fn downstream_retry_runs_the_bottom_of_a_diamond_once() {
+    let next = |name, upstream: &[&str]| after(job(name), upstream, JoinPolicy::SameRun);
+    let mut jobs = Jobs::new([job("a"), next("b", &["a"]), next("c", &["a"]), next("d", &["b", "c"])]);
+    let first = jobs.start("a", Some(1), false);
+    let drain_all = |jobs: &mut Jobs| ["a", "b", "c", "d"].map(|job| jobs.drain(job).len());
+    assert_eq!(drain_all(&mut jobs), [1; 4]);
+    let (run, from) = (jobs.cluster.state.run(first).id, vec!["t".into()]);
+    jobs.execute(Command::RetryRun(RetryRun { run, from, current: false, downstream: true, repair: None }));
+    assert_eq!(drain_all(&mut jobs), [1; 4]);
+}
+
+#[test]
+fn queued_run_waits_for_an_upstream_job_that_is_added_later() {
+    let next = |upstream: &[&str]| limited(after(job("c"), upstream, JoinPolicy::SameRun), 1);
+    let mut jobs = Jobs::new([job("a"), job("b"), next(&["a"])]);
+    jobs.backfill("a", 1..=2, 1, false);
+    jobs.drain("a");
+    jobs.apply(next(&["a", "b"]));
+    assert_eq!(jobs.drain("c"), [1]);
+    jobs.start("b", Some(2), false);
+    jobs.drain("b");
+    assert_eq!(jobs.drain("c"), [2]);
+}
+
+#[test]
+fn backfill_with_join_latest_needs_the_last_date_of_each_upstream_job() {
+    let mut jobs = Jobs::new([job("a"), job("b"), after(job("c"), &["a", "b"], JoinPolicy::Latest)]);
+    jobs.pause("c", true);
+    for (job, date) in [("a", 1), ("b", 2)] {
+        jobs.start(job, Some(date), false);
+        jobs.drain(job);
+    }
+    jobs.pause("c", false);
+    jobs.backfill("c", [2], 1, false);
+    assert_eq!(jobs.drain("c"), [2]);
+}
+
+#[test]
+fn run_with_its_own_parameters_does_not_settle_the_date_or_the_health() {
+    let mut jobs = Jobs::new([JobSpec { params: vec![Events::param()], ..scheduled("a", 1, Overlap::Skip) }]);
+    jobs.minutes(1);
+    jobs.end_next("a", BAD);
+    for (key, as_of) in [(1, None), (2, Some(Timestamp((START + 2) * MINUTE)))] {
+        let (tenant, job, params) =
+            ("default".into(), "a".into(), [(Events::param().name, "one".into())].into());
+        let start = Some(RequestId(key));
+        jobs.execute(Command::Submit(Submit { tenant, job, start, as_of, params, ..Submit::default() }));
+        assert_eq!(jobs.drain("a").len(), 1);
+    }
+    assert_eq!(jobs.notifications(), ["failed"]);
+    jobs.minutes(1);
+    assert_eq!(jobs.drain("a"), [START + 2]);
+}
+
+#[test]
+fn report_between_two_scheduled_times_checks_the_last_interval() {
+    let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::AllowAll)]);
+    jobs.start("report", Some(9), false);
+    assert!(jobs.why("report").contains("00:06:00Z (no run), 1970-01-01T00:08:00Z (no run)"));
+}
+
+#[test]
+fn failed_date_of_an_earlier_schedule_blocks_a_backfill_of_the_report() {
+    let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::AllowAll)]);
+    jobs.backfill("part", [6, 8], 1, false);
+    jobs.end_next("part", BAD);
+    jobs.drain("part");
+    jobs.apply(scheduled("part", 4, Overlap::AllowAll));
+    jobs.backfill("report", [8], 1, false);
+    assert!(jobs.why("report").contains("berth job run part --as-of 1970-01-01T00:06:00Z"));
+}
+
+#[test]
+fn date_whose_run_was_cancelled_before_it_started_is_missing() {
+    let mut jobs = Jobs::new([limited(job("a"), 1)]);
+    let id = jobs.backfill("a", 1..=2, 2, false);
+    jobs.execute(Command::ControlBatch { id, action: BatchAction::Cancel });
+    let status = |date| jobs.cluster.state.date_status(jobs.handle("a"), Timestamp(date * MINUTE));
+    assert!(matches!((status(1), status(2)), (DateStatus::Failed(_), DateStatus::Missing)));
+}
+
+#[test]
 fn downstream_job_runs_one_at_a_time_oldest_first() {
     let mut jobs = Jobs::new([job("a"), limited(after(job("b"), &["a"], JoinPolicy::SameRun), 1)]);
     jobs.backfill("a", [1, 4, 3, 2], 1, false);
@@ -345,6 +470,7 @@ fn editing_or_pausing_the_report_does_not_move_its_interval() {
     jobs.pause("report", false);
     jobs.minutes(2);
     jobs.drain("part");
+    jobs.apply(JobSpec { schedule: every(Millis(2 * MINUTE), Overlap::Skip), ..report(Overlap::Skip) });
     assert!(jobs.why("report").contains("1 of 4 scheduled times: 1970-01-01T10:01:00Z (failed)"));
     jobs.retry(failed, &[]);
     jobs.drain("part");
@@ -488,6 +614,49 @@ fn waiting_runs_use_the_newest_version_unless_submitted_with_a_spec() {
     jobs.apply(JobSpec { tasks: vec![test_task("x", &[]), test_task("y", &[0])], ..spec });
     let runs = jobs.runs("a").into_iter().map(|run| jobs.cluster.state.run(run));
     assert_eq!(runs.map(|run| (run.version, run.steps)).collect::<Vec<_>>(), [(1, 1), (2, 2), (1, 1)]);
+}
+
+#[test]
+fn new_version_of_waiting_runs_respects_the_limit_of_records() {
+    let mut jobs = Jobs::new([job("a")]);
+    jobs.pause("a", true);
+    jobs.backfill("a", 1..=20, 20, false);
+    jobs.cluster.state.limits.records = 30;
+    jobs.apply(JobSpec {
+        tasks: ["v", "w", "x", "y", "z"].map(|name| test_task(name, &[])).into(),
+        ..job("a")
+    });
+    assert_eq!(jobs.cluster.state.active_records(), 32);
+}
+
+#[test]
+fn expensive_schedule_overflows_the_interval_instead_of_stalling_the_leader() {
+    struct Expensive(u64);
+    impl Calendar for Expensive {
+        fn supports(&mut self, _: &Recurrence, _: ScheduleOwner<'_>) -> bool {
+            true
+        }
+
+        fn next_after(
+            &mut self,
+            when: &Recurrence,
+            owner: ScheduleOwner<'_>,
+            after: Timestamp,
+        ) -> Option<Timestamp> {
+            self.0 += 100_000;
+            SimpleCalendar.next_after(when, owner, after)
+        }
+
+        fn evaluations(&self) -> u64 {
+            self.0
+        }
+    }
+    let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::AllowAll)]);
+    jobs.cluster.run(report(Overlap::AllowAll));
+    jobs.cluster.run(report(Overlap::AllowAll));
+    let mut calendar = Expensive(0);
+    let intervals = due::intervals(&jobs.cluster.state, &mut calendar);
+    assert_eq!((intervals.len(), intervals[0].interval.overflowed, calendar.0), (1, true, 200_000));
 }
 
 #[test]

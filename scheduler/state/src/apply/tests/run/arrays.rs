@@ -56,6 +56,23 @@ fn when(trigger: Trigger, name: &str, after: &[u16]) -> TaskSpec {
 }
 
 #[test]
+fn retry_does_not_repeat_values_of_a_fan_out_unless_asked() {
+    let count = Count::LengthOf { task: 0, key: "k".into() };
+    let mut scenario =
+        Scenario::of(vec![array(2), TaskSpec { count, ..when(Trigger::OneSuccess, "each", &[0]) }]);
+    let attempt = scenario.place(0, 0).unwrap();
+    scenario.cluster.end_with_output(attempt, OK, "k=a\n");
+    scenario.end(0, 1, BAD);
+    scenario.end(1, 0, OK);
+    let run = scenario.cluster.state.run(scenario.run).id;
+    let retry =
+        |from| Command::RetryRun(RetryRun { run, from, current: false, downstream: false, repair: None });
+    let Reply::Rejected(rejection) = scenario.cluster.execute(retry(Vec::new())) else { panic!() };
+    assert!(rejection.to_string().contains("--from each"), "{rejection}");
+    assert_eq!(scenario.cluster.execute(retry(vec!["each".into()])), Reply::Done);
+}
+
+#[test]
 fn every_rule_treats_array_like_separate_tasks() {
     for trigger in Trigger::ALL {
         for results in [[OK, OK], [OK, BAD], [BAD, OK], [BAD, BAD]] {

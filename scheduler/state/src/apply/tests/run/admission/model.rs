@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::{Fire, RepairRequest, WindowSelector};
-use berth_types::fixtures::SimpleCalendar;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
 use berth_types::model::TenantScope;
@@ -14,7 +13,6 @@ use berth_types::time::window::Size;
 use proptest::prelude::*;
 
 use super::*;
-use crate::due;
 
 /// `both` runs after `part` and `other`, and `report` after four runs of `part`. `files` declares data.
 const JOBS: [&str; 6] = ["part", "other", "both", "report", "orders", "files"];
@@ -107,7 +105,7 @@ fn dependencies(job: &str, date: Timestamp) -> Vec<(&'static str, Timestamp)> {
     match job {
         "both" if date.0.is_multiple_of(MINUTE) => vec![("part", date), ("other", date)],
         "report" => {
-            let previous = (date.0 - 1) / (4 * MINUTE) * 4;
+            let previous = date.0 / (4 * MINUTE) * 4 - 4;
             (previous + 1..=date.0 / MINUTE).map(|minute| ("part", Timestamp(minute * MINUTE))).collect()
         }
         _ => Vec::new(),
@@ -179,7 +177,10 @@ impl Checker {
             }
             Action::Cancel(run) => {
                 let Some(run) = pick(&runs, run) else { return };
-                self.jobs.execute(Command::CancelRun { run: self.jobs.cluster.state.run(run).id, skip_finally: false });
+                self.jobs.execute(Command::CancelRun {
+                    run: self.jobs.cluster.state.run(run).id,
+                    skip_finally: false,
+                });
             }
             Action::Backfill { job, age, max_parallel, rerun } => {
                 let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);
