@@ -14,13 +14,14 @@ use crate::parse::Parsed;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Language {
     Shell,
+    /// A shell on another host, which does not receive the task's environment.
+    RemoteShell,
     /// Another scripting language.
     Other,
     Sql,
 }
 
-const SHELLS: [&str; 12] =
-    ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "su", "runuser"];
+const SHELLS: [&str; 10] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish"];
 /// Other interpreters, with the letters of their options that take code, and the extension of their scripts.
 const INTERPRETERS: [(&str, &str, &str); 6] = [
     ("python", "c", "py"),
@@ -139,12 +140,74 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
         } else if expects_code && !is_option_value {
             scripts.push((position, language));
             (current, expects_code) = (None, false);
-        } else if !is_option_value && !matches!(before, "su" | "runuser") {
+        } else if !is_option_value {
             // This is a script file, so the remaining options are its own.
             current = interpreter(word);
         }
     }
+    for (position, word) in words.iter().enumerate() {
+        // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
+        if position == 0 || !matches!(words[position - 1].as_str(), "-e" | "--rsh") {
+            let (indexes, language) = code_arguments(word, &words[position + 1..]);
+            scripts.extend(indexes.into_iter().map(|index| (position + 1 + index, language)));
+        }
+    }
+    scripts.sort_by_key(|(position, language)| (*position, *language != Language::RemoteShell));
+    scripts.dedup_by_key(|(position, _)| *position);
     scripts
+}
+
+/// Returns the indexes of the `arguments` that are code, for programs that take operands before their code.
+fn code_arguments(program: &str, arguments: &[String]) -> (Vec<usize>, Language) {
+    match program.rsplit('/').next().unwrap_or_default() {
+        name @ ("su" | "runuser") => {
+            // `runuser -u USER -- PROGRAM` starts the program without a shell.
+            let end = arguments.iter().position(|word| name == "runuser" && word == "--");
+            let own = &arguments[..end.unwrap_or(arguments.len())];
+            (option_values(own, "flmpP", 'c', &["--command", "--session-command"]), Language::Shell)
+        }
+        "flock" => {
+            let next = skip_options(arguments, 0, "wE", &["--timeout", "--wait", "--conflict-exit-code"]) + 1;
+            let has_code = arguments.get(next).is_some_and(|word| word == "-c" || word == "--command");
+            ((next + 1..arguments.len()).take(usize::from(has_code)).collect(), Language::Shell)
+        }
+        "ssh" => {
+            // Options can also follow the host. The remaining arguments are joined into one script.
+            let skip = |start: usize| skip_options(arguments, start, "BbcDEeFIiJLlmOoPpQRSWw", &[]);
+            ((skip(skip(0) + 1)..arguments.len()).collect(), Language::RemoteShell)
+        }
+        "psql" => (option_values(arguments, "aAbeEHnqtwxXz01", 'c', &["--command"]), Language::Sql),
+        "mysql" | "mariadb" => (option_values(arguments, "BEfHnNrstvX", 'e', &["--execute"]), Language::Sql),
+        _ => (Vec::new(), Language::Shell),
+    }
+}
+
+/// Returns the indexes of the arguments that contain a value of the option `short`, also named `long`. The
+/// short form may follow the letters in `flags`, as in `-lc`.
+fn option_values(arguments: &[String], flags: &str, short: char, long: &[&str]) -> Vec<usize> {
+    let values = arguments.iter().enumerate().filter_map(|(index, word)| {
+        let attached = match long.iter().find_map(|name| word.strip_prefix(*name)) {
+            Some(rest) => rest,
+            None => {
+                word.strip_prefix('-')?.trim_start_matches(|c: char| flags.contains(c)).strip_prefix(short)?
+            }
+        };
+        Some(index + usize::from(attached.is_empty()))
+    });
+    values.filter(|index| *index < arguments.len()).collect()
+}
+
+/// Returns the index of the first operand from `index` on. The options in `short` and `long` take a value.
+fn skip_options(arguments: &[String], mut index: usize, short: &str, long: &[&str]) -> usize {
+    while let Some(word) = arguments.get(index).filter(|word| word.starts_with('-')) {
+        let value_follows = if word.starts_with("--") {
+            long.contains(&word.as_str())
+        } else {
+            word.find(|c: char| short.contains(c)) == Some(word.len() - 1)
+        };
+        index += 1 + usize::from(value_follows);
+    }
+    index
 }
 
 /// Returns the language of a file that is a script, judging by its first line, its name, its mode, and how the
@@ -184,7 +247,9 @@ fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Var
             .task_path(parent, if purpose.starts_with("ready") { "preconditions" } else { "postconditions" })
     });
     let (what, effect) = match script.language {
-        Language::Shell => ("a shell script", "a value such as `$(command)` would run as a command"),
+        Language::Shell | Language::RemoteShell => {
+            ("a shell script", "a value such as `$(command)` would run as a command")
+        }
         Language::Other => ("a script", "a value that contains a quote could run as code"),
         Language::Sql => ("a SQL query", "a value that contains a quote could change the query"),
     };
@@ -198,6 +263,7 @@ fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Var
 fn safe_form(job: &JobSpec, language: Language, variable: &Variable, is_generated: bool) -> String {
     let read = |name: &str| match language {
         Language::Shell => format!("write `\"${name}\"` in the script"),
+        Language::RemoteShell => format!("send `\"${name}\"` to the remote command's standard input"),
         Language::Other | Language::Sql => format!("read the environment variable `{name}` in the script"),
     };
     let param =
@@ -242,6 +308,17 @@ mod tests {
             "exec: { command: [/bin/bash, -euo, pipefail, -c, 'echo DATA'] }",
             "exec: { command: [timeout, '5', env, bash, -lc, --, 'echo DATA'] }",
             "exec: { command: [su, app, -c, 'echo DATA'] }",
+            "exec: { command: [su, '-', app, -c, 'echo DATA'] }",
+            "exec: { command: [su, -l, app, -c, 'echo DATA'] }",
+            "exec: { command: [su, -s, /bin/sh, app, -c, 'echo DATA'] }",
+            "exec: { command: [su, app, -s, /bin/sh, -c, 'echo DATA'] }",
+            "exec: { command: [runuser, -l, app, '--command=echo DATA'] }",
+            "exec: { command: [runuser, -u, app, --, sh, -c, 'echo DATA'] }",
+            "exec: { command: [flock, -w, '5', /lock, -c, 'echo DATA'] }",
+            "exec: { command: [ssh, -p, '22', host, 'echo DATA'] }",
+            "exec: { command: [ssh, host, sh, -c, 'echo DATA'] }",
+            "exec: { command: [psql, db, -Atc, 'select DATA'] }",
+            "exec: { command: [mysql, -u, app, db, -e, 'select DATA'] }",
             "exec: { command: [python3.12, -u, -c, 'print(\"DATA\")'] }",
             "docker: { image: a, entrypoint: [sh, -c], command: ['echo DATA'] }",
             "exec: { command: [./run] }, files: { run: \"#!/bin/sh\\necho DATA\" }",
@@ -265,6 +342,11 @@ mod tests {
             "exec: { command: [sh, -c, 'echo \"$1\"', sh, 'DATA'] }",
             "exec: { command: [sh, run.sh, -c, 'DATA'] }",
             "exec: { command: [grep, -c, 'DATA'] }",
+            "exec: { command: [flock, /lock, grep, -c, 'DATA'] }",
+            "exec: { command: [runuser, -u, app, --, grep, -c, 'DATA'] }",
+            "exec: { command: [ssh, -i, 'DATA', host, uptime] }",
+            "exec: { command: [rsync, -e, ssh, /in, 'DATA'] }",
+            "exec: { command: [psql, -d, 'DATA', -c, 'select 1'] }",
             "exec: { command: [sh, -c, 'echo \"$A\"'] }, env: { A: 'DATA' }",
             "exec: { command: [python3, run.py, input] }, files: { input: 'DATA' }",
             "transfer: { from: '/in/DATA', to: /out/ }",

@@ -51,9 +51,13 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
             parsed.warnings.extend(injection::warnings(&parsed));
             let Report { source, diagnostics: warnings, .. } = Report::new(parsed.source, parsed.warnings);
             let parsed = Parsed { source, warnings, ..parsed };
-            let exposed: Vec<_> =
-                parsed.job.tasks.iter().filter_map(|task| parsed.check_secret_exposure(task)).collect();
-            if exposed.is_empty() { Ok(parsed) } else { Err(parsed.report(exposed)) }
+            let checks = parsed
+                .job
+                .tasks
+                .iter()
+                .flat_map(|task| [parsed.check_secret_exposure(task), parsed.check_sharding(task)]);
+            let errors: Vec<_> = checks.flatten().collect();
+            if errors.is_empty() { Ok(parsed) } else { Err(parsed.report(errors)) }
         }
         _ => {
             assert!(failed, "failing to build a spec must report an error");
@@ -131,6 +135,14 @@ impl Parsed {
         Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
     }
 
+    /// Returns an error if the task is an array whose work cannot be divided.
+    fn check_sharding(&self, task: &TaskSpec) -> Option<Diagnostic> {
+        let why = task.shard_error()?;
+        let path = self.task_path(&task.name, "count").unwrap_or_default();
+        let message = format!("every task of {} would run the same command", quote(&task.name));
+        Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
+    }
+
     /// Returns true if the top-level field is set explicitly rather than defaulted.
     pub fn has_field(&self, field: &str) -> bool {
         self.root.get(field).is_some()
@@ -186,5 +198,21 @@ impl Parsed {
     /// Returns a report of the parser's warnings and the `added` diagnostics.
     pub fn report(self, added: impl IntoIterator<Item = Diagnostic>) -> Report {
         Report::new(self.source, self.warnings.into_iter().chain(added).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn array_of_commands_needs_per_task_value() {
+        for (count, command, is_valid) in
+            [(2, "./dump.sh", false), (1, "./dump.sh", true), (2, "./dump.sh $PART", true)]
+        {
+            let text = format!(
+                "apiVersion: berth/v1\nkind: Job\nname: j\ntasks:\n  - {{ name: t, count: {count}, \
+                 env: {{ PART: '${{task.index}}' }}, transfer: {{ from: 'pipe:{command}', to: /out }} }}\n"
+            );
+            assert_eq!(crate::parse(text.as_bytes(), "job.yaml").is_ok(), is_valid, "{text}");
+        }
     }
 }

@@ -34,7 +34,11 @@ impl Batches for Api {
         if let Some(id) = backfill::find_existing(&view.state, job, key).filter(|_| !request.dry_run) {
             return self.batch_reply(&admitted, view, id).await;
         }
-        let selection = backfill::select(&view.state, job, &request)?;
+        let select = {
+            let (view, request) = (Arc::clone(&view), request.clone());
+            move || backfill::select(&view.state, job, &request)
+        };
+        let selection = self.tracing.run(select).await??;
         let note = selection.note();
         let command = BackfillRequest {
             rerun: request.mode() == BackfillMode::All,

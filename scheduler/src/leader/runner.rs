@@ -191,7 +191,8 @@ impl Runner {
         let rounds = async {
             loop {
                 let started = self.now();
-                if self.log.node().confirm_leadership(term).await.is_err() {
+                if let Err(error) = self.log.node().confirm_leadership(term).await {
+                    tracing::warn!(term, %error, "cannot confirm leadership with a quorum; retrying");
                     sleep(TICK).await;
                     continue;
                 }
@@ -200,6 +201,7 @@ impl Runner {
                 if !self.config.is_stall(started.monotonic, now.monotonic) {
                     return now;
                 }
+                tracing::warn!(term, "discarding a leadership confirmation that took too long; retrying");
             }
         };
         tokio::select! {

@@ -67,16 +67,30 @@ impl Transfer {
         location.starts_with(COMMAND)
     }
 
+    /// Returns the locations that are shell commands.
+    fn commands(&self) -> impl Iterator<Item = String> {
+        [&self.from, &self.to].map(Template::to_string).into_iter().filter(|text| Transfer::is_command(text))
+    }
+
+    /// Returns whether a command contains `$NAME` or `${NAME`.
+    fn expands(&self, name: &str) -> bool {
+        self.commands().any(|command| {
+            command.split('$').skip(1).any(|rest| {
+                let mut words =
+                    rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+                words.next() == Some(name)
+            })
+        })
+    }
+
     /// Returns whether the tasks of an array share the work of a single transfer. This is the case when none
-    /// of the transfer's templates depend on the task index. A command can also depend on it through `env`, the
-    /// task's environment.
+    /// of the transfer's templates depend on the task index. A variable in `env`, the task's environment,
+    /// counts only if a command names it.
     pub fn is_sharded(&self, env: &[(String, Template)]) -> bool {
-        let locations = [&self.from, &self.to].map(Template::to_string);
-        let command = locations.iter().find(|location| Transfer::is_command(location));
-        if command.is_some_and(|command| command.contains("BERTH_TASK_INDEX")) {
+        if self.expands("BERTH_TASK_INDEX") {
             return false;
         }
-        let settings = self.options.iter().chain(env.iter().filter(|_| command.is_some()));
+        let settings = self.options.iter().chain(env.iter().filter(|(name, _)| self.expands(name)));
         let all = [&self.from, &self.to].into_iter().chain(settings.map(|(_, value)| value));
         let is_per_task = |variable: &Variable| {
             let element = matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
@@ -301,6 +315,16 @@ impl Wait {
 }
 
 impl TaskSpec {
+    /// Returns an error message if the tasks of an array would have to share a command, which cannot be split.
+    pub fn shard_error(&self) -> Option<&'static str> {
+        let ProgramSpec::Transfer(transfer) = &self.program else { return None };
+        let is_array = !matches!(self.count, Count::Single | Count::Fixed(1));
+        (is_array && transfer.commands().next().is_some() && transfer.is_sharded(&self.env)).then_some(
+            "a `pipe:` command cannot be split among the tasks of an array; remove `count`, or name a \
+             per-task variable in the command, as in `pipe:./dump.sh $BERTH_TASK_INDEX`",
+        )
+    }
+
     /// Creates a wait task with the same network mode, constraints and volumes as `other`.
     pub fn waiting_for(other: &TaskSpec, name: String, wait: Wait) -> TaskSpec {
         TaskSpec {
@@ -408,6 +432,17 @@ mod tests {
         let env = [("FILE".to_owned(), location("${task.value}"))];
         let piped = Transfer { from: location("pipe:cat \"$FILE\""), ..transfer.clone() };
         assert!(transfer.is_sharded(&env) && piped.is_sharded(&[]) && !piped.is_sharded(&env));
+        for (command, is_sharded) in [
+            ("pipe:cat FILE $FILES", true),
+            ("pipe:./dump.sh", true),
+            ("pipe:cat $${FILE}.csv", false),
+            ("pipe:./dump.sh $BERTH_TASK_INDEX", false),
+        ] {
+            let to_command = Transfer { to: location(command), ..transfer.clone() };
+            assert_eq!(to_command.is_sharded(&env), is_sharded, "{command}");
+        }
+        let both = Transfer { from: location("pipe:ls"), to: piped.from.clone(), options: Vec::new() };
+        assert!(!both.is_sharded(&env));
         assert_eq!(looks_up.connections().collect::<Vec<_>>(), ["crm", "lake"]);
         for (text, is_valid) in [
             ("/data", true),

@@ -106,6 +106,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
         ("security", task.security.validation_error_for(kind)),
         ("stop_signal", task.runtime.stop.validation_error_for(kind)),
         ("env", task.secret_error().map(str::to_owned)),
+        ("count", task.shard_error().map(str::to_owned)),
     ];
     match errors.into_iter().find_map(|(field, error)| Some((field, error?))) {
         Some((field, error)) => Err(Error::at(field, ErrorKind::Custom(error))),

@@ -35,7 +35,8 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Points out the dates in the range that will still have no successful run after the backfill.
+    /// Points out the dates in the range that will still have no successful run after the backfill. The CLI
+    /// recognizes this note by its first words, to keep it while it waits for the batch.
     pub(super) fn note(&self) -> Option<String> {
         let dates = pluralize(self.failed, "date");
         (self.failed > 0)
@@ -136,8 +137,11 @@ fn common_times(
     None
 }
 
+/// The error for a range that exceeds either `LOGICAL_DATES_MAX` or `SCANNED_MAX`.
 fn too_many_dates() -> Status {
-    invalid("until_ms", "the range covers more than 10,000 scheduled times; choose a shorter range")
+    let message = "a backfill can run at most 10,000 dates and examine at most 100,000 scheduled times; \
+        choose a shorter range";
+    invalid("range", message)
 }
 
 #[cfg(test)]
@@ -157,6 +161,21 @@ mod tests {
         let schedules: Vec<_> = periods.iter().map(compile).collect();
         let times = common_times(&schedules, Timestamp(24 * HOUR_MS), Timestamp(48 * HOUR_MS)).unwrap();
         times.iter().map(|time| time.0 / HOUR_MS - 24).collect()
+    }
+
+    #[test]
+    fn note_starts_with_the_words_that_the_cli_recognizes() {
+        let note = Selection { dates: Vec::new(), failed: 2 }.note().unwrap();
+        assert!(note.starts_with("not included: 2 dates"), "{note}");
+    }
+
+    #[test]
+    fn size_error_states_both_limits() {
+        assert_eq!((LOGICAL_DATES_MAX, SCANNED_MAX), (10_000, 100_000));
+        let status = too_many_dates();
+        let text = status.message();
+        assert!(text.contains("10,000 dates") && text.contains("100,000 scheduled times"), "{text}");
+        assert!(!text.contains("until_ms"), "{text}");
     }
 
     #[test]

@@ -283,11 +283,10 @@ impl Change<'_> {
         self.end_window(handle, reason.is_success());
         match reason {
             EndReason::Succeeded => self.record_run(handle, true),
-            EndReason::Skipped(SkipReason::AlreadySucceeded) => {
-                if self.is_outcome(handle) {
-                    self.record_run(handle, true);
-                }
+            EndReason::Skipped(SkipReason::AlreadySucceeded) if self.is_outcome(handle) => {
+                self.record_run(handle, true)
             }
+            EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
             EndReason::Skipped(reason)
                 if self.is_outcome(handle)
                     || self.state.tables.outcomes.get(&(job, logical_date)).is_none() =>

@@ -36,11 +36,14 @@ impl Syntax {
                 Err("would turn the location into a command; start the location with a directory or a scheme")
             }
             Syntax::Lines if value.contains(['\n', '\r']) => Err("contains a line break"),
-            Syntax::Url => Ok(percent_encode(&value, if before.contains('?') { b"" } else { b"/:" })),
+            Syntax::Url => escape_url(before, &value),
             Syntax::Body if is_in_json_string(before) => Ok(escape_json(&value)),
             Syntax::Body if value.contains("{key}") || value.contains("{id}") => {
                 Err("contains the placeholder `{key}` or `{id}`")
             }
+            Syntax::Body if is_json(before) && !is_json_scalar(&value) => Err(
+                "is not a JSON number, string, boolean or null; put the variable in double quotes to send text",
+            ),
             Syntax::Plain | Syntax::Location | Syntax::Lines | Syntax::Body => Ok(value),
         }
     }
@@ -51,6 +54,33 @@ fn may_be_command(prefix: &str) -> bool {
     Transfer::is_command(&format!("{prefix}:"))
 }
 
+/// Escapes a value for the part of the URL in which `before` ends. `before` may start with an HTTP method.
+fn escape_url(before: &str, value: &str) -> Result<String, &'static str> {
+    if before.contains('?') {
+        return Ok(percent_encode(value, b""));
+    }
+    let before = before.trim_start();
+    let url = before.split_once(' ').map_or(before, |(_, url)| url.trim_start());
+    let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
+    // A value at the start of the URL supplies the host on purpose.
+    if !url.is_empty() && !after_scheme.contains('/') {
+        // A dot after other text would turn `example.com` into a subdomain of another domain.
+        let starts_label = url.ends_with(['/', '.', '@']);
+        let is_allowed =
+            |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_') || (c == '.' && starts_label);
+        if !value.chars().all(is_allowed) {
+            return Err(
+                "could change the URL's host; write the port, the `/` after the host and any `.` before the variable in the spec",
+            );
+        }
+    }
+    let segment_start = url.rsplit('/').next().unwrap_or_default();
+    if format!("{segment_start}{value}").split('/').any(|segment| matches!(segment, "." | "..")) {
+        return Err("would add a `.` or `..` segment to the URL's path; pass the path without it");
+    }
+    Ok(percent_encode(value, b"/:"))
+}
+
 /// Percent-encodes everything except `kept` and the unreserved characters of RFC 3986.
 fn percent_encode(value: &str, kept: &[u8]) -> String {
     let encode = |byte: u8| {
@@ -58,6 +88,36 @@ fn percent_encode(value: &str, kept: &[u8]) -> String {
         if is_kept { char::from(byte).to_string() } else { format!("%{byte:02X}") }
     };
     value.bytes().map(encode).collect()
+}
+
+/// Returns true if `text` is the beginning of a JSON object or array.
+fn is_json(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '['])
+}
+
+/// Returns true if `value` is a single JSON number, string, boolean or null. The escape sequences of a string
+/// are checked only as far as they decide where it ends.
+fn is_json_scalar(value: &str) -> bool {
+    if let Some(rest) = value.strip_prefix('"') {
+        let mut bytes = rest.bytes();
+        while let Some(byte) = bytes.next() {
+            match byte {
+                b'"' => return bytes.next().is_none(),
+                b'\\' => _ = bytes.next(),
+                0..=0x1f => return false,
+                _ => {}
+            }
+        }
+        return false;
+    }
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let number = value.strip_prefix('-').unwrap_or(value);
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    let is_number =
+        [whole, fraction, exponent].into_iter().all(is_digits) && (whole == "0" || !whole.starts_with('0'));
+    is_number || matches!(value, "true" | "false" | "null")
 }
 
 /// Returns true if `text` is the beginning of a JSON object or array, and ends inside a string.
@@ -70,7 +130,7 @@ fn is_in_json_string(text: &str) -> bool {
             _ => {}
         }
     }
-    in_string && text.trim_start().starts_with(['{', '['])
+    in_string && is_json(text)
 }
 
 /// Escapes the contents of a JSON string (RFC 8259). `{` is escaped too, because it starts a placeholder.
@@ -81,4 +141,43 @@ fn escape_json(value: &str) -> String {
         _ => character.to_string(),
     };
     value.chars().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_cannot_redirect_request() {
+        for (before, value, is_valid) in [
+            ("https://", "evil.com/", false),
+            ("POST https://", "evil.com:443", false),
+            ("https://", "evil.com#", false),
+            ("https://example.com", ".evil.com", false),
+            ("https://example.com:", "1@evil.com", false),
+            ("https://h/jobs/", "../../admin", false),
+            ("https://h/jobs/.", ".", false),
+            ("https://", "eu-1.example.com", true),
+            ("https://h:", "8998", true),
+            ("", "https://h:8998/api", true),
+            ("POST ", "https://h/api", true),
+            ("https://h/", "a..b/c", true),
+            ("https://h/?q=", "..", true),
+        ] {
+            let escaped = Syntax::Url.escape(before, value.to_owned()).ok();
+            assert_eq!(escaped.as_deref(), is_valid.then_some(value), "{before}{value}");
+        }
+    }
+
+    #[test]
+    fn data_outside_json_string_is_one_scalar() {
+        let is_valid = |value: &str| Syntax::Body.escape(r#"{"n": "#, value.to_owned()).is_ok();
+        for value in ["0", "-1.5e+3", "true", "null", r#""a\", b""#] {
+            assert!(is_valid(value), "{value}");
+        }
+        for value in [r#"1, "admin": true"#, r#""a", "b": "c""#, r#""a\""#, "[1]", "1}", "01", "x", ""] {
+            assert!(!is_valid(value), "{value}");
+        }
+        assert!(Syntax::Body.escape("", r#"{"a": [1]}"#.to_owned()).is_ok());
+    }
 }

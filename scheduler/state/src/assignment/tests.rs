@@ -9,6 +9,7 @@ use berth_types::job_spec::{
 };
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
+use proptest::prelude::*;
 
 use super::*;
 use crate::testing::Cluster;
@@ -209,6 +210,54 @@ fn fan_out_gets_every_value_once_despite_gaps() {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
+    /// Each task of the source writes some values, an empty list or nothing. Any task of the fan-out may fail
+    /// once, after which the state is reloaded and the run is retried.
+    #[test]
+    fn fan_out_processes_every_value_exactly_once(
+        lists in prop::collection::vec(prop::option::of(0usize..4), 1..6),
+        failures in any::<u16>(),
+    ) {
+        let values = |(task, list): (usize, &Option<usize>)| {
+            (0..list.unwrap_or(0)).map(|value| format!("{task}-{value}")).collect::<Vec<_>>()
+        };
+        let outputs = lists.iter().enumerate().map(|list| match list.1 {
+            Some(0) => "file=\n".to_owned(),
+            _ => values(list).iter().flat_map(|value| ["file=", value, "\n"]).collect(),
+        });
+        let outputs: Vec<String> = outputs.collect();
+        let count = Count::LengthOf { task: 0, key: "file".into() };
+        let load = TaskSpec { count, ..exec("load", &[0], &["${task.value}"]) };
+        let mut scenario = after_array(&Vec::from_iter(outputs.iter().map(String::as_str)), load);
+        let size = scenario.cluster.state.step(scenario.cluster.step(scenario.run, 1)).size;
+        let fails = |index: &u32| failures & (1 << index) != 0;
+        let mut processed = Vec::new();
+        let mut process = |scenario: &mut Scenario, index| {
+            processed.extend(scenario.command(1, index));
+            let attempt = scenario.cluster.state.task(scenario.task(1, index)).latest;
+            scenario.cluster.end(attempt, EndReason::Succeeded);
+        };
+        for index in 0..size {
+            if fails(&index) {
+                let attempt = scenario.start(1, index);
+                scenario.cluster.end(attempt, EndReason::FailedExit(1));
+            } else {
+                process(&mut scenario, index);
+            }
+        }
+        scenario.cluster.restore();
+        let run = scenario.cluster.state.run(scenario.run).id;
+        let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
+        scenario.cluster.execute(Command::RetryRun(retry));
+        (0..size).filter(fails).for_each(|index| process(&mut scenario, index));
+        processed.sort();
+        prop_assert_eq!(processed, lists.iter().enumerate().flat_map(values).collect::<Vec<_>>());
+        prop_assert_eq!(scenario.cluster.result_of(scenario.run), Some(EndReason::Succeeded));
+    }
+}
+
 #[test]
 fn index_selects_task_of_array() {
     let bill = TaskSpec { count: Count::Fixed(5), ..exec("bill", &[0], &["${tasks.up.outputs.p[index]}"]) };
@@ -402,7 +451,7 @@ fn data_cannot_change_structure_of_remote_request() {
             "\", \"b\": \"{key}\n",
             r#"{"a": "\"\", \"b\": \"\u007bkey}\u000a"}"#,
         ),
-        ("body", r#"{"a": ${params.p}}"#, r#"["x"]"#, r#"{"a": ["x"]}"#),
+        ("body", r#"{"a": ${params.p}}"#, "1.5", r#"{"a": 1.5}"#),
     ] {
         let launch = launch_of(with_param(remote(name, text), value).assignment(0, 0).unwrap());
         assert_eq!(launch.files[1].source, FileSource::Text(expected.into()));

@@ -22,6 +22,8 @@ const PROVIDED: [&str; 17] = [
 ];
 /// Commands that take the names of the variables that they set.
 const SETTERS: [&str; 6] = ["for", "read", "local", "declare", "getopts", "mapfile"];
+/// Commands that set a variable only if its name is followed by a value.
+const EXPORTERS: [&str; 3] = ["export", "readonly", "typeset"];
 /// Programs whose operands are all paths.
 const FILE_PROGRAMS: [&str; 13] =
     [".", "source", "cat", "cd", "cp", "du", "gzip", "ls", "mkdir", "mv", "rm", "rmdir", "touch"];
@@ -30,7 +32,7 @@ const FILE_EXTENSIONS: [&str; 20] = [
     "conf", "csv", "dat", "gz", "jar", "js", "json", "log", "out", "php", "pl", "py", "R", "rb", "sh", "sql", "tar",
     "txt", "yaml", "yml",
 ];
-/// Maximum nesting of command substitutions and `sh -c` scripts that is scanned.
+/// Maximum nesting of expansions and inner scripts that is scanned.
 const DEPTH_MAX: usize = 8;
 const HOME: &str =
     "a task's home is its own empty working directory; use an absolute path, or set it in `env`";
@@ -39,9 +41,42 @@ const HOME: &str =
 pub(super) struct Script {
     /// The simple commands, in the order in which they run.
     pub(super) commands: Vec<Command>,
-    /// The variables and positional parameters that are read without a default value.
-    pub(super) reads: BTreeSet<String>,
+    /// True if the script reads a positional parameter, with or without a default value.
+    pub(super) reads_arguments: bool,
+    /// The variables that are read without a default value before the script sets them.
+    inherited: BTreeSet<String>,
+    /// The variables that are set at the current position of the scan.
+    assigned: BTreeSet<String>,
     has_background_command: bool,
+}
+
+/// A here-document, whose body starts on the line after its redirection.
+#[derive(Debug)]
+struct HereDocument {
+    delimiter: String,
+    strips_tabs: bool,
+    /// True if the delimiter is quoted, so that nothing in the body is expanded.
+    is_literal: bool,
+    /// True if the body is the input of a shell.
+    is_script: bool,
+}
+
+impl HereDocument {
+    /// Consumes the body and the delimiter. Without a delimiter this consumes nothing, because the `<<` was
+    /// probably a shift, as in `(( a << 2 ))`.
+    fn take_body(&self, chars: &mut Peekable<Chars<'_>>) -> Option<String> {
+        let (mut rest, mut body) = (chars.clone(), String::new());
+        while rest.peek().is_some() {
+            let line: String = rest.by_ref().take_while(|c| *c != '\n').collect();
+            let line = if self.strips_tabs { line.trim_start_matches('\t') } else { line.as_str() };
+            if line == self.delimiter {
+                *chars = rest;
+                return Some(body);
+            }
+            body.extend([line, "\n"]);
+        }
+        None
+    }
 }
 
 /// A simple command. Quotes are removed from its words, and each expansion is reduced to `$`.
@@ -73,6 +108,20 @@ impl Command {
         words.next().map(String::as_str)
     }
 
+    /// The variables that the program, such as `export` or `read`, sets for the commands that follow.
+    fn declared_names(&self) -> impl Iterator<Item = &str> {
+        let (is_setter, is_exporter) =
+            (SETTERS.contains(&self.program()), EXPORTERS.contains(&self.program()));
+        let operands = self.argv().iter().skip(1).map(String::as_str);
+        let operands = operands.take_while(move |word| (is_setter || is_exporter) && *word != "in");
+        operands.filter_map(move |word| assigned_name(word).or(is_setter.then_some(word)))
+    }
+
+    /// Returns true for a `cd` without a directory, which changes to `$HOME`.
+    fn changes_to_home(&self) -> bool {
+        self.program() == "cd" && self.argv().iter().skip(1).all(|word| word.starts_with('-') && word != "-")
+    }
+
     fn relative_path(&self) -> Option<&str> {
         let (program, argv) = (self.program(), self.argv());
         let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
@@ -94,18 +143,11 @@ impl Script {
         script
     }
 
-    /// Reports the variables that the script reads, but that neither it nor the task sets.
+    /// Reports the variables that the script reads before it sets them, and that the task does not set.
     pub(super) fn unset_variables(&self, is_set: impl Fn(&str) -> bool) -> Vec<Unsupported> {
-        let mut assigned = BTreeSet::new();
-        for command in &self.commands {
-            assigned.extend(command.words.iter().filter_map(|word| assigned_name(word)));
-            if SETTERS.contains(&command.program()) {
-                assigned.extend(command.argv().iter().map(String::as_str));
-            }
-        }
         let is_provided = |name: &str| PROVIDED.contains(&name) || name.starts_with("BASH");
-        let names = self.reads.iter().map(String::as_str).filter(|name| is_name(name) && !is_provided(name));
-        let unset = names.filter(|name| !assigned.contains(name) && !is_set(name));
+        let unset =
+            self.inherited.iter().map(String::as_str).filter(|name| !is_provided(name) && !is_set(name));
         unset.map(|name| Unsupported::new(name, if name == "HOME" { HOME } else { UNSET })).collect()
     }
 
@@ -125,32 +167,67 @@ impl Script {
         self.has_background_command && !self.commands.iter().any(|command| command.program() == "wait")
     }
 
+    fn read(&mut self, name: &str) {
+        self.reads_arguments |= is_argument(name);
+        if is_name(name) && !self.assigned.contains(name) {
+            self.inherited.insert(name.to_owned());
+        }
+    }
+
+    /// Scans a script that runs in its own shell, so that its assignments end with it.
     fn scan_nested(&mut self, text: &str, depth: usize, is_substitution: bool) {
         if depth > DEPTH_MAX {
             return;
         }
-        let mut chars = text.chars().peekable();
+        let outer = self.assigned.clone();
+        let (mut chars, mut documents) = (text.chars().peekable(), Vec::new());
         while chars.peek().is_some() {
-            let command = self.scan_command(&mut chars, depth);
+            let command = self.scan_command(&mut chars, &mut documents, depth);
             if let Some(script) = command.inner_script() {
+                // The inner shell also has the variables of `A=1 sh -c ...` and `env A=1 sh -c ...`.
+                let before = self.assigned.clone();
+                let leading = command.words.iter().take_while(|word| word.as_str() != script);
+                self.assigned.extend(leading.filter_map(|word| assigned_name(word)).map(str::to_owned));
                 self.scan_nested(script, depth + 1, is_substitution);
+                self.assigned = before;
             }
+            if command.changes_to_home() {
+                self.read("HOME");
+            }
+            self.assigned.extend(command.declared_names().map(str::to_owned));
             self.commands.push(Command { is_substitution, ..command });
         }
+        self.assigned = outer;
     }
 
-    /// Consumes one simple command and the operator that ends it.
-    fn scan_command(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> Command {
+    /// Consumes one simple command and the operator that ends it. At the end of a line, this also consumes
+    /// the bodies of that line's `documents`.
+    fn scan_command(
+        &mut self,
+        chars: &mut Peekable<Chars<'_>>,
+        documents: &mut Vec<HereDocument>,
+        depth: usize,
+    ) -> Command {
         let mut command = Command::default();
-        let mut redirection = String::new();
+        let (mut redirection, mut prefix_names) = (String::new(), Vec::new());
         while let Some(&next) = chars.peek() {
             if !is_separator(next) && next != '#' {
+                let has_quotes = chars.clone().take_while(|c| !is_separator(*c)).any(|c| "'\"\\".contains(c));
                 let word = self.scan_word(chars, depth);
                 let is_descriptor = word.chars().all(|c| c.is_ascii_digit() || c == '-');
                 match mem::take(&mut redirection).as_str() {
                     "" if is_descriptor && matches!(chars.peek(), Some('<' | '>')) => {}
-                    "" => command.words.push(word),
-                    operator if operator.starts_with("<<") || is_descriptor => {}
+                    "" => {
+                        command.words.push(word);
+                        self.track_prefix(&command, &mut prefix_names);
+                    }
+                    operator @ ("<<" | "<<-") => documents.push(HereDocument {
+                        delimiter: word,
+                        strips_tabs: operator == "<<-",
+                        is_literal: has_quotes,
+                        is_script: command.words.iter().any(|word| SHELLS.contains(&file_name(word))),
+                    }),
+                    operator if operator == "<<<" || is_descriptor => {}
                     _ => command.files.push(word),
                 }
                 continue;
@@ -158,18 +235,71 @@ impl Script {
             chars.next();
             match next {
                 '#' => drop(take_while(chars, |c| c != '\n')),
-                '<' | '>' => redirection = format!("{next}{}", take_while(chars, |c| "<>&|".contains(c))),
+                '<' | '>' => {
+                    redirection = format!("{next}{}", take_while(chars, |c| "<>&|".contains(c)));
+                    if redirection == "<<" && chars.next_if_eq(&'-').is_some() {
+                        redirection.push('-');
+                    }
+                }
                 '&' if chars.peek() == Some(&'>') => {}
                 '&' | '|' => {
                     let is_single = chars.next_if(|c| "&|".contains(*c)).is_none();
                     self.has_background_command |= next == '&' && is_single;
                     break;
                 }
-                ';' | '(' | ')' | '\n' => break,
+                '\n' => {
+                    for document in documents.drain(..) {
+                        self.scan_document(&document, chars, depth);
+                    }
+                    break;
+                }
+                ';' | '(' | ')' => break,
                 _ => {}
             }
         }
         command
+    }
+
+    /// Applies the last word of an incomplete command. Leading assignments last only if no program follows
+    /// them, so `names` holds the variables to unset when one does.
+    fn track_prefix(&mut self, command: &Command, names: &mut Vec<String>) {
+        if !command.argv().is_empty() {
+            for name in names.drain(..) {
+                self.assigned.remove(&name);
+            }
+        } else if let Some(name) = command.words.last().and_then(|word| assigned_name(word))
+            && self.assigned.insert(name.to_owned())
+        {
+            names.push(name.to_owned());
+        }
+    }
+
+    fn scan_document(&mut self, document: &HereDocument, chars: &mut Peekable<Chars<'_>>, depth: usize) {
+        let Some(body) = document.take_body(chars) else { return };
+        if !document.is_literal {
+            self.scan_text(&body, depth + 1);
+        }
+        if document.is_script {
+            self.scan_nested(&body, depth + 1, false);
+        }
+    }
+
+    /// Scans text in which only expansions have a meaning.
+    fn scan_text(&mut self, text: &str, depth: usize) {
+        if depth > DEPTH_MAX {
+            return;
+        }
+        let mut chars = text.chars().peekable();
+        while let Some(next) = chars.next() {
+            match next {
+                '\\' => {
+                    chars.next();
+                }
+                '`' => self.scan_backquotes(&mut chars, depth),
+                '$' => self.scan_expansion(&mut chars, depth),
+                _ => {}
+            }
+        }
     }
 
     fn scan_word(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> String {
@@ -180,12 +310,11 @@ impl Script {
                 '\'' if !is_quoted => word.extend(chars.by_ref().take_while(|c| *c != '\'')),
                 '\\' => word.extend(chars.next().filter(|c| *c != '\n')),
                 '~' if !is_quoted && (word.is_empty() || (word.ends_with('=') && word != "=")) => {
-                    self.reads.insert("HOME".to_owned());
+                    self.read("HOME");
                     word.push('$');
                 }
                 '`' => {
-                    let inner: String = chars.by_ref().take_while(|c| *c != '`').collect();
-                    self.scan_nested(&inner, depth + 1, true);
+                    self.scan_backquotes(chars, depth);
                     word.push('$');
                 }
                 '$' => {
@@ -198,6 +327,12 @@ impl Script {
         word
     }
 
+    /// Consumes what follows an opening backquote.
+    fn scan_backquotes(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) {
+        let inner: String = chars.by_ref().take_while(|c| *c != '`').collect();
+        self.scan_nested(&inner, depth + 1, true);
+    }
+
     /// Consumes what follows a `$`.
     fn scan_expansion(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) {
         if chars.next_if_eq(&'(').is_some() {
@@ -206,14 +341,34 @@ impl Script {
             let inner = if inner.starts_with('(') { format!("echo \"{inner}\"") } else { inner };
             self.scan_nested(&inner, depth + 1, true);
         } else if chars.next_if_eq(&'{').is_some() {
-            let inner = take_enclosed(chars, '{', '}');
-            let (name, rest) = inner.split_at(inner.find(|c| !is_name_char(c)).unwrap_or(inner.len()));
-            if !rest.trim_start_matches(':').starts_with(['-', '=', '+']) || name == "HOME" {
-                self.reads.insert(name.to_owned());
-            }
+            self.scan_parameter(&take_enclosed(chars, '{', '}'), depth);
         } else {
             let special = chars.next_if(|c| "@*#?$!".contains(*c));
-            self.reads.insert(special.map_or_else(|| take_while(chars, is_name_char), String::from));
+            self.read(&special.map_or_else(|| take_while(chars, is_name_char), String::from));
+        }
+    }
+
+    /// Scans the text inside `${...}`.
+    fn scan_parameter(&mut self, text: &str, depth: usize) {
+        // `${#NAME}` and `${!NAME}` also read the variable.
+        let text = text.strip_prefix(['#', '!']).filter(|rest| !rest.is_empty()).unwrap_or(text);
+        self.reads_arguments |= is_argument(text);
+        let (name, rest) = text.split_at(text.find(|c| !is_name_char(c)).unwrap_or(text.len()));
+        let rest = rest.trim_start_matches(':');
+        let fallback = rest.strip_prefix(['-', '=', '+']);
+        if fallback.is_none() || name == "HOME" {
+            self.read(name);
+        }
+        if fallback.is_some_and(|word| word.starts_with('~')) {
+            self.read("HOME");
+        }
+        // `${NAME:=word}` sets the variable, and `${NAME:+word}` expands the word only if it is set.
+        let is_guard = rest.starts_with('+') && self.assigned.insert(name.to_owned());
+        self.scan_text(rest, depth + 1);
+        if is_guard {
+            self.assigned.remove(name);
+        } else if rest.starts_with('=') {
+            self.assigned.insert(name.to_owned());
         }
     }
 }
@@ -232,6 +387,11 @@ fn looks_like_path(word: &str) -> bool {
 /// The variable that a word such as `NAME=value` sets.
 fn assigned_name(word: &str) -> Option<&str> {
     word.split_once('=').map(|(name, _)| name).filter(|name| is_name(name))
+}
+
+/// Returns true if the text after a `$` refers to the script's arguments.
+fn is_argument(text: &str) -> bool {
+    text.starts_with(|c: char| matches!(c, '1'..='9' | '@' | '*' | '#'))
 }
 
 fn is_name(text: &str) -> bool {
@@ -271,6 +431,18 @@ mod tests {
             ("~/bin/x; sh -c 'echo $USER'", &["HOME", "USER"]),
             ("a=1; for f in x; do read -r b; echo $a $b $f $PWD $1 $? ${c:-d} \\$e; done # $g", &[]),
             ("awk '{ print $NF }' && [[ a =~ b ]]", &[]),
+            ("python train.py SEED=$SEED; make DEST=/a; ls $DEST", &["DEST", "SEED"]),
+            ("export DATA=$DATA/x; echo $A; A=1; export B; echo $B", &["A", "B", "DATA"]),
+            ("A=1 x $A; B=1 x; echo $B $(C=1) $C", &["A", "B", "C"]),
+            ("A=1 B=$A; export C=$B; env D=1 sh -c 'echo $C $D'; : ${E:=1} $E ${F:+:$F}", &[]),
+            ("cd && x", &["HOME"]),
+            ("cd /srv; cd -", &[]),
+            ("x ${OUT:-$HOME/results} ${A:-${B:-$C}} ${#D}", &["C", "D", "HOME"]),
+            ("x ${OUT:-~/results}", &["HOME"]),
+            ("cat <<EOF | x\nit's $A \\$B\nC=1\nEOF\necho $C", &["A", "C"]),
+            ("cat <<- 'EOF'\n\tit's $A\n\tEOF\necho $B", &["B"]),
+            ("bash <<'EOF'\nA=1; echo $A $B\nEOF", &["B"]),
+            ("(( a << 2 ))\necho $A", &["A"]),
         ] {
             let unset = Script::scan(text).unset_variables(|name| name == "APP");
             assert_eq!(unset.iter().map(|item| item.what.as_str()).collect::<Vec<_>>(), expected, "{text}");
@@ -287,12 +459,21 @@ mod tests {
             ("cd app && /bin/x", Some("app")),
             ("python3 train.py", Some("train.py")),
             ("x --input=data/a", Some("data/a")),
+            ("cat <<EOF\nit's a/b\nEOF\nrm cache", Some("cache")),
             ("cd /srv && ./x > log", None),
             (". /etc/profile; find /var -name '*.log' 2>&1 >/var/x-$(date +%F).log", None),
             ("curl -s https://example.org/a.php &> $LOG", None),
         ] {
             assert_eq!(Script::scan(text).relative_path(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn finds_reads_of_arguments() {
+        for text in ["x $1", "x $9", "x ${10}", "x ${1:-a}", "x ${A:-$2}", "x \"$@\"", "x ${@:2}", "x $#"] {
+            assert!(Script::scan(text).reads_arguments, "{text}");
+        }
+        assert!(!Script::scan("awk '{ print $2 }' $0 ${#A} ${A[@]}").reads_arguments);
     }
 
     #[test]
@@ -303,7 +484,7 @@ mod tests {
 
     #[test]
     fn accepts_unbalanced_and_deeply_nested_text() {
-        for part in ["$(", "${", "\"", "'", "`", "\\", "sh -c ", ")", ">", "ü$"] {
+        for part in ["$(", "${", "\"", "'", "`", "\\", "sh -c ", ")", ">", "ü$", "${a:-", "<<"] {
             Script::scan(&part.repeat(10_001)).relative_path();
         }
     }

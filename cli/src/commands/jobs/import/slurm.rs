@@ -73,7 +73,7 @@ fn submission(text: &str, fields: &Value) -> Vec<Unsupported> {
         Some(path) => Unsupported::new(format!("the path {path}"), SUBMIT_DIR),
         None => Unsupported::note("the submit directory", SUBMIT_DIR),
     });
-    if ["1", "@", "*"].iter().any(|name| script.reads.contains(*name)) {
+    if script.reads_arguments {
         found.push(Unsupported::new("the script's arguments", "append them to `exec.command`"));
     }
     for prefix in ["#PBS", "#BSUB"] {

@@ -42,14 +42,19 @@ export function summary({ kind, total, succeeded, skipped, failed }) {
   return [`${number(succeeded)} of ${done}`, ...others].filter(Boolean).join(", ");
 }
 
-/** Shows one line for each of the newest batches that have neither succeeded nor been cancelled. */
+/**
+ * Shows one line for each of the newest batches that have neither succeeded nor been cancelled. A failed batch is
+ * shown only if it is its job's newest. `batches` is ordered newest first.
+ */
 export function OpenBatches({ batches = [] }) {
   const line = (batch) => html`<p class="note line ${{ running: "busy", failed: "bad" }[batch.state] ?? "wait"}">
     <span><b>The ${batch.kind} of ${batch.tenant}/${batch.job} ${batch.range}
       ${batch.state === "failed" ? " has failed" : ` is ${batch.state}`}: </b>${summary(batch)}.</span>
     <a href=${batchLink(batch.id)}>Show ${batch.kind} ${batch.id}</a>
   </p>`;
-  return batches.filter(isOpen).slice(0, OPEN_SHOWN).map(line);
+  const newestOf = ({ tenant, job }) => batches.find((other) => other.tenant === tenant && other.job === job);
+  const isShown = (batch) => isOpen(batch) && (batch.state !== "failed" || batch === newestOf(batch));
+  return batches.filter(isShown).slice(0, OPEN_SHOWN).map(line);
 }
 
 export function Progress({ of: { total, succeeded, running, failed, skipped = 0, left_stale = 0 }, children }) {
