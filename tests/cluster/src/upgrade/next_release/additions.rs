@@ -22,11 +22,11 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "warmup_ms: task.runtime.warmup.map(|time| time.0),",
     ),
     ("lib/types/src/job_spec/runtime.rs", "pub struct RuntimeOptions {^", "pub warmup: Option<Millis>,"),
-    ("lib/types/src/job_spec/runtime.rs", "3: network^ });", ", 64: warmup since NEXT"),
-    ("lib/types/src/fixtures.rs", "RuntimeOptions { ^timeout", "warmup: None, "),
+    ("lib/types/src/job_spec/runtime.rs", "4: stop^ });", ", 64: warmup since NEXT"),
+    ("lib/types/src/fixtures.rs", "RuntimeOptions {^\n", "warmup: None,"),
     // After the previous edit, the first occurrence of this anchor no longer matches, so this entry patches
     // the second.
-    ("lib/types/src/fixtures.rs", "RuntimeOptions { ^timeout", "warmup: None, "),
+    ("lib/types/src/fixtures.rs", "RuntimeOptions {^\n", "warmup: None,"),
     (
         "agent/src/effect/runner.rs",
         "-> executor::Launch {^",
