@@ -1,4 +1,4 @@
-//! Reads the outputs of a step. Sizing an array and rendering a template both go through [`StepOutput`], so
+//! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
 //! they agree on which values exist and which task each belongs to.
 
 use berth_types::job_spec::Count;
