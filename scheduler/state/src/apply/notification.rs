@@ -47,7 +47,8 @@ impl Change<'_> {
         };
         let (date, is_retry) = (date.min(run.created), run.retries.is_some());
         let record = self.state.job(job);
-        let is_newest = date >= record.health_date && !self.state.is_variant(run);
+        let is_old = date < record.health_date;
+        let is_newest = !is_old && !self.state.is_variant(run);
         let new_streak = || Arc::new(FailureStreak { since: at, first: id, runs: 1 });
         let (failing, event) = match (reason, record.failing.clone()) {
             (EndReason::Succeeded, Some(failing)) if is_newest => {
@@ -56,14 +57,14 @@ impl Change<'_> {
             (EndReason::Succeeded, failing) => {
                 (failing, (!root.is_batch()).then_some(NotificationEvent::Succeeded { run: id }))
             }
-            // The user who started a batch, or ran an older date or other parameters, is watching the result.
-            _ if root.is_batch() || (root == RootCause::Manual && !is_newest) => return,
+            // The user who started a batch, or reran an older date, is watching the result.
+            _ if root.is_batch() || (root == RootCause::Manual && is_old) => return,
             // A retried run was already counted when it first failed.
             (_, Some(failing)) => {
                 let runs = failing.runs.saturating_add((!is_retry).into());
                 (Some(Arc::new(FailureStreak { runs, ..FailureStreak::clone(&failing) })), None)
             }
-            // An automatic run that fails after a newer one has succeeded is reported, but the job stays healthy.
+            // A run that does not stand for the newest date is reported, but the job stays healthy.
             (reason, None) => (
                 is_newest.then(new_streak),
                 Some(NotificationEvent::Failed { run: id, reason, failing: new_streak() }),
