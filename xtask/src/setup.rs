@@ -1,10 +1,11 @@
 //! Installs and starts test prerequisites.
 //!
-//! System packages come from apt (see [`Host`]). npm and PyPI packages are installed under the target
+//! System packages come from apt (see [`Host`]). All other packages are installed under the target
 //! directory.
 
 mod docker;
 mod image;
+mod packages;
 mod stores;
 mod venv;
 
@@ -29,7 +30,8 @@ pub(crate) enum Prerequisite {
     Postgres,
     MariaDb,
     Azurite,
-    Moto,
+    SeaweedFs,
+    Rclone,
     Sshd,
     Chromium,
     Python,
@@ -41,7 +43,7 @@ pub(crate) enum Prerequisite {
 
 use Prerequisite::*;
 
-pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, Moto, Sshd];
+pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, SeaweedFs, Rclone, Sshd];
 
 /// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
 #[derive(Debug)]
@@ -89,7 +91,8 @@ impl Environment {
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
-            Moto => ("BERTH_TEST_MOTO", stores::moto(host)?),
+            SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
+            Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
@@ -144,14 +147,17 @@ impl Environment {
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    let install = match arguments {
-        [] => false,
-        ["--install"] => true,
+    let (install, suites) = match arguments {
         ["--stop"] => return Engine::stop_detached(),
-        _ => bail!("usage: cargo xtask setup [--install | --stop]"),
+        ["--install", suites @ ..] => (true, suites),
+        suites => (false, suites),
+    };
+    let prerequisites = match suites {
+        [] => [&[SystemTools], STORES, &[Docker]].concat(),
+        _ => test::prerequisites(suites)?,
     };
     let mut environment = Environment::new(Host::detect(install), Lifetime::Detached);
-    environment.provide_available(&[&[SystemTools], STORES, &[Docker]].concat())?;
+    environment.provide_available(&prerequisites)?;
     println!("\nSet these variables before you run `cargo test`:");
     for (variable, value) in &environment.variables {
         println!("export {variable}={}", value.display());

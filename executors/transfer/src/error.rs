@@ -77,6 +77,12 @@ pub struct Error {
     pub message: String,
 }
 
+impl From<berth_transfer_spec::Error> for Error {
+    fn from(error: berth_transfer_spec::Error) -> Error {
+        Error::invalid(error)
+    }
+}
+
 impl Error {
     pub fn new(kind: Kind, message: impl fmt::Display) -> Error {
         Error { kind, message: message.to_string() }

@@ -13,6 +13,7 @@ pub mod error;
 mod http;
 pub mod modes;
 pub mod remote_job;
+pub mod report;
 pub mod spec;
 pub mod store;
 mod table;

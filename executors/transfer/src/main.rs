@@ -11,6 +11,7 @@ use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
 use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{REMOTE_DIR, RemoteJob};
+use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
 use berth_transfer::store::Entry;
 use berth_transfer::task::{progress, shutdown};
@@ -25,6 +26,8 @@ const OUTPUT: &str = "BERTH_OUTPUT";
 const DELETE_SPEC_FLAG: &str = "--delete-spec";
 /// The message that explains why repeating a `rows: append` transfer adds no rows.
 const ALREADY_APPENDED: &str = "this run already appended its rows (berth_receipts)";
+/// Number of warnings that the `warnings` output quotes. The log has more.
+const WARNINGS_IN_OUTPUT: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time allowed for an interactive transfer (`berth cp`) to stop after shutdown is requested.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -145,9 +148,13 @@ fn visibility_hint() -> Option<&'static str> {
 
 /// Runs a transfer and reports the result.
 fn copy(dir: &Path) -> Result<String, Error> {
-    let message = match run(&TransferSpec::read(dir)?)? {
+    let spec = TransferSpec::read(dir)?;
+    let outcome = run(&spec);
+    let totals = spec.report.totals();
+    publish_warnings(&totals);
+    let message = match outcome? {
         Outcome::Copied(summary) => {
-            log(&full_summary(&summary));
+            log(&(full_summary(&summary) + &totals.counts()));
             let Summary { files, bytes, copied, deleted, rows, rejected_rows: bad, data_version, .. } =
                 &summary;
             let rows = rows.map(|rows| format!("rows={rows}\nbad={bad}\n")).unwrap_or_default();
@@ -158,7 +165,8 @@ fn copy(dir: &Path) -> Result<String, Error> {
             write_outputs(&format!(
                 "files={files}\nbytes={bytes}\ncopied={copied}\ndeleted={deleted}\n{rows}{data_version}"
             ));
-            return Ok(short_summary(&summary));
+            let first = totals.messages.first().map(|first| format!(" ({first})")).unwrap_or_default();
+            return Ok(short_summary(&summary) + &totals.counts() + &first);
         }
         Outcome::Planned(plan) => describe_plan(&plan)?,
         Outcome::PlannedRows(rows) => format!("{rows} rows would be read"),
@@ -177,8 +185,17 @@ fn copy(dir: &Path) -> Result<String, Error> {
             format!("verified: {}, {} bytes", file_count(verification.files), verification.bytes)
         }
     };
+    let message = message + &totals.counts();
     log(&message);
     Ok(message)
+}
+
+/// Writes what was skipped or altered to the log and the outputs, whether or not the transfer succeeded.
+fn publish_warnings(totals: &Totals) {
+    totals.first_messages(usize::MAX).iter().for_each(|message| log(&format!("warning: {message}")));
+    let Totals { skipped, altered, .. } = totals;
+    let warnings = totals.first_messages(WARNINGS_IN_OUTPUT).join(" | ");
+    write_outputs(&format!("skipped={skipped}\naltered={altered}\nwarnings={warnings}\n"));
 }
 
 /// Prints the files that would be copied and deleted, and returns a summary.
@@ -240,9 +257,7 @@ fn short_summary(summary: &Summary) -> String {
 }
 
 fn removal_counts(summary: &Summary) -> String {
-    let counts = [(summary.deleted, "deleted"), (summary.rejected_rows, "skipped: see bad-rows.csv")];
-    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    counts.map(|(count, what)| format!(", {count} {what}")).collect()
+    if summary.deleted == 0 { String::new() } else { format!(", {} deleted", summary.deleted) }
 }
 
 fn file_count(files: u64) -> String {

@@ -11,12 +11,14 @@ pub(crate) mod table_copy;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, Thread};
 
+use berth_transfer_spec::rules;
+
 use crate::copy::{self, Plan, Summary, Transfer, Verification};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Archive, Mode, Options, RowsMode, Verify};
+use crate::spec::options::{Archive, Mode, Options, Verify};
 use crate::store::Entry;
 use crate::task::progress::Counts;
 use crate::task::{self, progress};
@@ -37,31 +39,28 @@ pub enum Outcome {
     VerifiedRows(u64, bool),
 }
 
-/// Runs a transfer spec.
+/// Checks and runs a transfer spec.
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
+    rules::check(&spec.from, &spec.to, &spec.options)?;
+    let outcome = dispatch(spec)?;
+    spec.report.ensure_exact()?;
+    Ok(outcome)
+}
+
+/// Selects the mode. A mode that stages its data on disk comes back here with a rewritten spec.
+fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
     let options = &spec.options;
     if let Some(until) = &options.restore {
         let from = backup::restore_dir(spec, until)?;
         progress::note(&format!("from {from}"));
         let mut spec = TransferSpec { from, ..spec.clone() };
         spec.options.restore = None;
-        return run(&spec);
+        return dispatch(&spec);
     }
     let command = pipe::command(&spec.from).or(pipe::command(&spec.to));
     let is_file_transfer =
         !search_index::applies_to(spec) && !table_copy::applies_to(spec) && command.is_none();
-    let is_plain = is_file_transfer && options.archive.is_none();
     let has_rows = table_copy::applies_to(spec) && command.is_none();
-    let transforms_rows =
-        !options.transforms.is_empty() || options.query.is_some() || options.newer_by.is_some();
-    if (transforms_rows || options.bad_rows > 0 || options.rows != RowsMode::Replace)
-        && !table_copy::applies_to(spec)
-    {
-        return Err(Error::invalid(
-            "`rows`, `query`, `newer_by`, `bad_rows`, `lookup`, `mask`, `drop`, `rename` and `add` \
-             require a table as the source or destination; nothing was copied",
-        ));
-    }
     if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
         let why = "is in the task's private /tmp, which is deleted when the task ends; write to ${run.dir}, a \
             volume, or a writable path in the node's policy";
@@ -74,22 +73,12 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         Mode::Verify if has_rows => {
             return table_copy::verify(spec).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
         }
-        _ if !is_plain => {
-            let modes = "archives, commands and search indexes";
-            return Err(Error::invalid(format!(
-                "dry runs and verification are not supported for {modes}; nothing was done"
-            )));
-        }
+        Mode::Generations => return Err(Error::invalid("cannot list generations")),
         Mode::Plan => {
             let ends = location::open(&resolve_generation(spec)?)?;
             return Transfer::new(&ends, options, &Counts::default())?.plan().map(Outcome::Planned);
         }
         Mode::Verify => return verify(&resolve_generation(spec)?).map(Outcome::Verified),
-    }
-    if options.verify == Verify::ReadBack && !is_plain && !table_copy::applies_to(spec) {
-        return Err(Error::invalid(
-            "archives, commands and search indexes cannot be read back; remove `verify`",
-        ));
     }
     if let Some(shard) = options.shard {
         let is_sharded =
@@ -100,12 +89,12 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         if !is_sharded {
             // This mode cannot be split across the tasks of an array, so the first task does all the work.
             let options = Options { shard: None, ..options.clone() };
-            return run(&TransferSpec { options, ..spec.clone() });
+            return dispatch(&TransferSpec { options, ..spec.clone() });
         }
     }
     let counts = Counts::default();
     let summary = if let Some(command) = pipe::command(&spec.from) {
-        return pipe::from(spec, command, run);
+        return pipe::from(spec, command, dispatch);
     } else if let Some(command) = pipe::command(&spec.to) {
         pipe::to(spec, command)?
     } else if search_index::applies_to(spec) {

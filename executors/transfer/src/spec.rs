@@ -10,39 +10,29 @@
 
 pub mod filter;
 pub mod location;
-pub mod options;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+
+pub use berth_transfer_spec::options;
 
 use crate::error::Error;
-use crate::spec::options::{Archive, Lookup, Mode, Options, RowsMode, Shard, Verify};
+use crate::report::Report;
+use crate::spec::options::Options;
 
 /// File name of the spec within its directory.
 pub const SPEC_FILE: &str = "order";
 
-const VERIFY: [(&str, Verify); 3] =
-    [("none", Verify::None), ("listed", Verify::Listed), ("read_back", Verify::ReadBack)];
-const ONLY: [(&str, Mode); 3] = [("plan", Mode::Plan), ("verify", Mode::Verify), ("list", Mode::List)];
-const ROWS: [(&str, RowsMode); 3] =
-    [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
-
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct TransferSpec {
     pub from: String,
     pub to: String,
     pub options: Options,
     /// Directory of the connection files.
     pub dir: PathBuf,
-}
-
-/// Parses `NAME=VALUE`.
-fn pair(name: &str, value: &str) -> Result<(String, String), Error> {
-    let (one, two) =
-        value.split_once('=').ok_or_else(|| Error::invalid(format!("`{name}` requires NAME=VALUE")))?;
-    Ok((one.to_owned(), two.to_owned()))
+    /// Collects what the transfer skips or alters.
+    pub report: Report,
 }
 
 impl TransferSpec {
@@ -60,58 +50,15 @@ impl TransferSpec {
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {
         let (mut from, mut to, mut options) = (None, None, Options::default());
         for line in SpecLine::all(text) {
-            let SpecLine { name, .. } = line;
-            match name {
+            match line.name {
                 "from" => from = Some(line.value),
                 "to" => to = Some(line.value),
-                "include" => options.include.push(line.value),
-                "exclude" => options.exclude.push(line.value),
-                "min_size" => options.limits.min_size = line.number()?,
-                "max_size" => options.limits.max_size = Some(line.number()?),
-                "newer_than" => options.limits.newer_than = Some(Duration::from_millis(line.number()?)),
-                "older_than" => options.limits.older_than = Some(Duration::from_millis(line.number()?)),
-                "overwrite" => options.replace = line.value != "never",
-                "verify" => options.verify = line.choice(&VERIFY)?,
-                "mirror" => options.mirror = Some(line.number()?),
-                "only" => options.mode = line.choice(&ONLY)?,
-                "data_version" => options.data_version = Some(line.value),
-                "generations" => options.generations = Some(line.number()?.max(1)),
-                "restore" => options.restore = Some(line.value),
-                "id" => options.id = Some(line.value),
-                "archive" => {
-                    options.archive = Some(if line.value == "pack" { Archive::Pack } else { Archive::Unpack })
-                }
-                "rows" => options.rows = line.choice(&ROWS)?,
-                "query" => options.query = Some(line.value),
-                "newer_by" => options.newer_by = Some(line.value),
-                "bad_rows" => options.bad_rows = line.number()?,
-                "mask" => options.transforms.mask.push(line.value),
-                "drop" => options.transforms.drop.push(line.value),
-                "rename" => options.transforms.rename.push(pair(name, &line.value)?),
-                "add" => options.transforms.add.push(pair(name, &line.value)?),
-                "lookup" => {
-                    options.transforms.lookups.push(Lookup { location: line.value, ..Lookup::default() })
-                }
-                "by" | "take" => {
-                    let last = options.transforms.lookups.last_mut();
-                    let last =
-                        last.ok_or_else(|| Error::invalid(format!("`{name}` must follow a `lookup`")))?;
-                    if name == "by" { last.by = line.value } else { last.take.push(line.value) }
-                }
-                "at_once" => options.concurrency = usize::try_from(line.number()?).unwrap_or(1).clamp(1, 256),
-                "max_rate" => options.rate = line.number()?,
-                "share" => {
-                    let invalid =
-                        || Error::invalid(format!("invalid `share {}`; use a form such as 0/4", line.value));
-                    options.shard = Some(Shard::parse(&line.value).ok_or_else(invalid)?);
-                }
-                "memory" => options.memory = line.number()?,
-                _ => return Err(line.unknown()),
+                name => options.set(name, &line.value)?,
             }
         }
         let missing = |name| Error::invalid(format!("the transfer spec has no `{name}`"));
         let (from, to) = (from.ok_or_else(|| missing("from"))?, to.ok_or_else(|| missing("to"))?);
-        Ok(TransferSpec { from, to, options, dir: dir.to_owned() })
+        Ok(TransferSpec { from, to, report: Report::new(options.exact), options, dir: dir.to_owned() })
     }
 }
 
@@ -132,12 +79,6 @@ impl<'a> SpecLine<'a> {
 
     pub(crate) fn number(&self) -> Result<u64, Error> {
         self.value.parse().map_err(|_| Error::invalid(format!("`{}` requires a number", self.name)))
-    }
-
-    fn choice<T: Copy>(&self, words: &[(&str, T); 3]) -> Result<T, Error> {
-        let (SpecLine { name, value }, [a, b, c]) = (self, words.map(|(word, _)| word));
-        let found = words.iter().find(|(word, _)| word == value).map(|(_, meaning)| *meaning);
-        found.ok_or_else(|| Error::invalid(format!("invalid `{name} {value}`; use {a}, {b} or {c}")))
     }
 
     /// Returns the error for an unknown name.

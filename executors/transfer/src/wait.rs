@@ -300,7 +300,13 @@ fn each_file(
         None => (location, Vec::new()),
     };
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, ..Options::default() };
-    let spec = TransferSpec { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
+    let spec = TransferSpec {
+        from: from.to_owned(),
+        to: String::new(),
+        options,
+        dir: dir.to_owned(),
+        ..TransferSpec::default()
+    };
     let source = location::source(&spec)?;
     Filter::new(&spec.options)?.list(&*source).try_for_each(|entry| visit(from, entry?))
 }

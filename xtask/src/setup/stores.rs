@@ -5,15 +5,16 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use super::Venv;
+use super::packages;
 use crate::command::{command, find, quiet};
 use crate::host::Host;
-use crate::workspace;
 
 /// The Azure Storage emulator.
 const AZURITE: &str = "azurite@3.35.0";
-/// An S3 emulator.
-const MOTO: &str = "moto[server]==5.2.7";
+/// An S3-compatible object store.
+const SEAWEEDFS: &str = "seaweedfs=4.18";
+/// The independent client with which tests inspect object stores.
+const RCLONE: &str = "rclone=1.73.3";
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -47,19 +48,16 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
     find("mariadbd").context("cannot find mariadbd")
 }
 
-pub(super) fn moto(host: &Host) -> Result<PathBuf> {
-    Venv::require(host)?;
-    let venv = Venv::named("moto")?;
-    let program = venv.bin_dir().join("moto_server");
-    if !program.exists() {
-        println!("installing {MOTO}");
-        venv.install(&[MOTO])?;
-    }
-    Ok(program)
+pub(super) fn seaweedfs(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[SEAWEEDFS])?.join("bin/weed"))
+}
+
+pub(super) fn rclone(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[RCLONE])?.join("bin/rclone"))
 }
 
 pub(super) fn azurite(host: &Host) -> Result<PathBuf> {
-    let dir = workspace::target().join("stores");
+    let dir = packages::cache().join("azurite");
     let program = dir.join("node_modules/.bin/azurite-blob");
     if !program.exists() {
         host.require(&[("npm", "npm")])?;

@@ -48,18 +48,6 @@ impl Transfer<'_> {
     }
 }
 
-impl Shard {
-    pub(super) fn has_file(self, path: &str) -> bool {
-        let hash = blake3::hash(path.as_bytes());
-        let number = u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice has eight bytes"));
-        number % u64::from(self.count) == u64::from(self.index)
-    }
-
-    pub(super) fn has_part(self, number: u32) -> bool {
-        number % self.count == self.index
-    }
-}
-
 /// The progress of the other shards, as seen by the array's first task.
 #[derive(Debug)]
 pub(super) struct OtherShards {

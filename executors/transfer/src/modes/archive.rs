@@ -58,7 +58,7 @@ fn copy_archive_file(
     let Options { concurrency, memory, replace, retry_timeout, .. } = spec.options;
     let rate = spec.options.shard_rate();
     let options = Options { concurrency, memory, replace, rate, retry_timeout, ..Options::default() };
-    copy::files(&TransferSpec { from, to, options, dir: spec.dir.clone() }, counts)
+    copy::files(&TransferSpec { from, to, options, ..spec.clone() }, counts)
 }
 
 /// Extracts an archive into a directory.
@@ -345,7 +345,13 @@ mod tests {
         fs::write(path_of("archive"), vec![7; 20 << 20]).unwrap();
         let shard = Shard::parse("0/2");
         let options = Options { rate: 64 << 20, shard, ..Options::default() };
-        let spec = TransferSpec { from: String::new(), to: String::new(), options, dir: "/".into() };
+        let spec = TransferSpec {
+            from: String::new(),
+            to: String::new(),
+            options,
+            dir: "/".into(),
+            ..TransferSpec::default()
+        };
         let (counts, started) = (Counts::default(), Instant::now());
         copy_archive_file(&spec, path_of("archive"), path_of("copy"), &counts).unwrap();
         // The file is copied in parts of 8, 8 and 4 MiB, in any order. The last part must wait for as long as
@@ -397,7 +403,7 @@ mod tests {
             from: path_of(from),
             to: path_of(to),
             options: Options::default(),
-            dir: "/".into(),
+            ..TransferSpec::default()
         };
         fs::write(path_of("a.csv"), "id\n1\n").unwrap();
         for (name, inner) in [("b.csv.gz", "out/b.csv"), ("c.zst", "out/c")] {

@@ -241,7 +241,7 @@ mod tests {
             from: location("in"),
             to: location("backup"),
             options: Options::default(),
-            dir: home.path().to_owned(),
+            ..TransferSpec::default()
         };
         let copy = |spec: &TransferSpec| {
             let ends = location::open(spec)?;

@@ -175,7 +175,13 @@ mod tests {
 
     fn spec(from: &str, to: &str) -> TransferSpec {
         let options = Options { exclude: vec!["*.log".into()], ..Options::default() };
-        TransferSpec { from: from.to_owned(), to: to.to_owned(), options, dir: "/".into() }
+        TransferSpec {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            options,
+            dir: "/".into(),
+            ..TransferSpec::default()
+        }
     }
 
     #[test]

@@ -271,6 +271,7 @@ mod tests {
             to: "es://search/orders".into(),
             options,
             dir: dir.to_owned(),
+            ..TransferSpec::default()
         }
     }
 

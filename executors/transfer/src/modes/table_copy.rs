@@ -27,7 +27,7 @@ use crate::task::shutdown;
 pub(crate) use file::{is_json, reader};
 use lookup::load_lookups;
 use stream::ProgressReader;
-use transform::LookupTable;
+use transform::{LookupTable, Transformer};
 pub(crate) use verify::verify;
 
 mod transform;
@@ -54,7 +54,7 @@ fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Erro
 /// # Errors
 /// If this fails, the destination's rows are unchanged.
 pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
-    let TransferSpec { from, to, options, dir } = spec;
+    let TransferSpec { from, to, options, dir, .. } = spec;
     // Load the lookup tables first, so that any errors surface before anything is created.
     let lookups = load_lookups(spec)?;
     let mut into = location::table(dir, to, None)?;
@@ -68,7 +68,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     }
     match (location::table(dir, from, options.query.as_deref())?, into) {
         (Some(mut table), Some(mut into)) => {
-            let columns = options.transforms.columns(&columns_of(&mut *table, from)?)?;
+            let columns = Transformer(&options.transforms).columns(&columns_of(&mut *table, from)?)?;
             if into.import_columns()?.is_none() {
                 into.create(&columns)?;
             }
@@ -91,7 +91,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             let entries = file::entries(Filter::new(options)?.list(&*source))?;
             let (files, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.size).sum());
             let is_plain = entries.iter().all(|entry| compression::inner_name(&entry.path).is_none());
-            let expected = options.transforms.sources(&columns);
+            let expected = Transformer(&options.transforms).sources(&columns);
             let mut rows = BufReader::new(file::rows(&*source, entries, &expected));
             import_rows(spec, &lookups, &mut rows, is_plain.then_some(bytes), columns, false, &mut *into)
                 .map(|summary| Summary { files, ..summary })
@@ -159,7 +159,7 @@ fn high_water_mark(options: &Options, into: &mut dyn Table) -> Result<Option<Str
              duplicated",
         ));
     }
-    into.max_value(options.transforms.renamed(column))
+    into.max_value(Transformer(&options.transforms).renamed(column))
 }
 
 /// Transforms the rows and imports them into a table.
@@ -183,7 +183,7 @@ fn import_rows(
     let mut import =
         Import { rows: options.rows, columns, binary, receipt, is_repeated: false, rejected: bad };
     let mut sum = verify::RowChecksum::default();
-    let mut changed = options.transforms.apply(BufReader::new(&mut reader), lookups)?;
+    let mut changed = Transformer(&options.transforms).apply(BufReader::new(&mut reader), lookups)?;
     let is_verified = options.verify == Verify::ReadBack;
     if is_verified && (options.rows != RowsMode::Replace || options.bad_rows > 0) {
         return Err(Error::invalid(
@@ -205,6 +205,7 @@ fn import_rows(
         None
     };
     let (copied, rows, bad) = (u64::from(count > 0), Some(count), import.rejected.count);
+    spec.report.skipped_many(bad, format_args!("{bad} rows"), "see bad-rows.csv");
     let (bytes, is_repeated) = (reader.done, import.is_repeated);
     Ok(Summary {
         files: 1,
@@ -255,7 +256,7 @@ fn export_to_file<T>(
     let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
     let path = dir.path().join(format!("{table}.{}", if json { "ndjson" } else { "csv" }));
     let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
-    let changes = &spec.options.transforms;
+    let changes = Transformer(&spec.options.transforms);
     let columns = changes.columns(&columns_of(from, &spec.from)?)?;
     stream::export(from, &Export { json, ..Export::default() }, |rows| {
         let rows = BufReader::new(ProgressReader::new(rows, None, spec.options.rate));

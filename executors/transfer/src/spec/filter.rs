@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+use berth_transfer_spec::patterns;
+use globset::{GlobSet, GlobSetBuilder};
 
 use crate::error::Error;
 use crate::spec::options::{Limits, Options};
@@ -64,10 +65,7 @@ fn glob_set(patterns: &[String]) -> Result<GlobSet, Error> {
     let invalid = |error: &globset::Error| Error::invalid(format!("invalid pattern: {error}"));
     let mut builder = GlobSetBuilder::new();
     for pattern in patterns {
-        let anywhere = if pattern.contains('/') { pattern.clone() } else { format!("**/{pattern}") };
-        let below = if anywhere.ends_with('/') { format!("{anywhere}**") } else { anywhere };
-        let glob = GlobBuilder::new(below.trim_start_matches('/')).literal_separator(true).build();
-        builder.add(glob.map_err(|error| invalid(&error))?);
+        builder.add(patterns::glob(pattern).map_err(|error| invalid(&error))?);
     }
     builder.build().map_err(|error| invalid(&error))
 }

@@ -22,10 +22,13 @@ enum ColumnSource {
     Fixed(String),
 }
 
-impl Transforms {
+/// Applies a spec's transformations.
+pub(super) struct Transformer<'t>(pub(super) &'t Transforms);
+
+impl<'t> Transformer<'t> {
     /// Returns a column's name after renaming.
-    pub(super) fn renamed<'a>(&'a self, name: &'a str) -> &'a str {
-        self.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new)
+    pub(super) fn renamed(&self, name: &'t str) -> &'t str {
+        self.0.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new)
     }
 
     fn plan(&self, names: &[String]) -> Result<Vec<(String, ColumnSource)>, Error> {
@@ -38,27 +41,29 @@ impl Transforms {
             };
             plan.iter().position(|(known, _)| known == name).ok_or_else(missing)
         };
-        for (number, lookup) in self.lookups.iter().enumerate() {
+        for (number, lookup) in self.0.lookups.iter().enumerate() {
             let by = find(&plan, &lookup.by)?;
             let taken = lookup.take.iter().enumerate();
             plan.extend(taken.map(|(at, name)| (name.clone(), ColumnSource::Lookup(number, at, by))));
         }
-        for name in &self.mask {
+        for name in &self.0.mask {
             let at = find(&plan, name)?;
             let ColumnSource::Column(of) = plan[at].1 else {
                 return Err(Error::invalid(format!("cannot mask `{name}`: it comes from a lookup")));
             };
             plan[at].1 = ColumnSource::Masked(of);
         }
-        for name in &self.drop {
+        for name in &self.0.drop {
             let at = find(&plan, name)?;
             plan.remove(at);
         }
-        for (old, new) in &self.rename {
+        for (old, new) in &self.0.rename {
             let at = find(&plan, old)?;
             plan[at].0.clone_from(new);
         }
-        plan.extend(self.add.iter().map(|(name, value)| (name.clone(), ColumnSource::Fixed(value.clone()))));
+        plan.extend(
+            self.0.add.iter().map(|(name, value)| (name.clone(), ColumnSource::Fixed(value.clone()))),
+        );
         let duplicate =
             plan.iter().enumerate().find(|(at, (name, _))| plan[..*at].iter().any(|one| one.0 == *name));
         match duplicate {
@@ -70,15 +75,15 @@ impl Transforms {
     /// Infers the source's columns from the destination's `columns` by reversing the transformations.
     pub(super) fn sources(&self, columns: &[Column]) -> Vec<Column> {
         let is_generated = |name: &str| {
-            let looked_up = self.lookups.iter().flat_map(|lookup| &lookup.take);
-            looked_up.chain(self.add.iter().map(|(name, _)| name)).any(|made| made == name)
+            let looked_up = self.0.lookups.iter().flat_map(|lookup| &lookup.take);
+            looked_up.chain(self.0.add.iter().map(|(name, _)| name)).any(|made| made == name)
         };
         let old = |name: &str| {
-            self.rename.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old).to_owned()
+            self.0.rename.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old).to_owned()
         };
         let sources = columns.iter().map(|column| Column { name: old(&column.name), ..column.clone() });
         let mut sources: Vec<Column> = sources.filter(|column| !is_generated(&column.name)).collect();
-        for other in self.drop.iter().chain(self.lookups.iter().map(|lookup| &lookup.by)) {
+        for other in self.0.drop.iter().chain(self.0.lookups.iter().map(|lookup| &lookup.by)) {
             if !sources.iter().any(|column| column.name == *other) {
                 sources.push(Column::text(other));
             }
@@ -123,7 +128,7 @@ impl Transforms {
         from: impl BufRead + 'a,
         lookups: &'a [LookupTable],
     ) -> Result<Box<dyn Read + 'a>, Error> {
-        if self.is_empty() {
+        if self.0.is_empty() {
             return Ok(Box::new(from));
         }
         let mut from = Reader::new(from);
@@ -177,13 +182,13 @@ mod tests {
         };
         let known = [LookupTable::from([("1".to_owned(), vec![Some("NL".to_owned())])])];
         let text = "cust,mail,region\nAnn,a@b,1\n\"\",,2\n";
-        let changed = changes.apply(text.as_bytes(), &known).unwrap();
+        let changed = Transformer(&changes).apply(text.as_bytes(), &known).unwrap();
         let hash = mask("a@b");
         assert_eq!(
             std::io::read_to_string(changed).unwrap(),
             format!("name,mail,land,day\nAnn,{hash},NL,2026-01-31\n\"\",,,2026-01-31\n")
         );
-        let error = changes.apply("a,b\n".as_bytes(), &known).err().unwrap();
+        let error = Transformer(&changes).apply("a,b\n".as_bytes(), &known).err().unwrap();
         assert!(error.message.contains("`region` not found; available columns: a, b"), "{error}");
         let duplicate = Transforms { add: vec![pair("a", "")], ..Transforms::default() };
         assert!(duplicate.apply("a,b\n".as_bytes(), &[]).err().unwrap().message.contains("duplicate column"));

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
+use super::transform::Transformer;
 use super::{columns_of, copy_stream, load_lookups, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
@@ -98,17 +99,17 @@ pub(super) fn check(
 /// # Errors
 /// Returns an error if the rows differ.
 pub(crate) fn verify(spec: &TransferSpec) -> Result<(u64, bool), Error> {
-    let TransferSpec { from, to, options, dir } = spec;
+    let TransferSpec { from, to, options, dir, .. } = spec;
     let (Some(mut table), Some(mut into)) =
         (location::table(dir, from, options.query.as_deref())?, location::table(dir, to, None)?)
     else {
         return Err(Error::invalid("only table-to-table transfers can be verified after they have finished"));
     };
     let known = load_lookups(spec)?;
-    let columns = options.transforms.columns(&columns_of(&mut *table, from)?)?;
+    let columns = Transformer(&options.transforms).columns(&columns_of(&mut *table, from)?)?;
     let mut sum = RowChecksum::default();
     stream::export(&mut *table, &Export::default(), |rows| {
-        let changed = options.transforms.apply(rows, &known)?;
+        let changed = Transformer(&options.transforms).apply(rows, &known)?;
         copy_stream(with_checksum(BufReader::new(changed), &mut sum), &mut io::sink())
     })?;
     let data_version = check(&mut *into, to, &sum, &columns)?;
