@@ -191,6 +191,13 @@ mod tests {
         let error = Transformer(&changes).apply("a,b\n".as_bytes(), &known).err().unwrap();
         assert!(error.message.contains("`region` not found; available columns: a, b"), "{error}");
         let duplicate = Transforms { add: vec![pair("a", "")], ..Transforms::default() };
-        assert!(duplicate.apply("a,b\n".as_bytes(), &[]).err().unwrap().message.contains("duplicate column"));
+        assert!(
+            Transformer(&duplicate)
+                .apply("a,b\n".as_bytes(), &[])
+                .err()
+                .unwrap()
+                .message
+                .contains("duplicate column")
+        );
     }
 }
