@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use servers::{Databases, wait_for};
+use crate::support::wait_for;
+use servers::Databases;
 
 mod aztable;
 mod servers;

@@ -6,3 +6,4 @@ mod corruption;
 mod databases;
 mod final_status;
 mod sftp;
+mod support;

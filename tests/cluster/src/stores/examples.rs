@@ -33,7 +33,7 @@ const TABLES: [(&str, &str); 2] = [
 fn job_examples_work_against_real_stores() {
     with_cluster(0, async |cluster| {
         let Some(blobs) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
-        let Some(objects) = StoreServer::moto(cluster.path()).await? else { return Ok(()) };
+        let Some(objects) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
         let database = StoreServer::postgres(&tools, cluster.path()).await?;
         let documents = Documents::default();

@@ -1,5 +1,5 @@
-//! Transfers between stores. `BERTH_TEST_AZURITE` and `BERTH_TEST_MOTO` give the paths of the Azure Blob
-//! Storage and S3 emulators.
+//! Transfers between stores. `BERTH_TEST_AZURITE` is the path of the Azure Blob Storage emulator, and
+//! `BERTH_TEST_SEAWEEDFS` that of the S3 server.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -111,11 +111,24 @@ impl StoreServer {
         StoreServer::spawn(&mut server, address, &dir.join("database.log")).await
     }
 
-    pub(crate) async fn moto(dir: &Path) -> Result<Option<StoreServer>> {
+    /// Starts an S3 server that accepts any credentials.
+    pub(crate) async fn seaweedfs(dir: &Path) -> Result<Option<StoreServer>> {
+        let data = dir.join("objects");
+        fs::create_dir(&data)?;
+        let fixed = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
+                     -master.electionTimeout=200ms -master.volumeSizeLimitMB=256 -volume.max=1000 \
+                     -volume.minFreeSpace=0 -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3 \
+                     -s3.iam=false -s3.port.iceberg=0";
         let flags = |address: SocketAddr| {
-            ["-H", "127.0.0.1", "-p", &address.port().to_string()].map(str::to_owned).into()
+            let mut flags: Vec<String> = fixed.split(' ').map(str::to_owned).collect();
+            for component in ["master", "volume", "filer", "s3"] {
+                let http = if component == "s3" { address } else { ports::free() };
+                flags.push(format!("-{component}.port={}", http.port()));
+                flags.push(format!("-{component}.port.grpc={}", ports::free().port()));
+            }
+            flags
         };
-        StoreServer::start("BERTH_TEST_MOTO", dir, flags).await
+        StoreServer::start("BERTH_TEST_SEAWEEDFS", &data, flags).await
     }
 
     /// Creates an S3 bucket.
@@ -220,7 +233,7 @@ fn transfer_resumes_on_another_node_after_node_loss() {
 #[test]
 fn cp_round_trips_directory_through_s3() {
     with_cluster(0, async |cluster| {
-        let Some(service) = StoreServer::moto(cluster.path()).await? else { return Ok(()) };
+        let Some(service) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         service.create_bucket("raw")?;
         let dir = cluster.directory("in")?;
         fs::create_dir(dir.join("deep"))?;

@@ -1,30 +1,19 @@
 //! Transfers to and from Azure Table Storage.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
-use nix::sys::signal::Signal;
 
-use super::servers::{Databases, Server, env_or_skip, free_port};
-
-const ACCOUNT: &str = "devstoreaccount1";
-/// The emulator's well-known account key.
-const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+use super::servers::Databases;
+use crate::support::{Azurite, ObjectStore as _};
 
 /// Starts the emulator and adds the connection `lake`.
-fn start(databases: &Databases) -> Result<Option<Server>> {
-    let Some(blobs) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(None) };
-    let (port, home) = (free_port()?, databases.home.path());
-    let mut server = Command::new(blobs.with_file_name("azurite-table"));
-    server.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
-    server.args(["--tableHost", "127.0.0.1", "--tablePort", &port.to_string()]).current_dir(home);
-    let server = Server::start(&mut server, port, &home.join("tables.log"), Signal::SIGKILL)?;
-    fs::create_dir_all(home.join("order"))?;
-    let connection =
-        format!("kind=aztable\nendpoint=http://127.0.0.1:{port}/{ACCOUNT}\naccount={ACCOUNT}\n\n{KEY}\n");
-    fs::write(home.join("order/lake.connection"), connection)?;
-    Ok(Some(server))
+fn start(databases: &Databases) -> Result<Option<Azurite>> {
+    let Some(azurite) = Azurite::start_tables()? else { return Ok(None) };
+    let dir = databases.home.path().join("order");
+    fs::create_dir_all(&dir)?;
+    fs::write(dir.join("lake.connection"), azurite.account().connection())?;
+    Ok(Some(azurite))
 }
 
 #[test]

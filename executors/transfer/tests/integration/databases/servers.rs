@@ -1,75 +1,18 @@
 //! Per-test database servers, each with its own port and directory.
 
-use std::fs::{self, File, Permissions};
-use std::net::{TcpListener, TcpStream};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use mysql::prelude::Queryable as _;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid, User};
+use nix::sys::signal::Signal;
+use nix::unistd::{Uid, User};
 use tempfile::TempDir;
 
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns the path in an environment variable, or `None` if the test must be skipped.
-#[expect(clippy::print_stderr, reason = "reports skipped tests")]
-pub(crate) fn env_or_skip(variable: &str) -> Result<Option<PathBuf>> {
-    let found = std::env::var_os(variable).map(PathBuf::from);
-    if found.is_none() {
-        let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "{variable} is not set, and CI must not skip tests");
-        eprintln!("SKIPPED: no database: run `cargo xtask setup` and set {variable}");
-    }
-    Ok(found)
-}
-
-/// Polls until `probe` returns a value.
-pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = probe() {
-            return Ok(found);
-        }
-        ensure!(started.elapsed() < READY_TIMEOUT, "timed out waiting for {what}");
-        // Do not poll faster than this, or the database keeps returning a cached list of transactions.
-        thread::sleep(Duration::from_millis(150));
-    }
-}
-
-pub(crate) struct Server {
-    pub(crate) port: u16,
-    child: Child,
-    stop: Signal,
-}
-
-impl Server {
-    /// Starts a server and waits until it listens on `port`.
-    pub(crate) fn start(command: &mut Command, port: u16, log: &Path, stop: Signal) -> Result<Server> {
-        let log = File::create(log)?;
-        let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let server = Server { port, child, stop };
-        wait_for("the server", || TcpStream::connect(("127.0.0.1", port)).ok())?;
-        Ok(server)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let pid = i32::try_from(self.child.id()).map(Pid::from_raw);
-        let _ = pid.map(|pid| kill(pid, self.stop));
-        let _ = self.child.wait();
-    }
-}
-
-pub(crate) fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
+use crate::support::{Server, env_or_skip, free_port, wait_for};
 
 fn ensure_success(output: &Output) -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
