@@ -20,13 +20,19 @@ pub(crate) const STAGING_TABLE: &str = "berth_arrived";
 
 /// A database table with a dedicated connection.
 pub(crate) trait Table: Send {
-    /// Returns the columns in order, excluding generated ones, or `None` if the table does not exist.
+    /// Returns the columns in order, including generated ones, or `None` if the table does not exist.
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error>;
 
     /// Like [`Table::columns`], but for a table that is being imported into. A schemaless store can override
     /// it to avoid scanning all rows.
     fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         self.columns()
+    }
+
+    /// Returns `false` if the store accepts any columns, and takes their types from [`Import::columns`].
+    #[expect(dead_code, reason = "not yet consulted")]
+    fn has_schema(&self) -> bool {
+        true
     }
 
     /// Creates the table with these columns and their primary key.
@@ -54,7 +60,9 @@ pub(crate) trait Table: Send {
     }
 
     /// Returns the maximum value of a column.
-    fn max_value(&mut self, column: &str) -> Result<Option<String>, Error>;
+    fn max_value(&mut self, column: &str) -> Result<Option<String>, Error> {
+        Err(Error::invalid(format!("cannot use `newer_by: {column}`: the destination is not an SQL table")))
+    }
 
     fn count(&mut self) -> Result<u64, Error>;
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::cast::Cast;
+use crate::cast::{self, Cast};
 use crate::csv::Csv;
 use crate::{Error, patterns};
 
@@ -236,7 +236,7 @@ impl Options {
             "row_security" => self.row_security = setting.flag()?,
             "new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
             "cast" => setting.insert(&mut self.casts, Cast::parse)?,
-            "types" => setting.insert(&mut self.types, |text| Ok(text.to_owned()))?,
+            "types" => setting.insert(&mut self.types, cast::parse_sql_type)?,
             "mask_key" => self.mask_key = Some(text()),
             "mask" => self.transforms.mask.push(text()),
             "drop" => self.transforms.drop.push(text()),

@@ -173,7 +173,7 @@ impl Table for AzTable {
             let column = column
                 .ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))?;
             let mut lower_bound = value.to_owned();
-            if column.kind == column::Kind::TimestampTz {
+            if column.kind.is_time() {
                 let time: Timestamp = value.parse().map_err(Error::invalid)?;
                 let late = Duration::from_secs(60 * u64::from(OVERLAP_MINUTES));
                 lower_bound = (time.checked_sub(late)).map_err(Error::invalid)?.to_string();
@@ -209,12 +209,8 @@ impl Table for AzTable {
         import::import(self, from, how)
     }
 
-    fn max_value(&mut self, _: &str) -> Result<Option<String>, Error> {
-        let why = format!(
-            "cannot use `newer_by` with {}: Azure Table Storage cannot look up a table's newest row",
-            self.display_name
-        );
-        Err(Error::invalid(why))
+    fn has_schema(&self) -> bool {
+        false
     }
 
     fn count(&mut self) -> Result<u64, Error> {

@@ -118,7 +118,7 @@ impl Mysql {
                 (false, _) => " NULL".to_owned(),
                 // Set an explicit default. Without one, old MySQL and MariaDB releases automatically update
                 // the first timestamp column whenever its row changes.
-                (true, column::Kind::TimestampTz) => {
+                (true, column::Kind::TimestampTz(_)) => {
                     format!(" NOT NULL DEFAULT {}", sql_type.replacen("timestamp", "CURRENT_TIMESTAMP", 1))
                 }
                 (true, _) => " NOT NULL".to_owned(),

@@ -1,5 +1,7 @@
 //! Database-independent column types, and the conversion of their values to JSON.
 
+use std::ops::RangeInclusive;
+
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -10,12 +12,45 @@ use crate::error::{self, Error};
 pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// The source database's scheme and its native type name.
+    /// The database's scheme and its native type name. Domains and enums are resolved to their base types.
     pub(crate) native_type: Option<(&'static str, String)>,
     /// The column is `NOT NULL`.
     pub(crate) is_required: bool,
     /// Position in the primary key, from 0.
     pub(crate) key_position: Option<u16>,
+    /// The type of the elements, if `kind` is [`Kind::Array`].
+    pub(crate) element: Option<Kind>,
+    pub(crate) generated: Option<Generated>,
+    pub(crate) restriction: Option<Restriction>,
+}
+
+/// How the database generates the values of a column.
+#[expect(dead_code, reason = "not yet read from the catalogs")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Generated {
+    /// The database computes the value, so it can be read but not written.
+    Computed,
+    /// `GENERATED ALWAYS AS IDENTITY`: a value can be inserted, but not updated.
+    Identity,
+}
+
+/// A limit of a native type that its [`Kind`] does not express.
+#[expect(dead_code, reason = "not yet read from the catalogs")]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Restriction {
+    /// The range of an integer type, such as an unsigned one. On a Boolean, the integers that it also holds.
+    Range(RangeInclusive<i128>),
+    /// The maximum number of digits after the point.
+    Scale(u16),
+    MaxBytes(u32),
+    /// Shorter values are padded with zero bytes.
+    ExactBytes(u32),
+    /// The labels of an enum.
+    OneOf(Vec<String>),
+    /// The members of a set, in the order in which they are stored.
+    SetOf(Vec<String>),
+    /// A JSON type that keeps only one of several members with the same name.
+    UniqueKeys,
 }
 
 impl Column {
@@ -27,6 +62,9 @@ impl Column {
             native_type: None,
             is_required: false,
             key_position: None,
+            element: None,
+            generated: None,
+            restriction: None,
         }
     }
 
@@ -67,6 +105,7 @@ pub(crate) fn table_definition(
 }
 
 /// The type of a column.
+#[expect(dead_code, reason = "not yet read from the catalogs")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bool,
@@ -78,15 +117,20 @@ pub(crate) enum Kind {
     Float(u8),
     /// A string, with its maximum length in characters if it has one.
     Text(Option<u32>),
+    /// A string of this many characters, in which trailing spaces are padding.
+    Char(u32),
     Bytes,
     Date,
-    Time,
-    /// A timestamp without a time zone.
-    DateTime,
-    /// A timestamp with a time zone.
-    TimestampTz,
+    /// A time of day, with this many fractional digits.
+    Time(u8),
+    /// A timestamp without a time zone, with this many fractional digits.
+    DateTime(u8),
+    /// A timestamp with a time zone, with this many fractional digits.
+    TimestampTz(u8),
     Uuid,
     Json,
+    /// An array of [`Column::element`], written as `{1,2}`.
+    Array,
     /// A database-specific type.
     Native,
 }
@@ -94,22 +138,23 @@ pub(crate) enum Kind {
 impl Kind {
     /// Returns `true` for timestamp types, with or without a time zone.
     pub(crate) fn is_time(self) -> bool {
-        matches!(self, Kind::DateTime | Kind::TimestampTz)
+        matches!(self, Kind::DateTime(_) | Kind::TimestampTz(_))
     }
 
     /// Writes a value as JSON without losing numeric precision.
     pub(crate) fn to_json(self, value: &str, into: &mut Vec<u8>) {
         let is_raw = match self {
             Kind::Int(_) | Kind::Decimal(_) | Kind::Float(_) => is_number(value),
-            Kind::Json | Kind::Native => serde_json::from_str::<&RawValue>(value).is_ok(),
+            Kind::Json | Kind::Array | Kind::Native => serde_json::from_str::<&RawValue>(value).is_ok(),
             _ => false,
         };
         let text = match (self, value) {
-            _ if is_raw => value.to_owned(),
+            // In valid JSON, a line break can only be white space between tokens.
+            _ if is_raw => value.replace(['\n', '\r'], " "),
             (Kind::Bool, "t" | "1") => "true".to_owned(),
             (Kind::Bool, "f" | "0") => "false".to_owned(),
-            (Kind::DateTime, _) => Value::from(value.replacen(' ', "T", 1)).to_string(),
-            (Kind::TimestampTz, _) => {
+            (Kind::DateTime(_), _) => Value::from(value.replacen(' ', "T", 1)).to_string(),
+            (Kind::TimestampTz(_), _) => {
                 let hour = value.len().checked_sub(3).and_then(|at| value.get(at..));
                 let is_short = hour.is_some_and(|hour| hour.starts_with(['+', '-']));
                 let minutes = if is_short { ":00" } else { "" };
@@ -146,8 +191,8 @@ mod tests {
             (Kind::Text(None), "a\"b", "\"a\\\"b\""),
             (Kind::Json, "{\"a\": [1]}", "{\"a\": [1]}"),
             (Kind::Native, "{1,2}", "\"{1,2}\""),
-            (Kind::DateTime, "2026-01-31 02:00:00", "\"2026-01-31T02:00:00\""),
-            (Kind::TimestampTz, "2026-01-31 02:00:00+00", "\"2026-01-31T02:00:00+00:00\""),
+            (Kind::DateTime(6), "2026-01-31 02:00:00", "\"2026-01-31T02:00:00\""),
+            (Kind::TimestampTz(6), "2026-01-31 02:00:00+00", "\"2026-01-31T02:00:00+00:00\""),
         ] {
             assert_eq!(json(kind, value), expected);
         }

@@ -33,7 +33,7 @@ pub(super) fn system_columns() -> Vec<Column> {
         key_position: Some(position),
         ..Column::text(name)
     };
-    let changed = Column { kind: Kind::TimestampTz, is_required: true, ..Column::text(TIMESTAMP) };
+    let changed = Column { kind: Kind::TimestampTz(7), is_required: true, ..Column::text(TIMESTAMP) };
     vec![key(PARTITION, 0), key(ROW, 1), changed]
 }
 
@@ -47,7 +47,7 @@ pub(super) fn properties<'a>(entity: &'a Entity<'_>) -> impl Iterator<Item = (&'
         let kind = match (edm_type, value.get()) {
             ("Edm.Int64", _) => Kind::Int(8),
             ("Edm.Double", _) => Kind::Float(8),
-            ("Edm.DateTime", _) => Kind::TimestampTz,
+            ("Edm.DateTime", _) => Kind::TimestampTz(7),
             ("Edm.Guid", _) => Kind::Uuid,
             ("Edm.Binary", _) => Kind::Bytes,
             (_, "true" | "false") => Kind::Bool,
@@ -79,7 +79,7 @@ pub(super) fn read(kind: Kind, value: &RawValue) -> Option<String> {
         Ok(_) => return Some(value.get().to_owned()),
     };
     Some(match kind {
-        Kind::TimestampTz => text.replacen('T', " ", 1).trim_end_matches('Z').to_owned() + "+00",
+        Kind::TimestampTz(_) => text.replacen('T', " ", 1).trim_end_matches('Z').to_owned() + "+00",
         Kind::Bytes => match BASE64.decode(&text) {
             Ok(bytes) => rows::hex(&bytes),
             Err(_) => text,
@@ -111,7 +111,7 @@ pub(super) fn write(columns: &[Column], row: &[Option<String>]) -> Result<String
                 let number: f64 = value.parse().map_err(|_| invalid())?;
                 (Some("Edm.Double"), if number.is_finite() { json!(number) } else { json!(value) })
             }
-            Kind::TimestampTz => {
+            Kind::TimestampTz(_) => {
                 let time: Timestamp = value.parse().map_err(|_| invalid())?;
                 (Some("Edm.DateTime"), json!(time.to_string()))
             }
@@ -135,7 +135,7 @@ pub(super) fn literal(kind: Kind, value: &str) -> String {
     match kind {
         Kind::Int(8) => format!("{value}L"),
         Kind::Int(_) | Kind::Float(_) => value.to_owned(),
-        Kind::TimestampTz => format!("datetime'{value}'"),
+        Kind::TimestampTz(_) => format!("datetime'{value}'"),
         Kind::Uuid => format!("guid'{value}'"),
         _ => format!("'{}'", value.replace('\'', "''")),
     }
@@ -151,7 +151,7 @@ mod tests {
         let columns = [
             column("a", Kind::Int(8)),
             column("b", Kind::Float(8)),
-            column("c", Kind::TimestampTz),
+            column("c", Kind::TimestampTz(7)),
             column("d", Kind::Bytes),
             column("e", Kind::Bool),
             column("f", Kind::Text(None)),

@@ -37,9 +37,9 @@ fn parse(sql_type: &str) -> Kind {
         }
         ("binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob", _) => Kind::Bytes,
         ("date", _) => Kind::Date,
-        ("time", _) => Kind::Time,
-        ("datetime", _) => Kind::DateTime,
-        ("timestamp", _) => Kind::TimestampTz,
+        ("time", _) => Kind::Time(6),
+        ("datetime", _) => Kind::DateTime(6),
+        ("timestamp", _) => Kind::TimestampTz(6),
         ("uuid", _) => Kind::Uuid,
         ("json", _) => Kind::Json,
         _ => Kind::Native,
@@ -67,12 +67,12 @@ pub(super) fn to_sql(column: &Column, has_uuid: bool) -> Option<String> {
         Kind::Text(_) => "longtext".to_owned(),
         Kind::Bytes => "longblob".to_owned(),
         Kind::Date => "date".to_owned(),
-        Kind::Time => "time(6)".to_owned(),
-        Kind::DateTime => "datetime(6)".to_owned(),
-        Kind::TimestampTz => "timestamp(6)".to_owned(),
+        Kind::Time(_) => "time(6)".to_owned(),
+        Kind::DateTime(_) => "datetime(6)".to_owned(),
+        Kind::TimestampTz(_) => "timestamp(6)".to_owned(),
         Kind::Uuid => if has_uuid { "uuid" } else { "char(36)" }.to_owned(),
         Kind::Json => "json".to_owned(),
-        Kind::Decimal(_) | Kind::Native => return None,
+        Kind::Decimal(_) | Kind::Char(_) | Kind::Array | Kind::Native => return None,
     })
 }
 
@@ -126,8 +126,8 @@ mod tests {
             ("decimal(10,2)", Kind::Decimal(Some((10, 2)))),
             ("varchar(50) COLLATE utf8mb4_bin", Kind::Text(Some(50))),
             ("enum('a','int unsigned')", Kind::Text(None)),
-            ("timestamp(3)", Kind::TimestampTz),
-            ("timestamp", Kind::TimestampTz),
+            ("timestamp(3)", Kind::TimestampTz(6)),
+            ("timestamp", Kind::TimestampTz(6)),
             ("point", Kind::Native),
         ] {
             assert_eq!(parse(text), kind, "{text}");

@@ -39,12 +39,12 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
         (Kind::Bool, "0") => return Ok("f".to_owned()),
         // Use the shortest text that round-trips as an `f32`.
         (Kind::Float(4), _) => return Ok(text.parse::<f32>().map_or(text, |number| number.to_string())),
-        (Kind::Time | Kind::DateTime | Kind::TimestampTz, _) if text.contains('.') => {
+        (Kind::Time(_) | Kind::DateTime(_) | Kind::TimestampTz(_), _) if text.contains('.') => {
             text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
         }
         _ => {}
     }
-    if column.kind == Kind::TimestampTz {
+    if column.kind == Kind::TimestampTz(6) {
         text.push_str("+00");
     }
     Ok(text)
@@ -58,7 +58,7 @@ pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> 
     let invalid = |expected: &str| Err(format!("column `{}` requires {expected}", column.name));
     let Some(value) = value else {
         // Reject NULL here, because old MySQL versions would silently replace it with the current time.
-        if column.is_required && column.kind == Kind::TimestampTz {
+        if column.is_required && column.kind == Kind::TimestampTz(6) {
             return invalid("a non-null value");
         }
         into.push_str("NULL");
@@ -83,7 +83,7 @@ pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> 
             }
             into.push_str(&format!("X'{digits}'"));
         }
-        Kind::DateTime | Kind::TimestampTz => match without_zone(value) {
+        Kind::DateTime(_) | Kind::TimestampTz(_) => match without_zone(value) {
             Some(value) => quote(&value, into),
             None => return invalid(&format!("a timestamp, not `{value}`")),
         },

@@ -28,12 +28,12 @@ fn parse(sql_type: &str) -> Kind {
         ("date", _) => Kind::Date,
         ("uuid", _) => Kind::Uuid,
         ("json" | "jsonb", _) => Kind::Json,
-        ("timestamptz", _) => Kind::TimestampTz,
+        ("timestamptz", _) => Kind::TimestampTz(6),
         // The precision appears in the middle of the name, as in `timestamp(3) with time zone`.
-        ("timestamp", _) if sql_type.ends_with("with time zone") => Kind::TimestampTz,
-        ("timestamp" | "timestamp without time zone", _) => Kind::DateTime,
-        ("timestamp with time zone", _) => Kind::TimestampTz,
-        ("time" | "time without time zone", _) if !sql_type.ends_with("with time zone") => Kind::Time,
+        ("timestamp", _) if sql_type.ends_with("with time zone") => Kind::TimestampTz(6),
+        ("timestamp" | "timestamp without time zone", _) => Kind::DateTime(6),
+        ("timestamp with time zone", _) => Kind::TimestampTz(6),
+        ("time" | "time without time zone", _) if !sql_type.ends_with("with time zone") => Kind::Time(6),
         _ => Kind::Native,
     }
 }
@@ -56,12 +56,12 @@ pub(super) fn to_sql(column: &Column) -> Option<String> {
         Kind::Text(Some(max_len)) => format!("varchar({max_len})"),
         Kind::Bytes => "bytea".to_owned(),
         Kind::Date => "date".to_owned(),
-        Kind::Time => "time".to_owned(),
-        Kind::DateTime => "timestamp".to_owned(),
-        Kind::TimestampTz => "timestamptz".to_owned(),
+        Kind::Time(_) => "time".to_owned(),
+        Kind::DateTime(_) => "timestamp".to_owned(),
+        Kind::TimestampTz(_) => "timestamptz".to_owned(),
         Kind::Uuid => "uuid".to_owned(),
         Kind::Json => "jsonb".to_owned(),
-        Kind::Native => return None,
+        Kind::Char(_) | Kind::Array | Kind::Native => return None,
     })
 }
 
@@ -76,8 +76,8 @@ mod tests {
             ("numeric(10,2)", Kind::Decimal(Some((10, 2)))),
             ("numeric", Kind::Decimal(None)),
             ("character varying(50)", Kind::Text(Some(50))),
-            ("timestamp(3) with time zone", Kind::TimestampTz),
-            ("timestamp without time zone", Kind::DateTime),
+            ("timestamp(3) with time zone", Kind::TimestampTz(6)),
+            ("timestamp without time zone", Kind::DateTime(6)),
             ("time with time zone", Kind::Native),
             ("text[]", Kind::Native),
             ("_int4", Kind::Native),
