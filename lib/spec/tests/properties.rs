@@ -311,6 +311,17 @@ fn random_program(rng: &mut Rng) -> ProgramSpec {
     let command = |rng: &mut Rng, min: u64| (0..min + rng.below(3)).map(|_| rng.template()).collect();
     match rng.below(6) {
         0 => ProgramSpec::Exec { command: command(rng, 1), image: rng.maybe(|_| "python".to_owned()) },
+        5 if rng.below(2) == 0 => {
+            let all = [
+                ("kind", "livy"),
+                ("url", "https://spark"),
+                ("body", "{\"file\": \"a.py\"}"),
+                ("ca", "${secrets.spark}"),
+                ("every", "15000"),
+            ];
+            let settings = all.map(|(name, value)| (name.to_owned(), Template::parse(value).unwrap()));
+            ProgramSpec::Remote(Remote { settings: settings.into() })
+        }
         5 => {
             let all = [
                 ("submit", "https://spark/batches"),

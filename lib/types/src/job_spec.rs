@@ -7,6 +7,7 @@ mod dependency;
 mod notify;
 mod params;
 mod placement;
+mod remote;
 mod retry;
 mod runtime;
 mod schedule;
@@ -21,7 +22,7 @@ use crate::resources::NamedResources;
 use crate::time::Millis;
 
 pub use builtin::{
-    CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Remote, STORES, Transfer, Wait,
+    CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, STORES, Transfer, Wait,
 };
 pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
 pub use dependency::{
@@ -33,6 +34,7 @@ pub use placement::{
     CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT,
     PlacementOptions, SHARES_MAX, Spread,
 };
+pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
 pub use runtime::{
     Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Network, OnDisconnect, PORTS_MAX, Port,

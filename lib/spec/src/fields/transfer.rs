@@ -8,7 +8,9 @@ use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
 use crate::shape::template::TemplateText;
-use crate::shape::text::{ArchiveWord, Flag, FreeText, OnTimeoutWord, OverwriteWord, RowsWord, VerifyWord};
+use crate::shape::text::{
+    ArchiveWord, Flag, FreeText, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord, VerifyWord,
+};
 
 object! {
     /// Copies a directory or a single file. Files that are already up to date at the destination are skipped.
@@ -137,33 +139,44 @@ object! {
 }
 
 object! {
-    /// A job that runs on an external system, controlled over HTTP. Requests are written as `https://...` or
-    /// `POST https://...`. In a request, `{key}` expands to a unique idempotency key and `{id}` to the job ID
-    /// assigned by the service.
+    /// A job that runs on an external system, controlled over HTTP. The kinds `livy` and `yarn` need only `url`
+    /// and `body`. For `http`, the fields from `submit` to `cancel_body` describe the API. Requests are written
+    /// as `https://...` or `POST https://...`. In a request, `{key}` expands to a unique idempotency key and
+    /// `{id}` to the job ID assigned by the service.
     RemoteFields, "remote" {
-        /// Request that submits the job. The method defaults to `POST`.
-        required submit: TemplateText, aka "url", aka "start", aka "create";
-        /// Body of the `submit` request, usually JSON that contains `{key}`.
+        /// Type of service: `livy` (Apache Livy), `yarn` (Hadoop YARN) or `http` (any other JSON API).
+        optional kind: RemoteKindWord = "http", aka "type", aka "service";
+        /// Address of the Livy server or the YARN ResourceManager: `https://livy:8998`.
+        optional url: TemplateText, aka "server", aka "endpoint";
+        /// Body of the request that submits the job. For `livy` and `yarn`, a JSON object to which Berth adds
+        /// the key. For `http`, usually JSON that contains `{key}`.
         optional body: TemplateText, aka "data", aka "json", aka "payload";
         /// Headers sent with every request: `"Authorization: Bearer ${secrets.spark}"`.
         optional headers: OneOrMore<TemplateText>, aka "header";
+        /// PEM certificates of the private CA that signed the service's certificate: `${secrets.ca}`.
+        optional ca: TemplateText, aka "ca_cert", aka "cacert";
+        /// Request that submits the job. The method defaults to `POST`. Required for `http`.
+        optional submit: TemplateText, aka "start", aka "create";
         /// Response field that contains the job ID. Defaults to `id`. Use dots for nested fields: `job.id`.
         optional id: TemplateText, aka "id_field", aka "job_id";
-        /// Request that returns the job's status.
-        required status: TemplateText, aka "poll", aka "get";
+        /// Request that returns the job's status. Required for `http`.
+        optional status: TemplateText, aka "poll", aka "get";
         /// Field of the status response that contains the state. Defaults to `state`.
         optional state: TemplateText, aka "state_field";
-        /// States that mean the job succeeded.
-        required succeeded: OneOrMore<TemplateText>, aka "success", aka "done", aka "ok";
-        /// States that mean the job failed.
-        required failed: OneOrMore<TemplateText>, aka "failure", aka "error", aka "errors";
+        /// States that mean the job succeeded. Required for `http`.
+        optional succeeded: OneOrMore<TemplateText>, aka "success", aka "done", aka "ok";
+        /// States that mean the job failed. Required for `http`.
+        optional failed: OneOrMore<TemplateText>, aka "failure", aka "error", aka "errors";
         /// Field of the status response that contains the progress, in percent.
         optional progress: TemplateText, aka "percent";
-        /// Request that lists recent jobs. If the response to `submit` is lost, Berth searches this list for
-        /// `{key}` before resubmitting.
+        /// Request that fetches the job by `{key}`, or lists jobs. Berth submits the job only if it is not
+        /// found. In a paged list, `{offset}` expands to the number of jobs on the earlier pages.
         optional find: TemplateText, aka "list", aka "search";
         /// Body of the `find` request.
         optional find_body: TemplateText;
+        /// Field of the `find` response that contains the URL of the next page, or a token that replaces
+        /// `{page}` in the request.
+        optional next_page: TemplateText, aka "next", aka "page_token";
         /// Declares `submit` idempotent: the service starts at most one job per `{key}`.
         optional idempotent: Flag = "false";
         /// Request that cancels the job when the task is stopped. The method defaults to `DELETE`.

@@ -243,10 +243,14 @@ fn remote(fields: &RemoteFields) -> Option<Remote> {
         Template::parse(&lines.join("\n")).ok()
     };
     let every = fields.every.value()?.0;
+    let kind = fields.kind.value()?.0;
     let settings = [
+        ("kind", (kind != Remote::DEFAULT_KIND).then(|| Template::literal(kind))),
+        ("url", one(&fields.url)),
         ("submit", one(&fields.submit)),
         ("body", one(&fields.body)),
         ("headers", lines(&fields.headers)),
+        ("ca", one(&fields.ca)),
         ("id", one(&fields.id)),
         ("status", one(&fields.status)),
         ("state", one(&fields.state)),
@@ -255,6 +259,7 @@ fn remote(fields: &RemoteFields) -> Option<Remote> {
         ("progress", one(&fields.progress)),
         ("find", one(&fields.find)),
         ("find_body", one(&fields.find_body)),
+        ("next_page", one(&fields.next_page)),
         ("idempotent", fields.idempotent.value()?.0.then(|| Template::literal("true"))),
         ("cancel", one(&fields.cancel)),
         ("cancel_body", one(&fields.cancel_body)),

@@ -63,7 +63,7 @@ pub(super) fn remote(remote: &Remote) -> String {
         "headers" | "succeeded" | "failed" => {
             format!("{name}: {}", list(value.to_string().lines().map(double_quote)))
         }
-        "idempotent" => format!("{name}: {value}"),
+        "kind" | "idempotent" => format!("{name}: {value}"),
         "every" => format!("{name}: {}", Millis(value.to_string().parse().unwrap_or_default())),
         _ => format!("{name}: {}", template(value)),
     };

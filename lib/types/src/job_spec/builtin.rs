@@ -1,6 +1,4 @@
-//! Built-in task types that `berth-transfer` runs: transfers, waits for external conditions, and remote jobs.
-//!
-//! A remote job runs in another system; the node submits and polls it over HTTP.
+//! Built-in task types that `berth-transfer` runs: transfers and waits for external conditions.
 
 use super::{
     Container, Count, FailureKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, SecurityOptions,
@@ -353,62 +351,6 @@ impl TaskSpec {
     }
 }
 
-/// The placeholder in a remote job's HTTP requests that expands to the job's unique name.
-const KEY: &str = "{key}";
-
-/// A job that runs in an external system.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
-    /// The HTTP requests and the rules for interpreting their responses, keyed by spec field. Keys are
-    /// unique, and lists are newline-separated.
-    pub settings: Vec<(String, Template)>,
-}
-
-canonical!(Remote { 1: settings });
-
-impl Remote {
-    fn get(&self, key: &str) -> Option<String> {
-        self.settings.iter().find(|(name, _)| name == key).map(|(_, value)| value.to_string())
-    }
-
-    /// Returns an error message if the settings are invalid.
-    pub fn validation_error(&self) -> Option<String> {
-        for name in ["submit", "status", "find", "cancel"] {
-            let Some(request) = self.get(name) else { continue };
-            let address = request.split_once(' ').map_or(request.as_str(), |(_, address)| address);
-            if !address.starts_with("http://") && !address.starts_with("https://") {
-                return Some(format!(
-                    "`{name}` is not a valid request: use `https://...` or `POST https://...`"
-                ));
-            }
-        }
-        if let Some(missing) =
-            ["submit", "status", "succeeded", "failed"].into_iter().find(|name| self.get(name).is_none())
-        {
-            return Some(format!("`{missing}` is missing"));
-        }
-        let has_key =
-            ["submit", "body"].into_iter().filter_map(|name| self.get(name)).any(|text| text.contains(KEY));
-        if !has_key {
-            return Some(format!(
-                "`body` must contain {KEY}, which expands to a unique name that identifies the job if the \
-            response to `submit` is lost"
-            ));
-        }
-        (self.get("find").is_none() && self.get("idempotent").is_none()).then(|| {
-            "the job could be submitted twice if a response is lost; set `find` to a request that lists \
-            jobs by name, or set `idempotent: true` if the service deduplicates jobs by name"
-                .to_owned()
-        })
-    }
-
-    /// Returns the default retry policy: that of a transfer, except that a failure of the remote job itself
-    /// is not retried. Permanent errors are not retried either (`executors/transfer/src/error.rs`).
-    pub fn default_retry() -> Retry {
-        Retry { not_on: [1, 64, 77].map(FailureKind::Exit).into(), ..Transfer::default_retry() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -467,32 +409,5 @@ mod tests {
         {
             assert_eq!(Transfer::destination_error(&location(text)).is_none(), is_valid, "{text}");
         }
-    }
-
-    #[test]
-    fn remote_job_must_be_identifiable() {
-        let remote = |settings: &[(&str, &str)]| {
-            let setting =
-                |(name, value): &(&str, &str)| ((*name).to_owned(), Template::parse(value).unwrap());
-            Remote { settings: settings.iter().map(setting).collect() }.validation_error()
-        };
-        let good = [
-            ("submit", "https://h/jobs"),
-            ("body", r#"{"name": "{key}"}"#),
-            ("status", "https://h/jobs/{id}"),
-            ("succeeded", "success"),
-            ("failed", "dead\nkilled"),
-            ("find", "POST https://h/jobs"),
-        ];
-        assert_eq!(remote(&good), None);
-        for (omitted, expected) in
-            [(0, "`submit`"), (1, "{key}"), (2, "`status`"), (4, "`failed`"), (5, "idempotent")]
-        {
-            let mut settings = good.to_vec();
-            settings.remove(omitted);
-            let diagnostic = remote(&settings).unwrap();
-            assert!(diagnostic.contains(expected), "{diagnostic}");
-        }
-        assert!(remote(&[("submit", "h/jobs")]).unwrap().contains("not a valid request"));
     }
 }
