@@ -18,7 +18,7 @@ use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::{Options, Verify};
-use crate::store::{Entries, Entry, ensure_sorted};
+use crate::store::{Comparison, Entries, Entry, sort};
 use crate::task::progress::Counts;
 use crate::task::shutdown;
 pub use plan::Plan;
@@ -68,6 +68,10 @@ pub struct Summary {
 /// Copies the files that a spec selects.
 pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     Transfer::new(&location::open(spec)?, &spec.options, counts)?.run()
+}
+
+fn files_of(entries: Entries<'_>) -> Result<Entries<'static>, Error> {
+    sort::sorted(entries.filter(|entry| entry.as_ref().map_or(true, Entry::is_file)))
 }
 
 /// A callback that receives a source file that needs copying and the destination entry that it replaces. It
@@ -170,7 +174,9 @@ impl<'a> Transfer<'a> {
             for _ in 0..self.workers() {
                 scope.spawn(|| self.work(&work));
             }
-            let mut enqueue = |source, existing| work.add(Job::Whole { source, existing });
+            let mut enqueue = |source, existing: Option<Entry>| {
+                work.add(Job::Whole { source: Box::new(source), existing: existing.map(Box::new) })
+            };
             let compared = self.compare(is_first, &mut found, &mut enqueue);
             let mut queue = work.queue();
             queue.is_listed = true;
@@ -202,8 +208,8 @@ impl<'a> Transfer<'a> {
     /// Merges the two sorted listings and passes each file that differs to `enqueue`.
     fn compare(&self, is_first: bool, found: &mut Pass, enqueue: Enqueue<'_>) -> Result<(), Error> {
         let Endpoints { source, sink, renamed } = self.endpoints;
-        let mut destination = ensure_sorted(sink.list(), "the destination").peekable();
-        for entry in ensure_sorted(source.list(), "the source") {
+        let mut destination = files_of(sink.list(self.filter.prune()))?.peekable();
+        for entry in files_of(source.list(self.filter.prune()))? {
             let mut entry = entry?;
             if shutdown::is_requested() {
                 return Err(Error::stopped());
@@ -216,7 +222,7 @@ impl<'a> Transfer<'a> {
             let (has_file, share) = self.shard_of(&entry);
             // Skip files that are outside the size or age limits, or that belong to another task. Any
             // existing copy is left in place.
-            if !self.filter.matches_limits(&entry) || (!has_file && share.is_none()) {
+            if !self.filter.matches(&entry)? || (!has_file && share.is_none()) {
                 continue;
             }
             let (file, bytes) = (u64::from(has_file), self.shard_bytes(&entry));
@@ -225,9 +231,10 @@ impl<'a> Transfer<'a> {
                 self.counts.files.fetch_add(file, Relaxed);
                 self.counts.bytes.fetch_add(bytes, Relaxed);
             }
-            let is_done = existing
-                .as_ref()
-                .is_some_and(|there| !self.options.replace || sink.is_up_to_date(there, &entry));
+            let is_done = existing.as_ref().is_some_and(|there| {
+                !self.options.replace
+                    || (there.size == entry.size && sink.compare(there, &entry) == Comparison::Same)
+            });
             // Include new files in the destination's total, so that a dry run and every pass compute the same
             // percentage of files to delete.
             found.total += u64::from(has_file && existing.is_none());

@@ -224,8 +224,8 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
 /// Prints one JSON line per file.
 fn list(files: &[Entry]) -> io::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
-    for Entry { path, size, modified_ns, .. } in files {
-        let modified_ms = (*modified_ns > 0).then_some(modified_ns / 1_000_000);
+    for Entry { path, size, modified, .. } in files {
+        let modified_ms = modified.map(jiff::Timestamp::as_millisecond);
         writeln!(out, "{}", json!({ "path": path, "size": size, "modified_ms": modified_ms }))?;
     }
     out.flush()

@@ -115,7 +115,7 @@ fn list(spec: &TransferSpec) -> Result<Vec<Entry>, Error> {
     if location::is_table(&spec.from) || pipe::command(&spec.from).is_some() {
         return Err(Error::invalid(format!("cannot list {}: it has no files", spec.from)));
     }
-    Filter::new(&spec.options)?.list(&*location::source(spec)?).collect()
+    Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report).collect()
 }
 
 /// Returns the spec with its destination changed to the directory of the current backup generation, if the

@@ -15,7 +15,7 @@ const MAX_QUEUED_JOBS: usize = 50_000;
 /// A unit of work: a whole file, or one part of a large file.
 #[derive(Debug)]
 pub(super) enum Job<'a> {
-    Whole { source: Entry, existing: Option<Entry> },
+    Whole { source: Box<Entry>, existing: Option<Box<Entry>> },
     Part(Arc<MultipartFile<'a>>, u32),
 }
 

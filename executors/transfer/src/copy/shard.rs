@@ -29,8 +29,8 @@ impl Transfer<'_> {
     /// tasks, this task's shard.
     pub(super) fn shard_of(&self, entry: &Entry) -> (bool, Option<Shard>) {
         let Some(shard) = self.options.shard else { return (true, None) };
-        let is_split =
-            self.endpoints.sink.supports_shared_upload() && entry.size > self.part_size * MIN_PARTS_TO_SPLIT;
+        let is_split = self.endpoints.sink.capabilities().shared_upload
+            && entry.size > self.part_size * MIN_PARTS_TO_SPLIT;
         let timed_out = self.other_shards.timed_out.load(Ordering::Relaxed);
         match (shard.has_file(&entry.path), is_split) {
             // The other shards have timed out, so take over all parts.

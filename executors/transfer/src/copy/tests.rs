@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::copy::digest;
 use crate::spec::options::Shard;
-use crate::store::{Parts, Sink, Source, WriteOutcome};
+use crate::store::{Capabilities, Parts, Prune, Sink, Source, WriteOutcome};
 
 const SMALL_PART: u64 = 1024;
 
@@ -72,9 +72,8 @@ impl Store {
                 path,
                 size: object.bytes.len() as u64,
                 version: object.version.to_string(),
-                modified_ns: 0,
                 copied_from: object.fingerprint,
-                mode: None,
+                ..Entry::default()
             })
         }))
     }
@@ -91,12 +90,12 @@ impl Store {
         drop(state);
         // The process can crash before it receives the response.
         self.step()?;
-        Ok(WriteOutcome::Done)
+        Ok(WriteOutcome::DONE)
     }
 }
 
 impl Source for Store {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.entries()
     }
 
@@ -113,12 +112,8 @@ impl Source for Store {
 }
 
 impl Sink for Store {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.entries()
-    }
-
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        existing.copied_from == source.fingerprint() && existing.size == source.size
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
@@ -132,8 +127,8 @@ impl Sink for Store {
         Ok(Box::new(Upload { store: self, source: source.clone(), existing: existing.cloned() }))
     }
 
-    fn supports_shared_upload(&self) -> bool {
-        true
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { shared_upload: true, ..Capabilities::default() }
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
@@ -319,18 +314,15 @@ fn mirror_respects_deletion_limit() {
 }
 
 #[test]
-fn unsorted_listing_fails_before_any_deletion() {
-    let sorted = Store::default();
-    (0..9).for_each(|n| sorted.add(&format!("f{n}"), vec![n]));
-    let unsorted = Store { is_unsorted: true, ..Store::default() };
-    (0..9).for_each(|n| unsorted.add(&format!("f{n}"), vec![n]));
+fn compares_listings_in_any_order() {
+    let source = Store { is_unsorted: true, ..Store::default() };
+    let sink = Store { is_unsorted: true, ..Store::default() };
+    (0..9).for_each(|n| source.add(&format!("f{n}"), vec![n]));
+    sink.add("f45", vec![]);
     let options = Options { mirror: Some(100), ..Options::default() };
-    for (source, sink, side) in [(&sorted, &unsorted, "the destination"), (&unsorted, &sorted, "the source")]
-    {
-        let error = copy(source, sink, i64::MAX, &options).0.unwrap_err();
-        assert!(error.kind == Kind::Invalid && error.message.contains(side), "{error}");
-        assert_eq!(sink.contents().len(), 9);
-    }
+    let summary = copy(&source, &sink, i64::MAX, &options).0.unwrap();
+    assert_eq!((summary.copied, summary.deleted), (9, 1));
+    assert_eq!(source.contents(), sink.contents());
 }
 
 #[test]
@@ -414,7 +406,7 @@ fn verification_fails_when_no_file_is_readable() {
     struct Unreadable;
 
     impl Source for Unreadable {
-        fn list(&self) -> Entries<'_> {
+        fn list(&self, _: Prune) -> Entries<'_> {
             Box::new((100..999).map(|name| Ok(Entry { path: name.to_string(), size: 1, ..Entry::default() })))
         }
 

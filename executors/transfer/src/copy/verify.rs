@@ -6,7 +6,7 @@ use std::thread;
 use super::Transfer;
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind, Rejections};
-use crate::store::{Entry, Source, ensure_sorted};
+use crate::store::{Entry, Source};
 use crate::task::shutdown;
 
 /// The result of a successful verification.
@@ -95,7 +95,7 @@ impl Transfer<'_> {
     ) -> Result<(Vec<String>, bool), Error> {
         let (mut missing, mut has_extra_files) = (Vec::new(), false);
         let is_own = |entry: &Entry| self.filter.matches_path(&entry.path) && self.should_verify(entry);
-        let mut copied = ensure_sorted(destination.list(), "the destination").peekable();
+        let mut copied = super::files_of(destination.list(self.filter.prune()))?.peekable();
         if !with_source {
             for entry in copied {
                 let entry = entry?;
@@ -105,9 +105,9 @@ impl Transfer<'_> {
             }
             return Ok((missing, false));
         }
-        for entry in ensure_sorted(self.endpoints.source.list(), "the source") {
+        for entry in super::files_of(self.endpoints.source.list(self.filter.prune()))? {
             let entry = entry?;
-            if !is_own(&entry) || !self.filter.matches_limits(&entry) {
+            if !is_own(&entry) || !self.filter.matches(&entry)? {
                 continue;
             }
             let name = self.destination_name(&entry);

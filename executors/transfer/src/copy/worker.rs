@@ -24,7 +24,7 @@ impl<'a> Transfer<'a> {
     fn run_job(&self, job: Job<'a>, buffer: &mut Vec<u8>, work: &WorkQueue<'a>) -> Result<JobOutcome, Error> {
         match job {
             Job::Whole { source, existing } if source.size > self.part_size => {
-                let file = self.begin(source, existing)?;
+                let file = self.begin(*source, existing.map(|existing| *existing))?;
                 self.add_progress(file.resumed_bytes());
                 let missing = file.missing();
                 if missing.is_empty() {
@@ -40,9 +40,9 @@ impl<'a> Transfer<'a> {
                 if self.endpoints.source.read(&source, 0, buffer)?.is_none() {
                     return Ok(JobOutcome::Changed);
                 }
-                let named = Entry { path: self.destination_name(&source), ..source };
-                let written = self.endpoints.sink.put(&named, buffer, existing.as_ref())?;
-                if written == WriteOutcome::Done {
+                let named = Entry { path: self.destination_name(&source), ..*source };
+                let written = self.endpoints.sink.put(&named, buffer, existing.as_deref())?;
+                if written != WriteOutcome::Changed {
                     self.add_progress(named.size);
                 }
                 Ok(self.file_outcome(written))
@@ -86,7 +86,7 @@ impl<'a> Transfer<'a> {
 
     fn file_outcome(&self, written: WriteOutcome) -> JobOutcome {
         match written {
-            WriteOutcome::Done => {
+            WriteOutcome::Done { .. } => {
                 self.counts.done_files.fetch_add(1, Relaxed);
                 JobOutcome::File
             }

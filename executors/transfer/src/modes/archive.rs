@@ -299,8 +299,8 @@ mod tests {
 
     use super::*;
     use crate::spec::options::Shard;
+    use crate::store::Entry;
     use crate::store::files::Files;
-    use crate::store::{Entry, Source};
 
     fn packed(name: &str, dir: &Path) -> PathBuf {
         let path = dir.with_file_name(name);
@@ -329,8 +329,11 @@ mod tests {
             let out = home.path().join(format!("out-{name}"));
             extract(&archive, &out).unwrap();
             let listed = |dir: &Path| {
-                let seconds = |entry: Entry| (entry.path, entry.size, entry.modified_ns / 1_000_000_000);
-                Files::dir(dir).list().map(|entry| seconds(entry.unwrap())).collect::<Vec<_>>()
+                let seconds =
+                    |entry: Entry| (entry.path, entry.size, entry.modified.map(jiff::Timestamp::as_second));
+                crate::spec::filter::all_files(&Files::dir(dir))
+                    .map(|entry| seconds(entry.unwrap()))
+                    .collect::<Vec<_>>()
             };
             assert_eq!(listed(&out), listed(&dir), "{name}");
             assert_eq!(fs::read(out.join("deep/\u{fc}.txt")).unwrap(), b"text");

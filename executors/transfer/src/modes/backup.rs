@@ -13,14 +13,14 @@ use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::spec::options::Options;
-use crate::store::{Entry, Sink, WriteOutcome, now_ns};
+use crate::store::{Entry, Prune, Sink, WriteOutcome};
 
 /// Directory of the marker files that record whether each backup generation is complete.
 const MARKER_DIR: &str = "generations/";
 const COMPLETE: &[u8] = b"complete\n";
 const BEGUN: &[u8] = b"begun\n";
-/// Age in nanoseconds (one day) after which an incomplete backup generation is considered abandoned.
-const ABANDONED_AFTER_NS: u64 = 86_400_000_000_000;
+/// Age after which an incomplete backup generation is considered abandoned.
+const ABANDONED_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
 /// Environment variable with the run's logical date.
 const LOGICAL_DATE: &str = "BERTH_LOGICAL_DATE";
 
@@ -30,7 +30,7 @@ type Generations = BTreeMap<String, (bool, Entry)>;
 fn list(spec: &TransferSpec, dir: &str) -> Result<Generations, Error> {
     let source = location::source(&TransferSpec { from: format!("{dir}{MARKER_DIR}"), ..spec.clone() })?;
     let mut generations = BTreeMap::new();
-    for entry in source.list() {
+    for entry in source.list(Prune::default()) {
         match entry {
             // The directory may also contain unrelated files.
             Ok(entry) if !is_generation_name(&entry.path) => {}
@@ -74,9 +74,9 @@ impl Markers<'_> {
     /// Writes a generation's marker. `existing` is the marker that it replaces.
     fn set(&self, name: &str, text: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
         let version = if text == BEGUN { "begun" } else { "complete" };
-        let (size, modified_ns) = (text.len() as u64, now_ns());
+        let (size, modified) = (text.len() as u64, Some(jiff::Timestamp::now()));
         let (path, version) = (name.to_owned(), version.to_owned());
-        self.sink.put(&Entry { path, size, version, modified_ns, ..Entry::default() }, text, existing)
+        self.sink.put(&Entry { path, size, version, modified, ..Entry::default() }, text, existing)
     }
 
     /// Deletes a generation. It is marked incomplete first, and its marker is removed last.
@@ -88,7 +88,8 @@ impl Markers<'_> {
         let ends =
             location::open(&TransferSpec { from: location.clone(), to: location, ..self.spec.clone() })?;
         let mut deleted = 0;
-        for entry in ends.sink.list() {
+        for entry in ends.sink.list(Prune::default()).filter(|entry| !entry.as_ref().is_ok_and(Entry::is_dir))
+        {
             ends.sink.remove(&entry?)?;
             deleted += 1;
         }
@@ -113,7 +114,10 @@ pub(crate) fn run(
     let plain = TransferSpec { options: Options::default(), ..spec.clone() };
     // Reject an empty source before writing anything. Otherwise a rerun would delete the files of the
     // generation that it wrote earlier.
-    reject_empty(spec, location::source(spec)?.list().next().transpose()?.is_none())?;
+    reject_empty(
+        spec,
+        crate::spec::filter::all_files(&*location::source(spec)?).next().transpose()?.is_none(),
+    )?;
     let at = format!("{to}{MARKER_DIR}");
     let sink = location::open(&TransferSpec { from: at.clone(), to: at, ..plain.clone() })?.sink;
     let markers = Markers { spec: &plain, to, sink };
@@ -141,7 +145,9 @@ pub(crate) fn run(
     let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
     for (old, (is_complete, marker)) in generations.range(..oldest).filter(|(old, _)| **old != name) {
         // A recent incomplete generation may still be in progress.
-        if *is_complete || now_ns().saturating_sub(marker.modified_ns) > ABANDONED_AFTER_NS {
+        if *is_complete
+            || jiff::Timestamp::now().duration_since(marker.modified.unwrap_or_default()) > ABANDONED_AFTER
+        {
             summary.deleted += markers.delete(old, *is_complete, marker)?;
         }
     }

@@ -88,7 +88,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
                 return Err(Error::new(Kind::NotFound, why));
             };
             let source = location::source(spec)?;
-            let entries = file::entries(Filter::new(options)?.list(&*source))?;
+            let entries = file::entries(Filter::new(options)?.list(&*source, &spec.report))?;
             let (files, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.size).sum());
             let is_plain = entries.iter().all(|entry| compression::inner_name(&entry.path).is_none());
             let expected = Transformer(&options.transforms).sources(&columns);
@@ -227,7 +227,7 @@ pub(crate) fn each_file(
 ) -> Result<Summary, Error> {
     let mut each = |spec: &TransferSpec| {
         let (source, mut files, mut bytes) = (location::source(spec)?, 0, 0);
-        for entry in Filter::new(&spec.options)?.list(&*source) {
+        for entry in Filter::new(&spec.options)?.list(&*source, &spec.report) {
             let entry = entry?;
             (files, bytes) = (files + 1, bytes + entry.size);
             visit(&*source, &entry)?;

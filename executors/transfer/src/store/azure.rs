@@ -14,7 +14,7 @@ use ureq::http::Method;
 
 use super::checksum::{self, Checksum};
 use super::objects::{ObjectClient, Page, Query, Scope, md5, precondition};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
+use super::{Capabilities, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome};
 use crate::copy::digest::CHAINING_VALUE_LEN;
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
 use crate::http::{Headers, Response};
@@ -97,7 +97,7 @@ impl Azure {
 
     fn write_outcome(&self, response: &Response) -> Result<WriteOutcome, Error> {
         match response.status {
-            200..300 => Ok(WriteOutcome::Done),
+            200..300 => Ok(WriteOutcome::DONE),
             409 | 412 if matches!(error_code(response), "BlobAlreadyExists" | "ConditionNotMet" | "") => {
                 Ok(WriteOutcome::Changed)
             }
@@ -144,7 +144,7 @@ fn error_code(response: &Response) -> &str {
 }
 
 impl Source for Azure {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.scope.source_entries(&self.api.service.name, self.entries())
     }
 
@@ -163,17 +163,13 @@ impl Source for Azure {
 }
 
 impl Sink for Azure {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         // Treat a missing container as empty, because the first write creates it.
         super::empty_if_missing(self.entries())
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        existing.size == source.size && existing.copied_from == source.fingerprint()
-    }
-
-    fn supports_shared_upload(&self) -> bool {
-        true
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { shared_upload: true, ..Capabilities::default() }
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

@@ -16,7 +16,7 @@ use ureq::http::Method;
 
 use super::checksum::{self, Checksum};
 use super::objects::{ObjectClient, Page, Scope, md5, precondition};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
+use super::{Comparison, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome};
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
 use crate::http::{Headers, Response};
 use crate::spec::Connection;
@@ -80,7 +80,7 @@ impl S3 {
     fn record_write(&self, source: &Entry) -> WriteOutcome {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         written.insert(source.path.clone(), source.fingerprint());
-        WriteOutcome::Done
+        WriteOutcome::DONE
     }
 
     /// Sends a conditional write, falling back to an unconditional one if the service does not implement
@@ -128,7 +128,7 @@ fn checksum_of(entry: &Entry, first: &Response) -> Option<Checksum> {
 }
 
 impl Source for S3 {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.scope.source_entries(&self.api.service.name, self.entries())
     }
 
@@ -150,18 +150,18 @@ impl Source for S3 {
 }
 
 impl Sink for S3 {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.entries()
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
         let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let is_current = match written.get(&source.path) {
             Some(fingerprint) => *fingerprint == source.fingerprint(),
             // S3 timestamps have a resolution of one second.
-            None => existing.modified_ns / 1_000_000_000 >= source.modified_ns / 1_000_000_000,
+            None => existing.modified.map(|at| at.as_second()) >= source.modified.map(|at| at.as_second()),
         };
-        existing.size == source.size && is_current
+        Comparison::from(is_current)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

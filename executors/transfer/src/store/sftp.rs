@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::walk::{self, PARTIAL_SUFFIX, walk};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
+use super::{Comparison, Entries, Entry, EntryKind, Parts, Prune, Sink, Source, WriteOutcome};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::spec::options::Options;
@@ -26,7 +26,6 @@ mod server;
 mod session;
 mod ssh;
 
-const SECOND_NS: u64 = 1_000_000_000;
 /// Capacity of the cache of directories known to exist.
 const DIR_CACHE_CAPACITY: usize = 100_000;
 
@@ -50,13 +49,13 @@ fn entry(path: String, found: &Attributes) -> Entry {
         path,
         size: found.size,
         version,
-        modified_ns: u64::from(found.modified) * SECOND_NS,
+        modified: jiff::Timestamp::from_second(found.modified.into()).ok(),
         ..Entry::default()
     }
 }
 
 fn seconds(entry: &Entry) -> u32 {
-    u32::try_from(entry.modified_ns / SECOND_NS).unwrap_or(u32::MAX)
+    u32::try_from(entry.modified.unwrap_or_default().as_second().max(0)).unwrap_or(u32::MAX)
 }
 
 /// Returns the parent directory without a trailing slash.
@@ -85,12 +84,12 @@ impl Sftp {
     /// Checks connectivity and credentials.
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         // List the home directory, which exists for any user who can log in.
-        Sftp::new(name, connection, "", options)?.entries().next().transpose().map(drop)
+        Sftp::new(name, connection, "", options)?.entries(Prune::default()).next().transpose().map(drop)
     }
 
-    fn entries(&self) -> Entries<'_> {
+    fn entries(&self, prune: Prune) -> Entries<'_> {
         let Some(name) = &self.only else {
-            return walk(|path| self.names(path), |path, found| Ok(entry(path, &found)));
+            return walk(prune, |path| Ok(self.children(path)?.into_iter().map(Ok)));
         };
         let path = format!("{}{name}", self.dir);
         let found = self.server.run(|session| session.stat(&path, true)).and_then(|found| match found {
@@ -104,20 +103,26 @@ impl Sftp {
     }
 
     /// Lists a subdirectory.
-    fn names(&self, path: &str) -> Result<Vec<(String, Attributes)>, Error> {
-        let dir = match format!("{}{path}", self.dir) {
+    fn children(&self, path: &[u8]) -> Result<Vec<Entry>, Error> {
+        let dir = match format!("{}{}", self.dir, String::from_utf8_lossy(path)) {
             home if home.is_empty() => ".".to_owned(),
             dir => dir,
         };
         let found = self.server.run(|session| session.read_dir(&dir))?;
         let found = found.map_err(|status| self.server.status_error("read directory", &dir, &status))?;
-        let mut names = Vec::with_capacity(found.len());
-        for (name, found) in found {
-            if found.is_dir() || found.is_file() {
-                names.extend(walk::name(&dir, name, found.is_dir())?.map(|name| (name, found)));
-            }
-        }
-        Ok(names)
+        let child = |(name, found): (Vec<u8>, Attributes)| {
+            let kind = if found.is_dir() {
+                EntryKind::Directory
+            } else if found.is_file() {
+                EntryKind::File
+            } else {
+                EntryKind::Special { description: "symlink or special file".to_owned() }
+            };
+            let Entry { path, raw_path, kind, .. } = walk::child(path, &name, kind);
+            let size = if found.is_file() { found.size } else { 0 };
+            Entry { raw_path, kind, size, ..entry(path, &found) }
+        };
+        Ok(found.into_iter().map(child).collect())
     }
 
     /// Converts a source file's relative path to a remote path and creates its parent directory. The path is
@@ -205,8 +210,8 @@ impl Sftp {
 }
 
 impl Source for Sftp {
-    fn list(&self) -> Entries<'_> {
-        self.entries()
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        self.entries(prune)
     }
 
     fn read(&self, expected: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
@@ -229,17 +234,17 @@ impl Source for Sftp {
 }
 
 impl Sink for Sftp {
-    fn list(&self) -> Entries<'_> {
-        super::empty_if_missing(self.entries())
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        walk::without_partial_files(super::empty_if_missing(self.entries(prune)))
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
         let is_current = if self.can_set_mtime.load(Relaxed) {
             seconds(existing) == seconds(source)
         } else {
             seconds(existing) >= seconds(source)
         };
-        existing.size == source.size && is_current
+        Comparison::from(is_current)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
@@ -253,7 +258,7 @@ impl Sink for Sftp {
             session.rename(&partial, &path)
         })?;
         match written {
-            Ok(()) => Ok(WriteOutcome::Done),
+            Ok(()) => Ok(WriteOutcome::DONE),
             Err(status) => {
                 let _ = self.server.run(|session| session.remove(&partial));
                 Err(self.write_error(&path, &status))

@@ -13,13 +13,13 @@ use zip::write::SimpleFileOptions;
 use super::temp_error;
 use crate::error::Error;
 use crate::modes::compression;
+use crate::store::Entry;
 use crate::store::files::Files;
-use crate::store::{Entry, Source};
 
 /// Archives a directory in path order, so that the output is reproducible.
 pub(super) fn compress(name: &str, dir: &Path, mut to: impl Write + Seek) -> Result<(), Error> {
     let has_extension = |end: &str| name.ends_with(end);
-    let entries = Files::dir(dir).list().collect::<Result<Vec<Entry>, Error>>()?;
+    let entries = crate::spec::filter::all_files(&Files::dir(dir)).collect::<Result<Vec<Entry>, Error>>()?;
     let written = if has_extension(".zip") {
         zip(dir, &entries, &mut to)
     } else if has_extension(".tar.gz") || has_extension(".tgz") {
@@ -48,7 +48,7 @@ fn tar<W: Write>(dir: &Path, entries: &[Entry], to: W) -> io::Result<W> {
         let mut header = tar::Header::new_gnu();
         header.set_size(entry.size);
         header.set_mode(entry.mode.unwrap_or(0o644));
-        header.set_mtime(entry.modified_ns / 1_000_000_000);
+        header.set_mtime(entry.modified.unwrap_or_default().as_second().try_into().unwrap_or(0));
         archive.append_data(&mut header, &entry.path, File::open(dir.join(&entry.path))?)?;
     }
     archive.into_inner()
@@ -57,7 +57,7 @@ fn tar<W: Write>(dir: &Path, entries: &[Entry], to: W) -> io::Result<W> {
 fn zip<W: Write + Seek>(dir: &Path, entries: &[Entry], to: W) -> io::Result<W> {
     let mut archive = ZipWriter::new(to);
     for entry in entries {
-        let seconds = i64::try_from(entry.modified_ns / 1_000_000_000).unwrap_or(0);
+        let seconds = entry.modified.unwrap_or_default().as_second();
         let at = jiff::Timestamp::from_second(seconds).unwrap_or_default().to_zoned(TimeZone::UTC);
         let part = |value: i8| value.unsigned_abs();
         let year = at.year().unsigned_abs();

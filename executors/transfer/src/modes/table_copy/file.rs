@@ -222,7 +222,7 @@ mod tests {
         let expected = ["id", "name"].map(Column::text);
         let read = || {
             let source = Files::dir(home.path());
-            let entries = entries(source.list()).unwrap();
+            let entries = entries(crate::spec::filter::all_files(&source)).unwrap();
             io::read_to_string(rows(&source, entries, &expected))
         };
         let text = read().unwrap();

@@ -57,6 +57,6 @@ fn read<T>(
         return stream::export(&mut *table, &Export::default(), consume);
     }
     let source = location::source(&TransferSpec { from: location.to_owned(), ..spec.clone() })?;
-    let entries = file::entries(source.list())?;
+    let entries = file::entries(crate::spec::filter::all_files(&*source))?;
     consume(&mut BufReader::new(file::rows(&*source, entries, &[])))
 }

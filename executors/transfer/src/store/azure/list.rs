@@ -26,19 +26,17 @@ fn entry(blob: Node<'_, '_>, prefix: &str) -> Option<Entry> {
     };
     let properties = child(blob, "Properties")?;
     let is_dir = child(blob, "Metadata").and_then(|metadata| text(metadata, "hdi_isfolder")).is_some();
-    let modified = text(properties, "Last-Modified").and_then(|text| {
-        let at = jiff::fmt::rfc2822::parse(&text).ok()?.timestamp();
-        u64::try_from(at.as_nanosecond()).ok()
-    });
+    let modified = text(properties, "Last-Modified")
+        .and_then(|text| Some(jiff::fmt::rfc2822::parse(&text).ok()?.timestamp()));
     Some(Entry {
         path: if is_dir { String::new() } else { name.strip_prefix(prefix)?.to_owned() },
         size: text(properties, "Content-Length")?.parse().ok()?,
         version: text(properties, "Etag").map(|etag| quoted(&etag))?,
-        modified_ns: modified.unwrap_or(0),
+        modified,
         copied_from: child(blob, "Metadata")
             .and_then(|metadata| text(metadata, "berth_origin"))
             .unwrap_or_default(),
-        mode: None,
+        ..Entry::default()
     })
 }
 
@@ -86,9 +84,9 @@ mod tests {
             path: "a & b.csv".into(),
             size: 7,
             version: "\"0x8D\"".into(),
-            modified_ns: 1_797_909_160_000_000_000,
+            modified: jiff::Timestamp::from_second(1_797_909_160).ok(),
             copied_from: "0a".into(),
-            mode: None,
+            ..Entry::default()
         };
         assert_eq!(read.entries[0], first);
         assert_eq!((read.entries[1].path.as_str(), read.marker.as_deref()), ("\u{fc} ", Some("2!8")));

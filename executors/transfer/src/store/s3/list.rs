@@ -31,7 +31,7 @@ pub(super) fn page(body: &[u8], prefix: &str) -> Option<Page> {
             path: text_in(object, "Key")?.strip_prefix(prefix)?.to_owned(),
             size: text_in(object, "Size")?.parse().ok()?,
             version: text_in(object, "ETag")?,
-            modified_ns: u64::try_from(modified.as_nanosecond()).ok()?,
+            modified: Some(modified),
             ..Entry::default()
         })
     });

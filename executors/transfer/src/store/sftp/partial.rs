@@ -183,7 +183,7 @@ impl Parts for PartialFile<'_> {
             Ok(is_complete)
         })?;
         match finished {
-            Ok(true) => Ok(WriteOutcome::Done),
+            Ok(true) => Ok(WriteOutcome::DONE),
             // An earlier request may already have completed the file, with its response lost in transit.
             // Report the file as changed, so that the transfer's next pass checks it again.
             Ok(false) => Ok(WriteOutcome::Changed),
