@@ -21,9 +21,7 @@ use crate::reason::EndReason;
 use crate::resources::NamedResources;
 use crate::time::Millis;
 
-pub use builtin::{
-    CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, STORES, Transfer, Wait,
-};
+pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
 pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
@@ -365,7 +363,11 @@ impl TaskSpec {
             | ProgramSpec::Fake(_)
             | ProgramSpec::Remote(_) => Vec::new(),
         };
-        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}")))
+        let mask_key = match &self.program {
+            ProgramSpec::Transfer(transfer) => transfer.mask_key(),
+            _ => None,
+        };
+        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"))).chain(mask_key)
     }
 
     /// Returns an error message if the task uses a secret where it could leak.

@@ -9,7 +9,8 @@ use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
 use crate::shape::template::TemplateText;
 use crate::shape::text::{
-    ArchiveWord, Flag, FreeText, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord, VerifyWord,
+    ArchiveWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord,
+    ServerSideWord, VerifyWord,
 };
 
 object! {
@@ -40,24 +41,43 @@ object! {
         /// Archive handling. `unpack` extracts the archive in `from`. `pack` writes `to` as an archive, in
         /// the format given by its extension: .zip, .tar, .tar.gz or .tar.zst.
         optional archive: ArchiveWord, aka "compress", aka "zip", aka "extract";
-        /// Field to use as the document ID when writing to a search index. By default, the ID is derived from
-        /// the content.
+        /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
+        /// key.
         optional id: FreeText, aka "key", aka "document_id", aka "primary_key";
-        /// Write mode for a database table. `replace` replaces the existing rows. `append` adds the rows,
+        /// Writes to a data stream instead of a search index.
+        optional data_stream: Flag = "false";
+        /// Write mode for a table or search index. `replace` replaces the existing rows. `append` adds the rows,
         /// once per run. `merge` upserts them by primary key.
         optional rows: RowsWord = "replace", aka "write_disposition", aka "mode";
         /// SQL query to read rows from, instead of the table in `from`.
         optional query: TemplateText, aka "sql", aka "select";
         /// Watermark column for incremental loads. Copies only rows whose value in this column is newer than
-        /// the latest value at the destination. Requires `rows: merge`.
+        /// the watermark that the previous load stored at the destination. Requires `rows: merge`.
         optional newer_by: FreeText, aka "watermark", aka "cursor", aka "incremental", aka "updated_at";
+        /// How far before the watermark a load starts, to catch rows that were committed late: a duration such
+        /// as `3d`, or a number for a numeric column.
+        optional lookback: FreeText, aka "overlap";
+        /// Conversions to permit, by column: `cast: { rate: round }`. Any other conversion that would change a
+        /// value is an error.
+        optional cast: Pairs, aka "casts", aka "convert";
+        /// SQL types for the columns that the transfer creates: `types: { rate: "numeric(12,6)" }`.
+        optional types: Pairs, aka "column_types";
+        /// What to do with a source column that the destination table lacks.
+        optional new_columns: NewColumnsWord = "fail", aka "schema_change", aka "on_schema_change";
+        /// Copies only the rows that a PostgreSQL row-level security policy shows, instead of failing.
+        optional row_security: Flag = "false";
+        /// Dialect and encoding of CSV files.
+        optional csv: CsvFields, aka "format", aka "dialect";
         /// Maximum number of invalid rows to skip. Skipped rows are written to `work/bad-rows.csv` with the
         /// reason.
         optional bad_rows: IntIn<0, 1_000_000>, aka "max_errors", aka "quarantine", aka "max_bad";
         /// Adds columns by joining with another table or a CSV file.
         optional lookup: OneOrMore<LookupFields>, aka "lookups", aka "join", aka "enrich";
-        /// Columns whose values are replaced with hashes. Equal values have equal hashes.
+        /// Columns whose values are replaced with keyed hashes. Equal values have equal hashes. Requires
+        /// `mask_key`.
         optional mask: OneOrMore<FreeText>, aka "hash", aka "anonymize";
+        /// Name of the secret that keys the hashes of `mask`.
+        optional mask_key: FreeText, aka "salt";
         /// Columns to omit.
         optional drop: OneOrMore<FreeText>, aka "remove", aka "omit";
         /// Columns to rename: `rename: { cust_name: name }`.
@@ -68,7 +88,15 @@ object! {
         /// compares their contents and writes a digest of all files to the `data_version` output. `none`
         /// skips verification.
         optional verify: VerifyWord = "listed", aka "check";
-        /// Number of backup generations to retain. Each transfer writes to a new directory under `to`.
+        /// Fails the transfer if anything is skipped or altered, instead of reporting it.
+        optional exact: Flag = "false", aka "strict";
+        /// Accepts a source without files or rows, even if that empties the destination.
+        optional allow_empty: Flag = "false";
+        /// Discards the uncommitted blocks that another program has left under the name of an Azure blob.
+        optional take_over: Flag = "false";
+        /// `auto` lets Azure or S3 copy objects without sending them through the node. `never` streams them.
+        optional server_side: ServerSideWord = "auto";
+        /// Number of backup generations to retain in `to`. Unchanged files are stored only once.
         optional generations: IntIn<1, 10_000>, aka "retention", aka "versions";
         /// Restores a backup generation: `latest`, or the newest one as of a point in time, such as
         /// `2026-01-31`.
@@ -78,6 +106,26 @@ object! {
         /// Deletes files that exist only at the destination, provided they make up at most this percentage of
         /// the destination's files.
         optional mirror: IntIn<0, 100>, aka "delete", aka "max_delete";
+    }
+}
+
+object! {
+    /// The dialect of CSV files, for both reading and writing.
+    CsvFields, "csv" {
+        /// Field separator: one character, or `tab`. Defaults to a comma, or a tab for `.tsv` files.
+        optional delimiter: FreeText, aka "separator", aka "sep";
+        /// Quote character. Defaults to a double quote.
+        optional quote: FreeText, aka "quotechar";
+        /// Character that escapes a quote inside a quoted field. By default, quotes are doubled.
+        optional escape: FreeText, aka "escapechar";
+        /// Character encoding, such as `latin1` or `utf-16`. Defaults to UTF-8.
+        optional encoding: FreeText, aka "charset";
+        /// Whether the first line holds the column names.
+        optional header: Flag = "true", aka "headers";
+        /// Unquoted text that stands for NULL, such as `NULL`. Defaults to an empty field.
+        optional null: FreeText, aka "null_value", aka "na";
+        /// Column names of a file without a header.
+        optional columns: OneOrMore<FreeText>, aka "names";
     }
 }
 

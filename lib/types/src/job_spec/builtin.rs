@@ -1,5 +1,8 @@
 //! Built-in task types that `berth-transfer` runs: transfers and waits for external conditions.
 
+use berth_transfer_spec::options::Options;
+use berth_transfer_spec::{Store, rules};
+
 use super::{
     Container, Count, FailureKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, SecurityOptions,
     StopOptions, TaskSpec, Trigger,
@@ -13,12 +16,12 @@ use crate::time::Millis;
 
 /// Connections are stored as secrets whose names have this prefix.
 pub const CONNECTION_PREFIX: &str = "connections/";
-/// The URI schemes that require a connection, as in `az://CONNECTION/CONTAINER/PATH`.
-pub const STORES: [&str; 7] = ["az", "s3", "sftp", "pg", "mysql", "aztable", "es"];
 /// The prefix of a location that pipes to or from a command.
 const COMMAND: &str = "pipe:";
 /// The option that names a lookup table.
 const LOOKUP: &str = "lookup";
+/// The option that names the secret with which columns are masked.
+const MASK_KEY: &str = "mask_key";
 /// The schemes whose stores always support conditional writes.
 const FENCED: [&str; 1] = ["az"];
 /// The schemes of HTTP sources.
@@ -44,9 +47,14 @@ fn store(location: &Template) -> Option<(&str, Option<&str>)> {
     Some((store, rest.split_once('/').map(|(connection, _)| connection)))
 }
 
+/// Returns whether URIs with this scheme name a connection, as in `az://CONNECTION/CONTAINER/PATH`.
+pub(super) fn has_connections(scheme: &str) -> bool {
+    Store::from_scheme(scheme).is_some()
+}
+
 /// Returns the name of the connection that a location uses.
 pub(super) fn connection_of(location: &Template) -> Option<&str> {
-    store(location).filter(|(store, _)| STORES.contains(store)).and_then(|(_, connection)| connection)
+    store(location).filter(|(store, _)| has_connections(store)).and_then(|(_, connection)| connection)
 }
 
 impl Transfer {
@@ -58,6 +66,21 @@ impl Transfer {
         names.sort_unstable();
         names.dedup();
         names.into_iter()
+    }
+
+    /// Returns the name of the secret that keys the hashes of masked columns.
+    pub fn mask_key(&self) -> Option<String> {
+        self.options.iter().find(|(name, _)| name == MASK_KEY).map(|(_, secret)| secret.to_string())
+    }
+
+    /// Checks that every option is valid and has an effect with these stores.
+    ///
+    /// # Errors
+    /// Returns the first option at fault.
+    pub fn check_options(&self) -> Result<(), berth_transfer_spec::Error> {
+        let mut options = Options::default();
+        self.options.iter().try_for_each(|(name, value)| options.set(name, &value.to_string()))?;
+        rules::check(&self.from.to_string(), &self.to.to_string(), &options)
     }
 
     /// Returns whether a location is a shell command.
@@ -136,19 +159,19 @@ impl Transfer {
     /// Returns an error message if the location is invalid.
     pub fn location_error(location: &Template) -> Option<String> {
         let text = location.to_string();
-        let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, https://... or pipe:COMMAND";
+        let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, gs://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, https://... or pipe:COMMAND";
         match store(location) {
             _ if text.is_empty() || text == COMMAND => Some(format!("is empty: {hint}")),
             _ if text.starts_with(COMMAND) => None,
             None => {
                 let scheme = text.split(':').next().unwrap_or_default();
                 let has_known_scheme =
-                    text.contains(':') && STORES.iter().chain(&WEB).any(|known| *known == scheme);
+                    text.contains(':') && (has_connections(scheme) || WEB.contains(&scheme));
                 has_known_scheme.then(|| format!("is missing `//` after `{scheme}:`: {hint}"))
             }
             Some(("file", _)) => None,
             Some((scheme, _)) if WEB.contains(&scheme) => None,
-            Some((known, Some(connection))) if STORES.contains(&known) => {
+            Some((known, Some(connection))) if has_connections(known) => {
                 let fits = NameKind::Object.is_valid(connection);
                 (!fits).then(|| {
                     format!(
@@ -157,7 +180,7 @@ impl Transfer {
                     )
                 })
             }
-            Some((known, None)) if STORES.contains(&known) => {
+            Some((known, None)) if has_connections(known) => {
                 Some(format!("must contain a literal connection name: {hint}"))
             }
             Some((other, _)) => Some(format!("has the unsupported scheme `{other}://`: {hint}")),

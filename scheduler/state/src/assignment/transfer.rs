@@ -29,7 +29,10 @@ impl LaunchContext<'_> {
         if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
             spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
         }
-        Ok(transfer_dir("order", spec, transfer.connections()))
+        let mut files = transfer_dir("order", spec, transfer.connections());
+        let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
+        files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));
+        Ok(files)
     }
 
     /// Returns the files for a task that waits for conditions.
