@@ -95,7 +95,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "stores",
-        about: "transfers against PostgreSQL, MariaDB, Azurite, an S3 emulator and OpenSSH",
+        about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[
             tests("stores: berth-transfer", STORES, "integration", &[]),
             tests("stores: through a cluster", STORES, "cluster", &["stores::"]),
