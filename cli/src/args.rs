@@ -126,7 +126,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Operator(operator::Operator),
     /// Run a server
-    Server(server::Server),
+    Server(Box<server::Server>),
     /// Run an agent on this node
     Agent(agent::Agent),
     /// Show the server and agent configuration
