@@ -10,6 +10,7 @@
 
 pub mod copy;
 pub mod error;
+mod format;
 mod http;
 pub mod modes;
 pub mod remote_job;

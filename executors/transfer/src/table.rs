@@ -73,8 +73,6 @@ pub(crate) struct Export<'a> {
     /// For an incremental export, the watermark column and the minimum value to export. Slightly older rows
     /// are included too, because a row can become visible some time after its value was assigned.
     pub(crate) since: Option<(&'a str, &'a str)>,
-    /// Write values of database-specific types as JSON.
-    pub(crate) json: bool,
     /// Use the database's binary format.
     pub(crate) binary: bool,
 }

@@ -122,8 +122,10 @@ const RULES: &[Rule] = &[
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
     // File formats.
-    rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != t.loads_rows(),
-        "a transfer between files and a table or search index"),
+    rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
+        "CSV files on one side, and a table, a search index or a destination command on the other"),
+    rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
+        "a destination other than a command for `encoding`, `null` and `columns`, because a command receives the bytes unchanged"),
 
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
@@ -150,6 +152,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         return Err(Error::new("to", "an HTTP URL can only be a source"));
     }
     check_limits(&options.limits)?;
+    options.csv.check()?;
     let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {
         return Ok(());
     };

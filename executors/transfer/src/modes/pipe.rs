@@ -6,12 +6,13 @@
 //! restarted task sends all chunks again.
 
 use std::fs::File;
-use std::io::{BufRead, BufWriter, Read, Write};
+use std::io::{BufWriter, Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
+use crate::format::{Chunks, ReadOptions};
 use crate::modes::table_copy;
 use crate::spec::TransferSpec;
 use crate::spec::location;
@@ -56,14 +57,9 @@ pub(crate) fn from<T>(
     if !succeeds(&mut child, command)? {
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
     }
-    // Table and index transfers detect the row format from the file name.
-    let mut first = [0];
-    let is_json =
-        File::open(&path).and_then(|mut file| file.read(&mut first)).map_err(failed)? > 0 && first == *b"{";
-    let name = match location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to)) {
-        Some(name) => name,
-        None => if is_json { "output.ndjson" } else { "output.csv" }.to_owned(),
-    };
+    // Without an extension, table and index transfers recognize the row format by the content.
+    let name = location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to));
+    let name = name.unwrap_or_else(|| "output".to_owned());
     let named = dir.path().join(name);
     std::fs::rename(&path, &named).map_err(failed)?;
     next(&TransferSpec { from: named.display().to_string(), ..spec.clone() })
@@ -72,14 +68,17 @@ pub(crate) fn from<T>(
 /// Sends all selected data to a command.
 pub(crate) fn to(spec: &TransferSpec, command: &str) -> Result<Summary, Error> {
     let mut chunks = ChunkSender { command, number: 0, bytes: 0 };
+    let options = ReadOptions::new(spec);
     table_copy::each_file(spec, |source, entry| {
         let open = || table_copy::reader(source, entry.clone());
-        let is_csv = entry.path.ends_with(".csv");
-        if is_csv || table_copy::is_json(&entry.path) {
-            chunks.send_lines(open(), &entry.path, is_csv)
-        } else {
-            chunks.send(&entry.path, &entry.fingerprint(), |into| copy(open(), into))
+        let Some(mut records) = Chunks::open(&entry.path, open(), &options)? else {
+            return chunks.send(&entry.path, &entry.fingerprint(), |into| copy(open(), into));
+        };
+        while let Some(chunk) = records.next(CHUNK_SIZE)? {
+            let digest = blake3::hash(&chunk).to_hex();
+            chunks.send(&entry.path, &digest[..16], |into| copy(&chunk[..], into))?;
         }
+        Ok(())
     })
 }
 
@@ -91,34 +90,6 @@ struct ChunkSender<'a> {
 }
 
 impl ChunkSender<'_> {
-    /// Sends a file in chunks that end at line boundaries. Each chunk of a CSV file starts with the header.
-    fn send_lines(&mut self, mut from: impl BufRead, name: &str, is_csv: bool) -> Result<(), Error> {
-        let mut line = |into: &mut Vec<u8>| -> Result<bool, Error> {
-            let before = into.len();
-            loop {
-                let count = from.read_until(b'\n', into).map_err(Error::from_read)?;
-                // A CSV record can span lines inside quotes.
-                let quotes = || into[before..].iter().filter(|byte| **byte == b'"').count();
-                if count == 0 || !is_csv || quotes() % 2 == 0 {
-                    return Ok(into.len() > before);
-                }
-            }
-        };
-        let mut header = Vec::new();
-        if is_csv {
-            line(&mut header)?;
-        }
-        loop {
-            let mut chunk = header.clone();
-            while chunk.len() < CHUNK_SIZE && line(&mut chunk)? {}
-            if chunk.len() == header.len() {
-                return Ok(());
-            }
-            let digest = blake3::hash(&chunk).to_hex();
-            self.send(name, &digest[..16], |into| copy(&chunk[..], into))?;
-        }
-    }
-
     /// Sends a chunk, retrying until the command acknowledges it.
     fn send(
         &mut self,
@@ -213,7 +184,7 @@ mod tests {
         let read = |spec: &TransferSpec| Ok((spec.from.clone(), fs::read_to_string(&spec.from).unwrap()));
         let (path, text) = from(&spec("", "/x/dump.sql"), "echo a", read).unwrap();
         assert!(path.ends_with("/dump.sql") && text == "a\n", "{path}");
-        assert!(from(&spec("", "pg://c/t"), "echo '{}'", read).unwrap().0.ends_with(".ndjson"));
+        assert!(from(&spec("", "pg://c/t"), "echo '{}'", read).unwrap().0.ends_with("/output"));
         assert_eq!(from(&spec("", "/x/"), "echo a; exit 3", read).unwrap_err().kind, Kind::Failed);
         if Path::new(shell::BASH).exists() {
             assert_eq!(from(&spec("", "/x/"), "false | cat", read).unwrap_err().kind, Kind::Failed);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
+use crate::format::{self, FileRows, Format};
 use crate::modes::compression;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
@@ -24,7 +25,7 @@ use crate::table::rejected::RejectedRows;
 use crate::table::{Export, Import, Table};
 use crate::task::progress::{self, Counts};
 use crate::task::shutdown;
-pub(crate) use file::{is_json, reader};
+pub(crate) use file::reader;
 use lookup::load_lookups;
 use stream::ProgressReader;
 use transform::{LookupTable, Transformer};
@@ -75,7 +76,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             let high_water_mark = high_water_mark(options, &mut *into)?;
             let since = options.newer_by.as_deref().zip(high_water_mark.as_deref());
             let binary = can_use_binary(options, &*table, &columns, &mut *into)?;
-            stream::export(&mut *table, &Export { since, binary, ..Export::default() }, |rows| {
+            stream::export(&mut *table, &Export { since, binary }, |rows| {
                 import_rows(spec, &lookups, rows, None, columns, binary, &mut *into)
             })
         }
@@ -92,7 +93,8 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             let (files, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.size).sum());
             let is_plain = entries.iter().all(|entry| compression::inner_name(&entry.path).is_none());
             let expected = Transformer(&options.transforms).sources(&columns);
-            let mut rows = BufReader::new(file::rows(&*source, entries, &expected));
+            let rows = FileRows::open(spec, &*source, entries, &expected)?;
+            let mut rows = BufReader::new(rows.into_stream(|_, error| Err(error)));
             import_rows(spec, &lookups, &mut rows, is_plain.then_some(bytes), columns, false, &mut *into)
                 .map(|summary| Summary { files, ..summary })
         }
@@ -100,7 +102,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             "`newer_by` requires a table as the destination, to find the newest row already copied",
         )),
         (Some(_), None) if !is_row_format(to) => Err(Error::invalid(format!(
-            "tables can only be exported as CSV or NDJSON, so {to} must end in .csv or .ndjson"
+            "tables can only be exported as CSV or JSON, so {to} must end in .csv, .tsv, .ndjson or .json"
         ))),
         (Some(mut table), None) => {
             export_to_file(spec, &lookups, &mut *table, to, |spec| copy::files(spec, &Counts::default()))
@@ -135,7 +137,7 @@ fn can_use_binary(
 fn is_row_format(location: &str) -> bool {
     let name = location.rsplit('/').next().unwrap_or_default();
     let name = compression::inner_name(name).unwrap_or(name);
-    !name.contains('.') || name.ends_with(".csv") || is_json(name)
+    !name.contains('.') || Format::of(name).is_some()
 }
 
 /// Counts the rows that a transfer would read.
@@ -249,20 +251,20 @@ fn export_to_file<T>(
     name: &str,
     next: impl FnOnce(&TransferSpec) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let json = is_json(compression::inner_name(name).unwrap_or(name));
+    let format = Format::of(name).unwrap_or(Format::Csv);
     let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
     let failed = |error: io::Error| Error::from_disk("write rows to a temporary file", &error);
     // The directory is private to this user.
     let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
-    let path = dir.path().join(format!("{table}.{}", if json { "ndjson" } else { "csv" }));
+    let path = dir.path().join(format!("{table}.{}", format.extension()));
     let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
     let changes = Transformer(&spec.options.transforms);
     let columns = changes.columns(&columns_of(from, &spec.from)?)?;
-    stream::export(from, &Export { json, ..Export::default() }, |rows| {
+    stream::export(from, &Export::default(), |rows| {
         let rows = BufReader::new(ProgressReader::new(rows, None, spec.options.rate));
         let changed = changes.apply(rows, lookups)?;
-        let text = if json { Box::new(file::to_json(BufReader::new(changed), &columns)) } else { changed };
-        copy_stream(compression::compress(name, text).map_err(failed)?, &mut file)
+        let text = format::export(spec, format, &columns, BufReader::new(changed))?;
+        copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
     })?;
     file.flush().map_err(failed)?;
     let options = Options { transforms: Transforms::default(), ..spec.options.clone() };

@@ -126,13 +126,7 @@ impl Table for Postgres {
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
-        let select = columns.iter().map(|column| {
-            let name = quoted(&column.name);
-            match column.kind {
-                column::Kind::Native if options.json => format!("to_jsonb({name}) AS {name}"),
-                _ => name,
-            }
-        });
+        let select = columns.iter().map(|column| quoted(&column.name));
         let select = select.collect::<Vec<_>>().join(", ");
         let mut since = String::new();
         if let Some((name, value)) = options.since {

@@ -145,7 +145,7 @@ impl Kind {
     pub(crate) fn to_json(self, value: &str, into: &mut Vec<u8>) {
         let is_raw = match self {
             Kind::Int(_) | Kind::Decimal(_) | Kind::Float(_) => is_number(value),
-            Kind::Json | Kind::Array | Kind::Native => serde_json::from_str::<&RawValue>(value).is_ok(),
+            Kind::Json => serde_json::from_str::<&RawValue>(value).is_ok(),
             _ => false,
         };
         let text = match (self, value) {

@@ -2,9 +2,12 @@
 
 use std::io::{BufRead, BufReader};
 
+use berth_transfer_spec::csv::Csv;
+
 use super::transform::LookupTable;
 use super::{columns_of, file, stream};
 use crate::error::Error;
+use crate::format::FileRows;
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::spec::options::Lookup;
@@ -56,7 +59,11 @@ fn read<T>(
         columns_of(&mut *table, location)?;
         return stream::export(&mut *table, &Export::default(), consume);
     }
-    let source = location::source(&TransferSpec { from: location.to_owned(), ..spec.clone() })?;
+    // The `csv` settings describe the transfer's own files.
+    let mut spec = TransferSpec { from: location.to_owned(), ..spec.clone() };
+    spec.options.csv = Csv::default();
+    let source = location::source(&spec)?;
     let entries = file::entries(crate::spec::filter::all_files(&*source))?;
-    consume(&mut BufReader::new(file::rows(&*source, entries, &[])))
+    let files = FileRows::open(&spec, &*source, entries, &[])?;
+    consume(&mut BufReader::new(files.into_stream(|_, error| Err(error))))
 }
