@@ -8,6 +8,7 @@
 //! file affects only that task. [`copy`] describes the algorithm, and [`store`] the store interface. The same
 //! binary also waits for conditions ([`wait`]) and runs jobs in other systems ([`remote_job`]).
 
+pub mod access;
 pub mod copy;
 pub mod error;
 mod format;

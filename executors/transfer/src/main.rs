@@ -24,6 +24,8 @@ const OUTPUT: &str = "BERTH_OUTPUT";
 /// Tells this process to delete the spec directory when it exits. `berth cp` passes it after the directory
 /// argument. It is a flag because tasks and their commands would inherit an environment variable.
 const DELETE_SPEC_FLAG: &str = "--delete-spec";
+/// Makes this process obtain a token for a node identity. The agent passes it instead of a directory.
+const FETCH_TOKEN_FLAG: &str = "--fetch-token";
 /// The message that explains why repeating a `rows: append` transfer adds no rows.
 const ALREADY_APPENDED: &str = "this run already appended its rows (berth_receipts)";
 /// Number of warnings that the `warnings` output quotes. The log has more.
@@ -47,6 +49,9 @@ fn main() -> ExitCode {
         log("usage: berth-transfer DIR, where DIR contains a transfer spec; `berth cp FROM TO` creates one");
         return ExitCode::from(64);
     };
+    if dir == FETCH_TOKEN_FLAG {
+        return fetch_token();
+    }
     let dir = Path::new(&dir);
     // `berth cp` created the directory for this process only. Clean it up even if `berth cp` is killed.
     let temp_dir = std::env::args_os().nth(2).filter(|flag| flag == DELETE_SPEC_FLAG).map(|_| {
@@ -95,6 +100,23 @@ fn main() -> ExitCode {
         progress::final_status(&final_status, hint);
     }
     code
+}
+
+/// Reads an identity's settings from stdin, and prints a token for it as one line of JSON.
+fn fetch_token() -> ExitCode {
+    let printed = io::read_to_string(io::stdin())
+        .map_err(|error| Error::from_disk("read the identity", &error))
+        .and_then(|text| berth_transfer::access::fetch_token(&text))
+        .and_then(|token| {
+            writeln!(io::stdout(), "{token}").map_err(|error| Error::from_disk("print the token", &error))
+        });
+    match printed {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log(&error.message);
+            ExitCode::from(error.kind as u8)
+        }
+    }
 }
 
 /// Waits until the conditions specified in `dir` are met. Like the other modes, returns a one-line summary

@@ -8,14 +8,15 @@
 //!                                            the secret
 //! ```
 
+mod connection;
 pub mod filter;
 pub mod location;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 pub use berth_transfer_spec::options;
+pub use connection::Connection;
 
 use crate::error::Error;
 use crate::report::Report;
@@ -107,78 +108,6 @@ fn unescape(value: &str) -> String {
     text
 }
 
-/// The settings and credentials of a store. In a connection file, an empty line separates the settings from
-/// the secret.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Connection {
-    settings: BTreeMap<String, String>,
-    pub secret: String,
-}
-
-impl std::fmt::Debug for Connection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("settings", &self.settings).finish_non_exhaustive()
-    }
-}
-
-impl Connection {
-    /// Reads the connection `name` from a spec's directory. `kind` is the URL scheme of its store.
-    ///
-    /// # Errors
-    /// Returns an error if the connection does not exist, or is for another kind of store.
-    pub fn read(dir: &Path, name: &str, kind: &str) -> Result<Connection, Error> {
-        let connection = Connection::read_any(dir, name)?;
-        match connection.get("kind") {
-            Some(other) if other != kind => {
-                Err(Error::invalid(format!("connection `{name}` is for {other}://, not for {kind}://")))
-            }
-            _ => Ok(connection),
-        }
-    }
-
-    /// Like [`Connection::read`], but accepts any kind.
-    pub(crate) fn read_any(dir: &Path, name: &str) -> Result<Connection, Error> {
-        let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
-            Error::invalid(format!(
-                "connection `{name}` not found; create it with `berth connection set {name}`"
-            ))
-        })?;
-        Ok(Connection::parse(&text))
-    }
-
-    pub fn parse(text: &str) -> Connection {
-        let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
-        let settings = head.lines().filter_map(|line| line.split_once('='));
-        Connection {
-            settings: settings
-                .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
-                .collect(),
-            secret: secret.trim().to_owned(),
-        }
-    }
-
-    pub fn get(&self, name: &str) -> Option<&str> {
-        self.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
-    }
-
-    /// Parses a database endpoint into host, port and database name.
-    pub(crate) fn database(endpoint: &str, default_port: u16) -> Result<(&str, u16, &str), Error> {
-        let none =
-            || Error::invalid("the connection's endpoint has no database name; use HOST:PORT/DATABASE");
-        let (authority, name) =
-            endpoint.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(none)?;
-        let Some((host, port)) = authority.rsplit_once(':') else {
-            return Ok((authority, default_port, name));
-        };
-        Ok((host, port.parse().map_err(|_| Error::invalid(format!("invalid port `{port}`")))?, name))
-    }
-
-    /// Returns a required setting.
-    pub fn require(&self, name: &str) -> Result<&str, Error> {
-        self.get(name).ok_or_else(|| Error::invalid(format!("the connection has no `{name}` setting")))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,22 +125,5 @@ mod tests {
                 .contains("colour")
         );
         assert!(TransferSpec::parse("from /a\n", Path::new("/")).is_err());
-    }
-
-    #[test]
-    fn rejects_connection_of_wrong_kind() {
-        let home = tempfile::tempdir().unwrap();
-        fs::write(home.path().join("lake.connection"), "kind=az\naccount=acme\n\nkey\n").unwrap();
-        assert_eq!(Connection::read(home.path(), "lake", "az").unwrap().secret, "key");
-        let error = Connection::read(home.path(), "lake", "es").unwrap_err();
-        assert!(error.message.contains("is for az://, not for es://"), "{error}");
-    }
-
-    #[test]
-    fn parses_connection_and_hides_secret_in_debug() {
-        let connection = Connection::parse("kind=az\nendpoint=http://h:1/a=b\n\nk==\n");
-        assert_eq!((connection.get("endpoint"), connection.secret.as_str()), (Some("http://h:1/a=b"), "k=="));
-        assert!(!format!("{connection:?}").contains("k=="));
-        assert_eq!(Connection::parse("kind=az\n").secret, "");
     }
 }

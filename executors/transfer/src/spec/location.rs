@@ -194,7 +194,11 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
     let options = Options { concurrency: 1, retry_timeout: CHECK_TIMEOUT, ..Options::default() };
     let scheme = connection.get("kind").unwrap_or(KINDS[0].scheme);
     let unknown = || Error::invalid(format!("this release does not support the store kind `{scheme}`"));
-    (Kind::from_scheme(scheme).ok_or_else(unknown)?.check)(name, &connection, &options)
+    (Kind::from_scheme(scheme).ok_or_else(unknown)?.check)(
+        name,
+        &Connection::read(dir, name, scheme)?,
+        &options,
+    )
 }
 
 /// Opens the source.

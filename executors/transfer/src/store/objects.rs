@@ -7,6 +7,7 @@ use roxmltree::Node;
 use ureq::http::Method;
 
 use super::{Entries, Entry};
+use crate::access::Access;
 use crate::error::{Error, Kind};
 use crate::http::{Headers, PreparedRequest, Response, Service, status_error};
 use crate::spec::options::Options;
@@ -18,7 +19,10 @@ pub(super) trait Protocol {
     /// Returns the headers that request a byte range.
     fn range(bytes: String) -> Headers;
 
-    /// Builds a request for `path`, signed with the current time.
+    /// Returns the credentials and TLS settings with which requests are sent.
+    fn access(&self) -> &Access;
+
+    /// Builds a request for `path`, without its authorization.
     fn build_request<'a>(
         &self,
         method: &Method,
@@ -42,7 +46,7 @@ pub(super) struct ObjectClient<A> {
 impl<A: Protocol> ObjectClient<A> {
     /// Creates a client. `name` identifies the store in messages, for example `az://lake/raw`.
     pub(super) fn new(name: &str, account: A, options: &Options) -> ObjectClient<A> {
-        ObjectClient { service: Service::new(name, options), account }
+        ObjectClient { service: Service::with_access(name, account.access().clone(), options), account }
     }
 
     pub(super) fn request(

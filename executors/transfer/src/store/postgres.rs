@@ -1,25 +1,21 @@
 //! PostgreSQL tables and queries, read and written with `COPY`.
 
 use std::io::{self, Read, Write};
-use std::sync::Arc;
-use std::time::Duration;
 
-use postgres::config::SslMode;
-use postgres::{Client, Config};
-use rustls::{ClientConfig, RootCertStore};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use postgres::Client;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
 use crate::table::{BUFFER_SIZE, Export, Import, OVERLAP_IDS, OVERLAP_MINUTES, Table};
+pub(crate) use connect::connect;
 
+mod connect;
 mod import;
 mod types;
 
 /// The URL scheme.
 const SCHEME: &str = "pg";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// SQL that configures each session. Without the TCP keepalives, a transfer whose node lost power would hold
 /// its locks for hours. The other settings ensure that values are formatted consistently.
 const SESSION_SETTINGS: &str = "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; \
@@ -78,20 +74,6 @@ impl Postgres {
     fn relation(&self) -> String {
         self.query.as_ref().map_or_else(|| self.name.clone(), |query| format!("({query}) AS query"))
     }
-}
-
-/// Connects to the database named by the connection's `endpoint` setting.
-pub(crate) fn connect(connection: &Connection, display_name: &str) -> Result<Client, Error> {
-    let (host, port, database) = Connection::database(connection.require("endpoint")?, 5432)?;
-    let mut config = Config::new();
-    config
-        .host(host)
-        .port(port)
-        .dbname(database)
-        .user(connection.require("account")?)
-        .password(&connection.secret);
-    config.application_name("berth").ssl_mode(SslMode::Prefer).connect_timeout(CONNECT_TIMEOUT);
-    config.connect(tls()?).map_err(|error| convert_error(display_name, &error))
 }
 
 impl Table for Postgres {
@@ -184,19 +166,6 @@ impl Table for Postgres {
             .map(|row| row.get::<_, i64>(0).unsigned_abs())
             .map_err(|error| convert_error(&self.display_name, &error))
     }
-}
-
-fn tls() -> Result<MakeRustlsConnect, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    #[expect(
-        deprecated,
-        reason = "the other TLS providers add a newer key exchange but take minutes to build"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| Error::invalid(format!("cannot configure TLS: {error}")))?;
-    Ok(MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
 /// Classifies a database error by its SQLSTATE.

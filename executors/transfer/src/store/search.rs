@@ -1,11 +1,10 @@
 //! A client for Elasticsearch and OpenSearch.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::Store;
 use ureq::http::Method;
 
 use crate::error::Error;
-use crate::http::{Headers, PreparedRequest, Response, Service, status_error};
+use crate::http::{PreparedRequest, Response, Service, status_error};
 use crate::spec::Connection;
 use crate::spec::options::Options;
 
@@ -15,7 +14,6 @@ pub(crate) const SCHEME: &str = "es";
 pub(crate) struct Search {
     service: Service,
     endpoint: String,
-    headers: Headers,
 }
 
 impl Search {
@@ -24,14 +22,8 @@ impl Search {
         connection: &Connection,
         options: &Options,
     ) -> Result<Search, Error> {
-        let authorization = match (connection.get("account"), connection.secret.as_str()) {
-            (_, "") => None,
-            (Some(user), password) => Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}")))),
-            (None, key) => Some(format!("ApiKey {key}")),
-        };
-        let headers = authorization.map(|text| ("authorization", text)).into_iter().collect();
         let endpoint = connection.require("endpoint")?.trim_end_matches('/').to_owned();
-        Ok(Search { service: Service::new(display_name, options), endpoint, headers })
+        Ok(Search { service: Service::connect(display_name, Store::Search, connection, options)?, endpoint })
     }
 
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
@@ -49,7 +41,7 @@ impl Search {
         lines: &str,
     ) -> Result<Response, Error> {
         let response = self.service.request(|| {
-            let (url, mut headers) = (format!("{}{path}", self.endpoint), self.headers.clone());
+            let (url, mut headers) = (format!("{}{path}", self.endpoint), Vec::new());
             headers.extend((!lines.is_empty()).then(|| ("content-type", "application/x-ndjson".to_owned())));
             PreparedRequest { method: method.clone(), url, headers, body: lines.as_bytes() }
         })?;
