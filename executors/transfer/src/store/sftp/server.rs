@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use russh_sftp::protocol::StatusCode;
+
 use super::error::{SftpError, Status};
 use super::session::Session;
 use super::ssh::Ssh;
@@ -14,6 +16,9 @@ use crate::spec::options::Options;
 /// Number of connections per server. More than one helps because each connection's encryption uses only one
 /// CPU, but the number is kept low because servers limit it.
 const CONNECTIONS: usize = 2;
+/// Maximum number of concurrent operations. OpenSSH numbers the open files of a connection, and `russh-sftp`
+/// can represent only the numbers below 128.
+const MAX_CONCURRENCY: usize = 48;
 
 #[derive(Debug)]
 pub(super) struct Server {
@@ -37,7 +42,7 @@ impl Server {
     pub(super) fn new(name: &str, connection: &Connection, options: &Options) -> Result<Server, Error> {
         Ok(Server {
             ssh: Ssh::new(name, connection)?,
-            limiter: AdaptiveLimiter::new(options.concurrency, options.retry_timeout),
+            limiter: AdaptiveLimiter::new(options.concurrency.min(MAX_CONCURRENCY), options.retry_timeout),
             connections: Mutex::default(),
             next_slot: AtomicUsize::new(0),
             name: format!("sftp://{name}"),
@@ -94,8 +99,8 @@ impl Server {
     /// Converts an error status to an [`Error`].
     pub(super) fn status_error(&self, operation: &str, path: &str, status: &Status) -> Error {
         let kind = match status.code {
-            Status::NO_SUCH_FILE => Kind::NotFound,
-            Status::PERMISSION_DENIED => Kind::AccessDenied,
+            StatusCode::NoSuchFile => Kind::NotFound,
+            StatusCode::PermissionDenied => Kind::AccessDenied,
             _ => Kind::Disk,
         };
         Error::new(kind, format!("cannot {operation} {path} at {}: {}", self.name, status.message))
