@@ -6,6 +6,7 @@
 mod docker;
 mod image;
 mod packages;
+mod search;
 mod stores;
 mod venv;
 
@@ -33,6 +34,8 @@ pub(crate) enum Prerequisite {
     SeaweedFs,
     Rclone,
     Sshd,
+    Elasticsearch,
+    OpenSearch,
     Chromium,
     Python,
     GoAndNode,
@@ -94,6 +97,8 @@ impl Environment {
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
             Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
+            Elasticsearch => ("BERTH_TEST_ELASTICSEARCH", search::elasticsearch(host)?),
+            OpenSearch => ("BERTH_TEST_OPENSEARCH", search::opensearch(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
