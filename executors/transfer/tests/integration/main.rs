@@ -5,5 +5,6 @@ mod backups;
 mod corruption;
 mod databases;
 mod final_status;
+mod remote;
 mod sftp;
 mod support;
