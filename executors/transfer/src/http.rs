@@ -1,6 +1,7 @@
 //! HTTP client for stores. Transient failures are retried with backoff, honoring `Retry-After`.
 
 pub(crate) mod limiter;
+pub(crate) mod one_shot;
 
 use std::io::{self, Read};
 use std::sync::{Arc, LazyLock};
@@ -144,25 +145,6 @@ static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1));
 /// Sends a single GET request and returns its status code.
 pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
     Ok(ONE_SHOT_AGENT.get(url).call()?.status().as_u16())
-}
-
-/// Sends a request without retries. An error explains why there was no response; the request may still have
-/// been received.
-pub(crate) fn send_once(
-    method: &Method,
-    url: &str,
-    headers: &[(String, String)],
-    body: &str,
-) -> Result<Response, String> {
-    let mut request = Request::builder().method(method).uri(url);
-    for (name, value) in headers {
-        request = request.header(name, value);
-    }
-    let request = request.body(body).map_err(|error| error.to_string())?;
-    let response = ONE_SHOT_AGENT.run(request).map_err(|error| error.to_string())?;
-    let (head, mut body) = response.into_parts();
-    let text = body.with_config().limit(MAX_BODY_SIZE).read_to_vec().map_err(|error| error.to_string())?;
-    Ok(Response { status: head.status.as_u16(), headers: head.headers, body: text })
 }
 
 /// Returns `true` if the status code indicates a transient failure.

@@ -207,7 +207,8 @@ impl RemoteJob {
     fn find_accepted(&self) -> Result<String, Error> {
         let job = format!("job {} was accepted", self.key);
         progress::note(&job);
-        let found = self.find_patiently().map_err(|error| Error::new(error.kind, format!("{job}: {error}")))?;
+        let found =
+            self.find_patiently().map_err(|error| Error::new(error.kind, format!("{job}: {error}")))?;
         found.ok_or_else(|| {
             let remedy = "check `id` and `find`, and look for the job in the service";
             Error::new(Kind::Conflict, format!("{job}, but the service does not tell its ID; {remedy}"))
@@ -263,7 +264,9 @@ impl Status {
         let detail = if detail.is_empty() { detail } else { format!(": {detail}") };
         match phase {
             Phase::Succeeded => Some(Ok(Finished { id: id.to_owned(), state })),
-            Phase::Failed => Some(Err(Error::new(Kind::Failed, format!("job {id} finished: {state}{detail}")))),
+            Phase::Failed => {
+                Some(Err(Error::new(Kind::Failed, format!("job {id} finished: {state}{detail}"))))
+            }
             Phase::Running => {
                 #[expect(
                     clippy::cast_possible_truncation,

@@ -5,7 +5,8 @@ use ureq::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use super::settings::Settings;
 use crate::error::{Error, Kind};
-use crate::http::{self, OneShot, Response};
+use crate::http::one_shot::OneShot;
+use crate::http::{self, Response};
 
 /// Maximum number of response characters quoted in a message.
 const MAX_EXCERPT_CHARS: usize = 300;
@@ -22,9 +23,13 @@ pub(super) struct Client {
 impl Client {
     /// Creates a client with the job's `ca` and `headers`. `defaults` are lowercase headers that the job can
     /// override.
-    pub(super) fn new(settings: &Settings, defaults: &[(&'static str, &'static str)]) -> Result<Client, Error> {
+    pub(super) fn new(
+        settings: &Settings,
+        defaults: &[(&'static str, &'static str)],
+    ) -> Result<Client, Error> {
         let mut headers = HeaderMap::new();
-        for line in settings.get("headers").unwrap_or_default().lines().filter(|line| !line.trim().is_empty()) {
+        for line in settings.get("headers").unwrap_or_default().lines().filter(|line| !line.trim().is_empty())
+        {
             let (name, value) = parse_header(line)
                 .ok_or_else(|| Error::invalid("invalid header; use the form `Name: value`"))?;
             headers.append(name, value);

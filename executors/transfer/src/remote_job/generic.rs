@@ -86,7 +86,8 @@ impl Generic {
     pub(super) fn new(settings: &Settings) -> Result<Generic, Error> {
         let body = |name| settings.get(name).unwrap_or_default();
         let optional = |name, method, body| settings.get(name).map(|text| Request::parse(text, method, body));
-        let lines = |name| Ok::<_, Error>(settings.require(name)?.lines().map(|line| line.trim().into()).collect());
+        let lines =
+            |name| Ok::<_, Error>(settings.require(name)?.lines().map(|line| line.trim().into()).collect());
         Ok(Generic {
             client: Client::new(settings, &[])?,
             key: settings.key()?.to_owned(),
@@ -116,7 +117,8 @@ impl Generic {
 
     /// Returns the key if the requests address the job by its key alone, so that it needs no ID.
     fn key_as_id(&self) -> Option<String> {
-        let needs_id = self.status.contains("{id}") || self.cancel.iter().any(|cancel| cancel.contains("{id}"));
+        let needs_id =
+            self.status.contains("{id}") || self.cancel.iter().any(|cancel| cancel.contains("{id}"));
         (!needs_id).then(|| self.key.clone())
     }
 
@@ -221,7 +223,8 @@ impl Api for Generic {
     }
 
     fn cancel(&self, id: &str) -> Result<(), Error> {
-        let cancel = self.cancel.as_ref().ok_or_else(|| Error::invalid("its spec has no `cancel` request"))?;
+        let cancel =
+            self.cancel.as_ref().ok_or_else(|| Error::invalid("its spec has no `cancel` request"))?;
         self.send(&cancel.with("{id}", id)).map(drop)
     }
 

@@ -66,7 +66,10 @@ impl BaseUrl {
     pub(super) fn new(url: &str, api_path: &str) -> BaseUrl {
         let (root, query) = url.trim().split_once('?').unwrap_or((url.trim(), ""));
         let root = root.trim_end_matches('/');
-        BaseUrl { root: root.strip_suffix(api_path).unwrap_or(root).to_owned() + api_path, query: query.into() }
+        BaseUrl {
+            root: root.strip_suffix(api_path).unwrap_or(root).to_owned() + api_path,
+            query: query.into(),
+        }
     }
 
     /// Appends a path, which may have a query of its own.

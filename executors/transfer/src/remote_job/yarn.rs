@@ -69,7 +69,8 @@ impl Api for Yarn {
         let list = client::json(&self.client.send(&Method::GET, &url, "")?)?;
         let applications = list["apps"]["app"].as_array().into_iter().flatten();
         // Applications that the job starts may inherit its tags, so the first one is the job itself.
-        let first = applications.filter(|app| self.has_key(app)).min_by_key(|app| app["startedTime"].as_u64());
+        let first =
+            applications.filter(|app| self.has_key(app)).min_by_key(|app| app["startedTime"].as_u64());
         first.map(|application| require_field(application, "id")).transpose()
     }
 

@@ -91,7 +91,10 @@ impl Attempt {
 
     fn expect(mut self, code: i32, text: &str) -> Result<()> {
         let (actual, log) = self.result()?;
-        ensure!(actual == Some(code) && log.contains(text), "expected {code} and `{text}`: {actual:?}, {log}");
+        ensure!(
+            actual == Some(code) && log.contains(text),
+            "expected {code} and `{text}`: {actual:?}, {log}"
+        );
         Ok(())
     }
 }

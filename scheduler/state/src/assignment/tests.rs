@@ -5,7 +5,8 @@ use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{RunHandle, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec, Transfer,
+    Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
+    Transfer,
 };
 use berth_types::model::{Progress, Usage};
 use berth_types::reason::{EndReason, FailureSource};

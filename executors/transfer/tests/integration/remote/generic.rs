@@ -1,6 +1,6 @@
 //! `kind: http`, against scripted services with the behaviors of real APIs.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
@@ -31,7 +31,7 @@ impl Jobs {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
-        self.0.lock().unwrap()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn submissions(&self) -> usize {
@@ -40,13 +40,18 @@ impl Jobs {
 
     fn handle(&self, request: &Request) -> Option<Response> {
         let mut jobs = self.lock();
-        let (route, argument) = request.target[1..].split_once(['/', '=']).unwrap_or((&request.target[1..], ""));
+        let (route, argument) =
+            request.target[1..].split_once(['/', '=']).unwrap_or((&request.target[1..], ""));
         let number = argument.parse().unwrap_or(0);
         match route {
             "submit" | "accept" => {
                 let state = if argument == "slow" { "running" } else { "done" };
                 jobs.push(Job { name: request.body.clone(), state });
-                if route == "submit" { respond(201, json!({ "id": jobs.len() - 1 })) } else { respond(202, "") }
+                if route == "submit" {
+                    respond(201, json!({ "id": jobs.len() - 1 }))
+                } else {
+                    respond(202, "")
+                }
             }
             "state" => respond(200, json!({ "state": jobs[number].state })),
             "job" => respond(200, json!({ "name": jobs[number].name, "state": jobs[number].state })),
@@ -61,7 +66,8 @@ impl Jobs {
             "list?from" => page(&jobs, number),
             "linked?from" => page(&jobs, number).map(|mut response| {
                 if number + PAGE_SIZE < jobs.len() {
-                    response.headers = format!("Link: </linked?from={}>; rel=\"next\"\r\n", number + PAGE_SIZE);
+                    response.headers =
+                        format!("Link: </linked?from={}>; rel=\"next\"\r\n", number + PAGE_SIZE);
                 }
                 response
             }),

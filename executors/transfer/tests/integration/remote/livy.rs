@@ -38,7 +38,8 @@ struct Livy {
 
 impl Livy {
     fn start() -> Result<Option<Livy>> {
-        let (Some(jars), Some(_)) = (env_or_skip("BERTH_TEST_LIVY")?, env_or_skip("BERTH_TEST_SPARK")?) else {
+        let (Some(jars), Some(_)) = (env_or_skip("BERTH_TEST_LIVY")?, env_or_skip("BERTH_TEST_SPARK")?)
+        else {
             return Ok(None);
         };
         let (home, port) = (Workspace::new()?, free_port()?);
@@ -58,7 +59,9 @@ impl Livy {
         self.server = None;
         let mut java = Command::new("java");
         java.args(JVM_OPTIONS).arg("-cp").arg(self.jars.join("*")).arg("org.apache.livy.server.LivyServer");
-        java.env("LIVY_HOME", self.home.dir()).env("SPARK_HOME", self.home.dir()).current_dir(self.home.dir());
+        java.env("LIVY_HOME", self.home.dir())
+            .env("SPARK_HOME", self.home.dir())
+            .current_dir(self.home.dir());
         java.env("SPARK_LOCAL_IP", "127.0.0.1").env("SPARK_SUBMIT_OPTS", JVM_OPTIONS[..2].join(" "));
         self.server = Some(Server::start(&mut java, self.port, &self.home.path("log"), Signal::SIGKILL)?);
         wait_for("Livy", || get_json(&format!("{}/batches", self.url)).ok()).map(drop)

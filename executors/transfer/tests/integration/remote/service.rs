@@ -38,7 +38,9 @@ pub(super) fn respond(status: u16, body: impl ToString) -> Option<Response> {
 pub(super) fn serve(mut handle: impl FnMut(&Request) -> Option<Response> + Send + 'static) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
-    thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(exchange(stream, &mut handle))));
+    thread::spawn(move || {
+        listener.incoming().flatten().for_each(|stream| drop(exchange(stream, &mut handle)))
+    });
     Ok(url)
 }
 
@@ -53,17 +55,21 @@ pub(super) fn serve_tls(
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    #[expect(deprecated, reason = "ring is the only crypto provider in this build")]
     let config = ServerConfig::builder().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![certificate.der().clone()], key)?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("https://{}", listener.local_addr()?);
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let connection = ServerConnection::new(Arc::clone(&config)).unwrap();
+            let Ok(connection) = ServerConnection::new(Arc::clone(&config)) else { return };
             let _ = exchange(StreamOwned::new(connection, stream), &mut handle);
         }
     });
-    Ok((url, format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64.encode(ca.der()))))
+    Ok((
+        url,
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64.encode(ca.der())),
+    ))
 }
 
 fn exchange(stream: impl Read + Write, handle: &mut impl FnMut(&Request) -> Option<Response>) -> Result<()> {

@@ -79,7 +79,8 @@ impl Yarn {
 
     /// Returns the command of an application master that reports a final status.
     fn master(&self, status: &str) -> String {
-        format!("java {} -cp '{}' Yarn {status}", JVM_OPTIONS.join(" "), self.class_path).replace('\'', "\\\"")
+        format!("java {} -cp '{}' Yarn {status}", JVM_OPTIONS.join(" "), self.class_path)
+            .replace('\'', "\\\"")
     }
 
     /// Returns the application with a key, after checking that its command ran exactly once.
@@ -126,7 +127,8 @@ fn application_is_submitted_once_and_watched_to_its_final_status() -> Result<()>
 }
 
 fn next_attempt_reattaches(yarn: &Yarn) -> Result<()> {
-    let task = yarn.task("berth-killed", &format!("{}; {}", until_exists("released"), yarn.master("SUCCEEDED")))?;
+    let task =
+        yarn.task("berth-killed", &format!("{}; {}", until_exists("released"), yarn.master("SUCCEEDED")))?;
     drop(task.start("was submitted")?);
     let second = task.start("ACCEPTED")?;
     yarn.home.write("released", "")?;
