@@ -117,6 +117,19 @@ impl Service {
         self.send(build, |body| Some(body.as_reader().read_exact(buffer)))
     }
 
+    /// Like [`Service::request`], but leaves the body of a successful response for the caller to read.
+    pub(crate) fn stream<'a>(
+        &self,
+        build: impl Fn() -> PreparedRequest<'a>,
+    ) -> Result<(Response, Body), Error> {
+        let mut unread = Body::builder().data([]);
+        let response = self.send(build, |body| {
+            std::mem::swap(body, &mut unread);
+            Some(Ok(()))
+        })?;
+        Ok((response, unread))
+    }
+
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,

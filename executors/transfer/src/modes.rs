@@ -74,10 +74,7 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
             return table_copy::verify(spec).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
         }
         Mode::Generations => return Err(Error::invalid("cannot list generations")),
-        Mode::Plan => {
-            let ends = location::open(&resolve_generation(spec)?)?;
-            return Transfer::new(&ends, options, &Counts::default())?.plan().map(Outcome::Planned);
-        }
+        Mode::Plan => return copy::plan(&resolve_generation(spec)?).map(Outcome::Planned),
         Mode::Verify => return verify(&resolve_generation(spec)?).map(Outcome::Verified),
     }
     if let Some(shard) = options.shard {
@@ -144,7 +141,7 @@ fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let ends = location::open(spec)?;
     let data_version = spec.options.data_version.as_ref();
     let counts = Counts::default();
-    let verification = Transfer::new(&ends, &spec.options, &counts)?
+    let verification = Transfer::new(&ends, spec, &counts)?
         .verify(&*location::open_destination(spec)?, data_version.is_none())?;
     if data_version.is_some() && data_version != verification.data_version().as_ref() {
         let why = "at least one file was changed, renamed, added or deleted";

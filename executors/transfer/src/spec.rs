@@ -32,6 +32,8 @@ pub struct TransferSpec {
     pub options: Options,
     /// Directory of the connection files.
     pub dir: PathBuf,
+    /// True if `from` is a temporary file or directory that each attempt creates anew.
+    pub is_staged: bool,
     /// Collects what the transfer skips or alters.
     pub report: Report,
 }
@@ -59,7 +61,14 @@ impl TransferSpec {
         }
         let missing = |name| Error::invalid(format!("the transfer spec has no `{name}`"));
         let (from, to) = (from.ok_or_else(|| missing("from"))?, to.ok_or_else(|| missing("to"))?);
-        Ok(TransferSpec { from, to, report: Report::new(options.exact), options, dir: dir.to_owned() })
+        Ok(TransferSpec {
+            from,
+            to,
+            is_staged: false,
+            report: Report::new(options.exact),
+            options,
+            dir: dir.to_owned(),
+        })
     }
 }
 

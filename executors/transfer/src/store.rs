@@ -39,7 +39,7 @@ pub mod web;
 pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Error>> + Send + 'a>;
 
 /// Treats a nonexistent destination as empty.
-fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
+pub(crate) fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
     let mut entries = entries.peekable();
     entries.next_if(|first| matches!(first, Err(Error { kind: Kind::NotFound, .. })));
     Box::new(entries)
@@ -68,6 +68,12 @@ pub trait Source: fmt::Debug + Send + Sync {
     /// Returns the checksum of a large file whose parts [`Source::read`] cannot verify individually.
     fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         Ok(None)
+    }
+
+    /// Returns `true` if the parts of a file must be read one after another, in ascending order, to be read
+    /// efficiently.
+    fn is_sequential(&self) -> bool {
+        false
     }
 
     /// Returns a reference with which another service can read the file, for [`Sink::copy_from`].

@@ -1,12 +1,14 @@
 //! Multipart transfer of a large file by several concurrent workers.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
+use super::queue::FileJob;
 use super::rate_limit::RateLimiter;
+use super::worker::resize;
 use crate::copy::digest;
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::spec::options::Shard;
@@ -52,9 +54,7 @@ impl PartLayout {
 
 #[derive(Debug)]
 pub(super) struct MultipartFile<'a> {
-    pub(super) source: Entry,
-    /// The existing entry at the destination.
-    pub(super) existing: Option<Entry>,
+    pub(super) job: FileJob,
     parts: Box<dyn Parts + 'a>,
     layout: PartLayout,
     /// If set, this process copies only the parts that belong to this shard.
@@ -65,45 +65,47 @@ pub(super) struct MultipartFile<'a> {
     /// The MD5 of each part that this process has read, if `checksum` is a multipart checksum.
     sums: Mutex<BTreeMap<u32, [u8; 16]>>,
     /// Number of parts that are queued or in flight.
-    remaining: AtomicU32,
-    /// True if the source file has changed since it was listed.
-    has_changed: AtomicBool,
+    remaining: AtomicUsize,
+    /// The parts that no worker has taken yet, in ascending order.
+    unread: Mutex<VecDeque<u32>>,
+    /// True if a part has failed, or the source file has changed since it was listed.
+    is_abandoned: AtomicBool,
 }
 
 impl<'a> MultipartFile<'a> {
+    /// Starts or resumes the upload of a file. `named` is its source entry with the destination's path.
     pub(super) fn begin(
         sink: &'a dyn Sink,
-        source: Entry,
+        job: FileJob,
+        named: &Entry,
         checksum: Option<Checksum>,
-        name: &str,
-        existing: Option<Entry>,
         min_part_size: u64,
         shard: Option<Shard>,
     ) -> Result<MultipartFile<'a>, Error> {
-        let layout = PartLayout::new(source.size, min_part_size);
-        let named = Entry { path: name.to_owned(), ..source.clone() };
-        let parts = sink.begin(&named, layout.part, existing.as_ref())?;
+        let layout = PartLayout::new(named.size, min_part_size);
+        let parts = sink.begin(named, layout.part, job.existing.as_ref())?;
         let mut completed = parts.completed();
         completed.retain(|number, _| *number < layout.count);
-        let (values, has_changed) = (Mutex::new(completed), AtomicBool::new(false));
-        let (remaining, sums) = (AtomicU32::new(0), Mutex::default());
-        let file = MultipartFile {
-            source,
-            existing,
+        let is_missing = |number: &u32| {
+            shard.is_none_or(|shard| shard.has_part(*number)) && !completed.contains_key(number)
+        };
+        let unread: VecDeque<u32> = (0..layout.count).filter(is_missing).collect();
+        Ok(MultipartFile {
+            job,
             parts,
             layout,
             shard,
-            values,
+            values: Mutex::new(completed),
             checksum,
-            sums,
-            remaining,
-            has_changed,
-        };
-        file.remaining.store(
-            u32::try_from(file.missing().len()).expect("the part count fits in u32"),
-            Ordering::Relaxed,
-        );
-        Ok(file)
+            sums: Mutex::default(),
+            remaining: AtomicUsize::new(unread.len()),
+            unread: Mutex::new(unread),
+            is_abandoned: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn part_size(&self) -> u64 {
+        self.layout.part
     }
 
     fn values(&self) -> MutexGuard<'_, BTreeMap<u32, ChainingValue>> {
@@ -111,7 +113,7 @@ impl<'a> MultipartFile<'a> {
     }
 
     /// Returns a part's offset and length.
-    pub(super) fn range(&self, number: u32) -> (u64, usize) {
+    fn range(&self, number: u32) -> (u64, usize) {
         self.layout.range(number)
     }
 
@@ -119,12 +121,30 @@ impl<'a> MultipartFile<'a> {
         self.shard.is_none_or(|shard| shard.has_part(number))
     }
 
-    /// Returns the parts that this process still has to copy.
-    pub(super) fn missing(&self) -> Vec<u32> {
-        let values = self.values();
-        (0..self.layout.count)
-            .filter(|number| self.is_in_shard(*number) && !values.contains_key(number))
-            .collect()
+    /// Returns the number of parts that no worker has taken yet.
+    pub(super) fn unread(&self) -> usize {
+        self.unread.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    /// Reads the next part into `buffer` and returns its number, or `None` if the file has been abandoned.
+    pub(super) fn read_next(
+        &self,
+        from: &dyn Source,
+        rate_limiter: &RateLimiter,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Option<u32>, Error> {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(number) = unread.pop_front().filter(|_| !self.is_abandoned()) else { return Ok(None) };
+        // Holding the lock keeps the reads of a stream in order, while the writes still overlap.
+        let _turn = from.is_sequential().then_some(unread);
+        let (offset, length) = self.range(number);
+        resize(buffer, length);
+        rate_limiter.acquire(length as u64)?;
+        let read = from.read(&self.job.source, offset, buffer);
+        if read != Ok(Some(())) {
+            self.abandon();
+        }
+        Ok(read?.map(|()| number))
     }
 
     /// Returns the number of parts that no shard is known to have copied.
@@ -142,8 +162,8 @@ impl<'a> MultipartFile<'a> {
             .sum()
     }
 
-    pub(super) fn put(&self, number: u32, offset: u64, bytes: &[u8]) -> Result<(), Error> {
-        let value = digest::part(offset, bytes);
+    pub(super) fn put(&self, number: u32, bytes: &[u8]) -> Result<(), Error> {
+        let value = digest::part(self.range(number).0, bytes);
         self.parts.put(number, bytes, value)?;
         self.values().insert(number, value);
         if self.checksum.is_some_and(|sum| sum.part == Some(self.layout.part)) {
@@ -171,19 +191,19 @@ impl<'a> MultipartFile<'a> {
                     return Err(Error::stopped());
                 }
                 let (offset, length) = self.range(number);
-                buffer.resize(length, 0);
+                resize(buffer, length);
                 // The first round checks the data that is already at the destination. Later rounds read the
                 // source again.
                 if round > 1 {
                     rate_limiter.acquire(length as u64)?;
-                    let read = |at, into: &mut [u8]| from.read(&self.source, offset + at, into);
+                    let read = |at, into: &mut [u8]| from.read(&self.job.source, offset + at, into);
                     let Some(()) = sum.read_again(round, buffer, read)? else { return Ok(None) };
                 } else if !self.parts.read(number, buffer) {
                     continue 'readings;
                 }
                 if self.values().get(&number) != Some(&digest::part(offset, buffer)) {
                     agrees = false;
-                    self.put(number, offset, buffer)?;
+                    self.put(number, buffer)?;
                 }
                 verifier = verifier.update(buffer);
             }
@@ -191,12 +211,12 @@ impl<'a> MultipartFile<'a> {
                 return Ok(Some(()));
             }
         }
-        Err(Error::checksum_mismatch(&self.source.path))
+        Err(Error::checksum_mismatch(&self.job.source.path))
     }
 
-    /// Marks the source as changed. The next pass starts over with the new version.
-    pub(super) fn mark_changed(&self) {
-        self.has_changed.store(true, Ordering::Relaxed);
+    /// Skips the remaining parts. If the source has changed, the next pass starts over with the new version.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
     }
 
     /// Counts a part as done. Returns `true` for the worker that finished the last one.
@@ -204,8 +224,8 @@ impl<'a> MultipartFile<'a> {
         self.remaining.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
-    pub(super) fn has_changed(&self) -> bool {
-        self.has_changed.load(Ordering::Relaxed)
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
     }
 
     /// Verifies the parts and assembles them into the final file.
@@ -217,6 +237,6 @@ impl<'a> MultipartFile<'a> {
     ) -> Result<WriteOutcome, Error> {
         let Some(()) = self.verify(from, rate_limiter, buffer)? else { return Ok(WriteOutcome::Changed) };
         let values: Vec<ChainingValue> = self.values().values().copied().collect();
-        self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.source.size))
+        self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.job.source.size))
     }
 }

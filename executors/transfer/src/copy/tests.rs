@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::copy::digest;
 use crate::spec::options::Shard;
-use crate::store::{Capabilities, Parts, Prune, Sink, Source, WriteOutcome};
+use crate::store::{Capabilities, Entries, Parts, Prune, Sink, WriteOutcome};
 
 const SMALL_PART: u64 = 1024;
 
@@ -177,6 +177,10 @@ impl Parts for Upload<'_> {
     }
 }
 
+fn spec(options: Options) -> TransferSpec {
+    TransferSpec { options, ..TransferSpec::default() }
+}
+
 fn copy(
     source: &Store,
     sink: &Store,
@@ -187,11 +191,12 @@ fn copy(
     sink.calls_left.store(calls_left, Relaxed);
     let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
     let counts = Counts::default();
+    let spec = spec(options.clone());
     let others = OtherShards::with_zero_timeout();
     let transfer = Transfer {
         part_size: SMALL_PART,
         other_shards: others,
-        ..Transfer::new(&ends, options, &counts).unwrap()
+        ..Transfer::new(&ends, &spec, &counts).unwrap()
     };
     let result = transfer.run();
     (result, counts)
@@ -309,7 +314,7 @@ fn mirror_respects_deletion_limit() {
     assert_eq!(copy(&source, &sink, i64::MAX, &half).0.unwrap_err().kind, Kind::Conflict);
     source.state().objects.clear();
     let error = copy(&source, &sink, i64::MAX, &options).0.unwrap_err();
-    assert!(error.kind == Kind::Conflict && error.message.contains("nothing was deleted"), "{error}");
+    assert!(error.kind == Kind::NotFound && error.message.contains("allow_empty"), "{error}");
     assert_eq!(sink.contents().len(), 10);
 }
 
@@ -337,7 +342,7 @@ fn plan_reports_deletion_limit_and_truncates_listing() {
         }
         let ends =
             Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
-        Transfer::new(&ends, &options, &Counts::default()).unwrap().plan().unwrap()
+        Transfer::new(&ends, &spec(options), &Counts::default()).unwrap().plan().unwrap()
     };
     let refused = plan(10);
     let why = refused.rejection.unwrap();
@@ -361,8 +366,8 @@ fn verification_by_data_version_needs_no_source() {
     let options = Options::default();
     copy(&source, &sink, i64::MAX, &options).0.unwrap();
     let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
-    let counts = Counts::default();
-    let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &options, &counts).unwrap() };
+    let (spec, counts) = (spec(options), Counts::default());
+    let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &spec, &counts).unwrap() };
     let verification = transfer.verify(&sink, true).unwrap();
     assert_eq!((verification.files, verification.bytes), (9, 27_000));
     assert_eq!(transfer.verify(&sink, false).unwrap().data_version(), verification.data_version());
@@ -411,13 +416,13 @@ fn verification_fails_when_no_file_is_readable() {
         }
 
         fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Error> {
-            Err(Error::new(Kind::AccessDenied, "no"))
+            Err(Error::new(Kind::Unavailable, "no"))
         }
     }
 
     let sink = Box::new(crate::store::files::Files::dir("/unused"));
     let ends = Endpoints { source: Box::new(Unreadable), sink, renamed: None };
     let (options, counts) = (Options::default(), Counts::default());
-    let result = Transfer::new(&ends, &options, &counts).unwrap().verify(&Unreadable, false);
-    assert_eq!(result.unwrap_err().kind, Kind::AccessDenied);
+    let result = Transfer::new(&ends, &spec(options), &counts).unwrap().verify(&Unreadable, false);
+    assert_eq!(result.unwrap_err().kind, Kind::Unavailable);
 }

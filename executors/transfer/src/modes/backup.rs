@@ -251,7 +251,7 @@ mod tests {
         };
         let copy = |spec: &TransferSpec| {
             let ends = location::open(spec)?;
-            Transfer::new(&ends, &spec.options, &Counts::default())?.run()
+            Transfer::new(&ends, spec, &Counts::default())?.run()
         };
         let names = || {
             let entries = fs::read_dir(home.path().join("backup/generations")).unwrap();

@@ -9,7 +9,7 @@ use crate::spec::options::Options;
 use crate::spec::{Connection, TransferSpec};
 use crate::store::files::Files;
 use crate::store::web::Web;
-use crate::store::{Sink, Source};
+use crate::store::{Prune, Sink, Source, web};
 use crate::table::Table;
 use kind::{KINDS, Kind, Open};
 
@@ -119,11 +119,34 @@ impl Location {
         }
     }
 
+    /// Returns a form of the location in which a directory is a prefix of everything below it.
+    fn canonical(&self) -> Option<String> {
+        match self {
+            Location::File(path) => {
+                let path = std::path::absolute(path).ok()?;
+                let resolve = |dir: &Path| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?));
+                Some(format!(
+                    "{}/",
+                    path.ancestors().find_map(resolve)?.to_string_lossy().trim_end_matches('/')
+                ))
+            }
+            Location::Web(_) => None,
+            Location::Store(Address { kind, connection, path }) => {
+                // An absolute SFTP path is not below the home directory.
+                let root = if path.starts_with('/') { "root" } else { "home" };
+                let path = format!("{}://{connection}/{root}/{path}", kind.scheme);
+                Some(format!("{}/", path.trim_end_matches('/')))
+            }
+        }
+    }
+
     fn source(&self, spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
         Ok(match self {
-            Location::File(path) if self.is_dir() => Box::new(Files::dir(path)),
-            Location::File(path) => Box::new(Files::single(path)?),
-            Location::Web(url) => Box::new(Web::new(url, self.name(), &spec.options)?),
+            Location::File(path) => {
+                let files = if self.is_dir() { Files::dir(path) } else { Files::single(path)? };
+                Box::new(if spec.is_staged { files.staged() } else { files })
+            }
+            Location::Web(url) => Box::new(Web::new(url, self.name(), spec)?),
             Location::Store(address) => address.files(spec)?,
         })
     }
@@ -163,10 +186,40 @@ pub(crate) fn name_of(location: &str) -> Option<String> {
     Some(location.name().to_owned()).filter(|name| !name.is_empty() && !location.is_dir())
 }
 
+/// Returns a location for use in messages, without the credentials and the query of a URL.
+pub(crate) fn masked(location: &str) -> String {
+    match Location::parse(location) {
+        Ok(Location::Web(url)) => web::masked(&url),
+        _ => location.to_owned(),
+    }
+}
+
+/// Rejects a transfer that would copy its own output or delete its own source.
+pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
+    let from = Location::parse(&spec.from)?;
+    let to = destination(&from, Location::parse(&spec.to)?);
+    let Some((source, target)) = from.canonical().zip(to.canonical()).filter(|_| !spec.is_staged) else {
+        return Ok(());
+    };
+    let contains = |outer: &str, inner: &str| {
+        from.is_dir() && inner.strip_prefix(outer).is_some_and(|below| !prune.skips(below))
+    };
+    let cause = if source == target {
+        "they are the same"
+    } else if contains(&source, &target) {
+        "the destination is inside the source; exclude it"
+    } else if spec.options.mirror.is_some() && contains(&target, &source) {
+        "the source is inside the destination, and `mirror` would delete it; exclude it"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!("cannot copy {} to {}: {cause}", spec.from, spec.to)))
+}
+
 /// Opens the destination for reading.
 pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
     let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
-    destination(&from, to).source(spec)
+    destination(&from, to).source(&TransferSpec { is_staged: false, ..spec.clone() })
 }
 
 /// Resolves the destination. A directory is copied to a directory. A file gets the destination's name, or
