@@ -74,20 +74,29 @@ pub struct Summary {
 
 /// Copies the files that a spec selects.
 pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
-    with_transfer(spec, counts, |transfer| transfer.run())
+    with_transfer(location::open(spec)?, spec, counts, |transfer| transfer.run())
+}
+
+/// Like [`files`], but the entries of `source` take the place of those in the spec's source directory.
+pub(crate) fn files_from(
+    source: Box<dyn Source>,
+    spec: &TransferSpec,
+    counts: &Counts,
+) -> Result<Summary, Error> {
+    with_transfer(Endpoints { source, ..location::open(spec)? }, spec, counts, |transfer| transfer.run())
 }
 
 /// Reports what [`files`] would do.
 pub(crate) fn plan(spec: &TransferSpec) -> Result<Plan, Error> {
-    with_transfer(spec, &Counts::default(), |transfer| transfer.plan())
+    with_transfer(location::open(spec)?, spec, &Counts::default(), |transfer| transfer.plan())
 }
 
 fn with_transfer<T>(
+    endpoints: Endpoints,
     spec: &TransferSpec,
     counts: &Counts,
     operation: impl FnOnce(&Transfer<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let endpoints = location::open(spec)?;
     let destination = (!spec.options.replace).then(|| location::open_destination(spec)).transpose()?;
     let transfer =
         Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };

@@ -11,6 +11,8 @@ use lzma_rust2::XzReader;
 const EXTENSIONS: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
 /// Length of the longest signature of a compression format.
 const SIGNATURE_BYTES: usize = 10;
+/// An xz header can ask for 4 GiB. `xz -9` needs 65 MiB.
+const MAX_XZ_MEMORY_KIB: u32 = 128 << 10;
 const BUFFER_SIZE: usize = 64 << 10;
 
 /// Returns the name without its compression extension, or `None` for an uncompressed file or an archive.
@@ -44,7 +46,9 @@ pub(crate) fn decompress<'a>(name: &str, from: impl BufRead + 'a) -> io::Result<
         [b'B', b'Z', b'h', b'1'..=b'9', ref block @ ..] if matches!(block, b"1AY&SY" | b"\x17rE8P\x90") => {
             Box::new(MultiBzDecoder::new(from))
         }
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Box::new(XzReader::new(from, true)),
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+            Box::new(XzReader::new_mem_limit(from, true, MAX_XZ_MEMORY_KIB))
+        }
         _ if inner_name(name).is_none() => return Ok(from),
         _ => {
             let why = "its name has a compression extension, but it is truncated or not compressed";
