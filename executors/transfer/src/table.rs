@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 
 use crate::error::Error;
+use crate::report::Report;
 use crate::spec::options::RowsMode;
 use column::Column;
 use rejected::RejectedRows;
@@ -98,4 +99,5 @@ pub(crate) struct Import {
     /// Set if the import was skipped because this run had already appended its rows.
     pub(crate) is_repeated: bool,
     pub(crate) rejected: RejectedRows,
+    pub(crate) report: Report,
 }

@@ -103,7 +103,7 @@ const RULES: &[Rule] = &[
 
     // Rows.
     rule("rows", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),
-    rule("query", |o| o.query.is_some(), |t| t.from.is_sql(), "PostgreSQL or MySQL as the source"),
+    rule("query", |o| o.query.is_some(), |t| t.from.is_table(), "a table as the source"),
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
         "a table as the source, a table or search index as the destination, and `rows: merge`"),
     rule("lookback", |o| o.lookback.is_some(), |t| t.options.newer_by.is_some(), "`newer_by`"),
@@ -126,6 +126,12 @@ const RULES: &[Rule] = &[
         "CSV files on one side, and a table, a search index or a destination command on the other"),
     rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
         "a destination other than a command for `encoding`, `null` and `columns`, because a command receives the bytes unchanged"),
+
+    // Azure Table Storage.
+    rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::AzureTable,
+        "a destination other than Azure Table Storage, where a row replaces the one with its key (`rows: merge`)"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::AzureTable,
+        "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
 
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),

@@ -130,10 +130,6 @@ impl<'a> RecordReader<'a> {
         matches!(self.content, Content::Json(_))
     }
 
-    pub(crate) fn path(&self) -> &str {
-        &self.path
-    }
-
     /// Returns the number of the line on which the last record starts, from 1.
     pub(crate) fn line(&self) -> u64 {
         match &self.content {

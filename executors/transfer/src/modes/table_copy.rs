@@ -182,8 +182,15 @@ fn import_rows(
         format!("{run}/{task}/{}", variable("BERTH_TASK_INDEX").unwrap_or_default())
     });
     let bad = RejectedRows::new(options.bad_rows, Path::new(""));
-    let mut import =
-        Import { rows: options.rows, columns, binary, receipt, is_repeated: false, rejected: bad };
+    let mut import = Import {
+        rows: options.rows,
+        columns,
+        binary,
+        receipt,
+        is_repeated: false,
+        rejected: bad,
+        report: spec.report.clone(),
+    };
     let mut sum = verify::RowChecksum::default();
     let mut changed = Transformer(&options.transforms).apply(BufReader::new(&mut reader), lookups)?;
     let is_verified = options.verify == Verify::ReadBack;
