@@ -196,12 +196,7 @@ fn copy(dir: &Path) -> Result<String, Error> {
             list(&files).map_err(|error| Error::from_disk("write the listing", &error))?;
             return Ok(file_count(files.len() as u64));
         }
-        Outcome::VerifiedRows(rows, true) => format!("verified: {rows} rows"),
-        Outcome::VerifiedRows(rows, false) => {
-            format!(
-                "both tables have {rows} rows; their column types differ, so the values were not compared"
-            )
-        }
+        Outcome::VerifiedRows(rows) => format!("verified: {rows} rows"),
         Outcome::Verified(verification) => {
             write_outputs(&format!("files={}\nbytes={}\n", verification.files, verification.bytes));
             format!("verified: {}, {} bytes", file_count(verification.files), verification.bytes)

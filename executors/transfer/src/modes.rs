@@ -35,8 +35,8 @@ pub enum Outcome {
     Verified(Verification),
     /// A listing of the source's files.
     Listed(Vec<Entry>),
-    /// The destination's row count, and whether the values were also compared.
-    VerifiedRows(u64, bool),
+    /// The destination has the values of this many rows of the source.
+    VerifiedRows(u64),
 }
 
 /// Checks and runs a transfer spec.
@@ -70,9 +70,7 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         Mode::Copy => {}
         Mode::List => return list(spec).map(Outcome::Listed),
         Mode::Plan if has_rows => return table_copy::plan(spec).map(Outcome::PlannedRows),
-        Mode::Verify if has_rows => {
-            return table_copy::verify(spec).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
-        }
+        Mode::Verify if has_rows => return table_copy::verify(spec).map(Outcome::VerifiedRows),
         Mode::Generations => return Err(Error::invalid("cannot list generations")),
         Mode::Plan => return copy::plan(&resolve_generation(spec)?).map(Outcome::Planned),
         Mode::Verify => return verify(&resolve_generation(spec)?).map(Outcome::Verified),

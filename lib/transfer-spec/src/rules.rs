@@ -140,6 +140,8 @@ const RULES: &[Rule] = &[
     // Verification.
     rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable(), REPEATABLE),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
+        "a table as the destination if the source is one; for an export, use `verify: read_back`"),
     rule("only plan", |o| o.mode == Mode::Plan, |t| t.is_repeatable(), REPEATABLE),
 ];
 

@@ -3,7 +3,6 @@
 //! JSON objects may omit fields, so JSON files are read twice: first for the columns, then for the rows.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{self, Read};
 use std::vec;
 
 use berth_transfer_spec::Store;
@@ -17,7 +16,7 @@ use crate::modes::table_copy::reader;
 use crate::spec::TransferSpec;
 use crate::store::{Entry, Source};
 use crate::table::column::{Column, Generated, Kind};
-use crate::table::rows::{self, GeneratedReader, Row};
+use crate::table::rows::Row;
 use crate::task::shutdown;
 
 const EMPTY_AS_NULL: &str = "an empty string became NULL, because the column does not hold text";
@@ -110,20 +109,6 @@ impl<'a> FileRows<'a> {
             row.resize(self.names().len().max(1), None);
             reject(&row, error)?;
         }
-    }
-
-    /// Returns the header and the rows as a stream. See [`FileRows::next`] for `reject`.
-    pub(crate) fn into_stream(
-        mut self,
-        mut reject: impl FnMut(&Row, Error) -> Result<(), Error> + 'a,
-    ) -> impl Read + 'a {
-        let mut header = Vec::new();
-        rows::write(&mut header, self.names().iter().map(|name| Some(name.as_str())));
-        io::Cursor::new(header).chain(GeneratedReader::new(move |text: &mut Vec<u8>| {
-            let Some(row) = self.next(&mut reject).map_err(io::Error::other)? else { return Ok(false) };
-            rows::write(text, row.iter().map(Option::as_deref));
-            Ok(true)
-        }))
     }
 
     fn open_file(&self, entry: &Entry) -> Result<Option<RecordReader<'a>>, Error> {

@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::time::Duration;
 
-use jiff::Timestamp;
 use serde_json::value::RawValue;
 use ureq::http::Method;
 
@@ -20,7 +18,7 @@ use crate::spec::options::Options;
 use crate::store::azure::sign::{self, Account};
 use crate::store::objects::ObjectClient;
 use crate::table::column::Column;
-use crate::table::{BUFFER_SIZE, Export, Import, OVERLAP_MINUTES, Table, rows};
+use crate::table::{BUFFER_SIZE, Export, Import, Table, rows};
 use entity::{Entity, PARTITION, Schema};
 
 mod entity;
@@ -176,13 +174,7 @@ impl Table for AzTable {
             let column = columns.iter().find(|column| column.name == name);
             let column = column
                 .ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))?;
-            let mut lower_bound = value.to_owned();
-            if column.kind.is_time() {
-                let time: Timestamp = value.parse().map_err(Error::invalid)?;
-                let late = Duration::from_secs(60 * u64::from(OVERLAP_MINUTES));
-                lower_bound = (time.checked_sub(late)).map_err(Error::invalid)?.to_string();
-            }
-            let newer = format!("{name} ge {}", entity::literal(column.kind, &lower_bound));
+            let newer = format!("{name} ge {}", entity::literal(column.kind, value));
             filter = Some(filter.map_or(newer.clone(), |filter| format!("({filter}) and {newer}")));
         }
         let failed = |error| Error::from_disk("write the rows", &error);
@@ -207,10 +199,6 @@ impl Table for AzTable {
 
     fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
-    }
-
-    fn has_schema(&self) -> bool {
-        false
     }
 
     fn count(&mut self) -> Result<u64, Error> {

@@ -5,8 +5,6 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::error::{self, Error};
-
 /// A column of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Column {
@@ -25,7 +23,6 @@ pub(crate) struct Column {
 }
 
 /// How the database generates the values of a column.
-#[expect(dead_code, reason = "not yet read from the catalogs")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Generated {
     /// The database computes the value, so it can be read but not written.
@@ -35,13 +32,12 @@ pub(crate) enum Generated {
 }
 
 /// A limit of a native type that its [`Kind`] does not express.
-#[expect(dead_code, reason = "not yet read from the catalogs")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Restriction {
     /// The range of an integer type, such as an unsigned one. On a Boolean, the integers that it also holds.
     Range(RangeInclusive<i128>),
     /// The maximum number of digits after the point.
-    Scale(u16),
+    Scale(i16),
     MaxBytes(u32),
     /// Shorter values are padded with zero bytes.
     ExactBytes(u32),
@@ -68,10 +64,34 @@ impl Column {
         }
     }
 
+    /// Returns `true` if both columns have the same type in the same kind of database.
+    pub(crate) fn has_type_of(&self, other: &Column) -> bool {
+        self.native_type.is_some() && self.native_type == other.native_type
+    }
+
+    /// Returns the name of the type for messages.
+    pub(crate) fn type_name(&self) -> &str {
+        let name = self.native_type.as_ref().map_or("text", |(_, name)| name);
+        name.split(" COLLATE ").next().unwrap_or(name)
+    }
+
+    /// Returns `true` if the column's strings can contain U+0000.
+    pub(crate) fn holds_nul(&self) -> bool {
+        self.native_type_in("pg").is_none()
+    }
+
+    pub(crate) fn is_computed(&self) -> bool {
+        self.generated == Some(Generated::Computed)
+    }
+
     /// Returns the native type name if the column comes from `database`.
     pub(crate) fn native_type_in(&self, database: &str) -> Option<&str> {
         self.native_type.as_ref().filter(|(from, _)| *from == database).map(|(_, text)| text.as_str())
     }
+}
+
+pub(crate) fn names(columns: &[Column]) -> Vec<String> {
+    columns.iter().map(|column| column.name.clone()).collect()
 }
 
 /// Returns the primary key's column names in order.
@@ -82,30 +102,20 @@ pub(crate) fn primary_key(columns: &[Column]) -> Vec<&str> {
     key.into_iter().map(|(_, name)| name).collect()
 }
 
-/// Formats the columns and primary key for `CREATE TABLE`. `typed` returns a column's type and constraints,
-/// or `None` if the database has no matching type.
+/// Formats the columns and primary key for `CREATE TABLE`. `typed` returns a column's type and constraints.
 pub(crate) fn table_definition(
-    display_name: &str,
     columns: &[Column],
     quoted: fn(&str) -> String,
-    typed: impl Fn(&Column) -> Option<String>,
-) -> Result<String, Error> {
-    let mut parts = Vec::new();
-    for column @ Column { name, key_position, .. } in columns {
-        let Some(sql_type) = typed(column) else {
-            let context = if key_position.is_some() { " in a primary key" } else { "" };
-            let why = format!("no equivalent type for column `{name}`{context}; create the table first");
-            return Err(Error::new(error::Kind::Rejected, format!("{display_name}: {why}")));
-        };
-        parts.push(format!("{} {sql_type}", quoted(name)));
-    }
+    typed: impl Fn(&Column) -> String,
+) -> String {
+    let mut parts: Vec<String> =
+        columns.iter().map(|column| format!("{} {}", quoted(&column.name), typed(column))).collect();
     let key = primary_key(columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
     parts.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
-    Ok(parts.join(", "))
+    parts.join(", ")
 }
 
 /// The type of a column.
-#[expect(dead_code, reason = "not yet read from the catalogs")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bool,
@@ -139,6 +149,14 @@ impl Kind {
     /// Returns `true` for timestamp types, with or without a time zone.
     pub(crate) fn is_time(self) -> bool {
         matches!(self, Kind::DateTime(_) | Kind::TimestampTz(_))
+    }
+
+    pub(crate) fn is_number(self) -> bool {
+        matches!(self, Kind::Int(_) | Kind::Decimal(_) | Kind::Float(_))
+    }
+
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Kind::Text(_) | Kind::Char(_))
     }
 
     /// Writes a value as JSON without losing numeric precision.

@@ -103,6 +103,26 @@ pub(crate) fn write<'a>(into: &mut Vec<u8>, values: impl IntoIterator<Item = Opt
     Dialect::STANDARD.write(into, values);
 }
 
+/// A function that returns the next row, or `None` at the end.
+pub(crate) type Rows<'a> = dyn FnMut() -> Result<Option<Row>, Error> + 'a;
+
+/// Returns the common row format of the rows that `next` returns.
+pub(crate) fn encode<'a>(
+    names: &[String],
+    mut next: impl FnMut() -> Result<Option<Row>, Error> + 'a,
+) -> impl Read + 'a {
+    let mut header = Vec::new();
+    write(&mut header, names.iter().map(|name| Some(name.as_str())));
+    io::Cursor::new(header).chain(GeneratedReader::new(move |text: &mut Vec<u8>| {
+        while text.len() < super::BUFFER_SIZE
+            && let Some(row) = next().map_err(io::Error::other)?
+        {
+            write(text, row.iter().map(Option::as_deref));
+        }
+        Ok(!text.is_empty())
+    }))
+}
+
 /// Encodes bytes in the `\x00ff` format.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";

@@ -2,8 +2,10 @@
 
 use std::io::{self, BufRead, BufReader};
 
-use crate::error::Error;
-use crate::store::{Entries, Entry, Source};
+use crate::error::{Error, Kind};
+use crate::spec::TransferSpec;
+use crate::spec::filter::Filter;
+use crate::store::{Entry, Source};
 use crate::table::rows::GeneratedReader;
 
 /// Size of each read from the store.
@@ -21,14 +23,15 @@ pub(crate) fn reader(source: &dyn Source, entry: Entry) -> Box<dyn BufRead + '_>
     })))
 }
 
-/// Collects the selected source files, failing if there are none.
-pub(super) fn entries(entries: Entries<'_>) -> Result<Vec<Entry>, Error> {
-    let entries: Result<Vec<Entry>, Error> = entries.collect();
-    entries.and_then(|entries| {
-        if entries.is_empty() {
-            Err(Error::new(crate::error::Kind::NotFound, "the source has no files to read rows from"))
-        } else {
-            Ok(entries)
-        }
-    })
+/// Lists the files that the spec selects.
+///
+/// # Errors
+/// Returns an error if there are none, unless the spec has `allow_empty`.
+pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec<Entry>, Error> {
+    let entries =
+        Filter::new(&spec.options)?.list(source, &spec.report).collect::<Result<Vec<Entry>, Error>>()?;
+    if entries.is_empty() && !spec.options.allow_empty {
+        return Err(Error::new(Kind::NotFound, "the source has no files to read rows from"));
+    }
+    Ok(entries)
 }

@@ -229,7 +229,7 @@ pub(super) fn literal(kind: Kind, value: &str) -> String {
     match kind {
         Kind::Int(8) => format!("{value}L"),
         Kind::Int(_) | Kind::Float(_) => value.to_owned(),
-        Kind::TimestampTz(_) => format!("datetime'{value}'"),
+        Kind::TimestampTz(_) => format!("datetime'{}'", value.replacen(' ', "T", 1).replace("+00", "Z")),
         Kind::Uuid => format!("guid'{value}'"),
         _ => format!("'{}'", value.replace('\'', "''")),
     }
