@@ -72,9 +72,17 @@ pub struct Summary {
     pub data_version: Option<String>,
 }
 
-/// Copies the files that a spec selects.
+/// Copies the files that a spec selects, and reads them back if it says so.
 pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
-    with_transfer(location::open(spec)?, spec, counts, |transfer| transfer.run())
+    with_transfer(location::open(spec)?, spec, counts, |transfer| {
+        let mut summary = transfer.run()?;
+        if spec.options.verify == Verify::ReadBack {
+            // The same transfer measures ages from the same instant, and has the same body of a URL.
+            let verification = transfer.verify(&*location::open_destination(spec)?, true)?;
+            (summary.is_verified, summary.data_version) = (true, verification.data_version());
+        }
+        Ok(summary)
+    })
 }
 
 /// Like [`files`], but the entries of `source` take the place of those in the spec's source directory.
@@ -97,6 +105,10 @@ fn with_transfer<T>(
     counts: &Counts,
     operation: impl FnOnce(&Transfer<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    if spec.options.mirror.is_some() && location::name_of(&spec.from).is_some() {
+        let cause = "it is not a directory; end its name with `/`, or remove `mirror`";
+        return Err(Error::invalid(format!("cannot mirror {}: {cause}", spec.from)));
+    }
     let destination = (!spec.options.replace).then(|| location::open_destination(spec)).transpose()?;
     let transfer =
         Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };
@@ -109,8 +121,7 @@ pub struct Transfer<'a> {
     endpoints: &'a Endpoints,
     /// Reads the destination, to find out whether a file that must not be overwritten differs.
     destination: Option<&'a dyn Source>,
-    /// The source as it appears in messages.
-    source_name: String,
+    spec: &'a TransferSpec,
     options: &'a Options,
     report: &'a Report,
     filter: Filter,
@@ -145,7 +156,7 @@ impl<'a> Transfer<'a> {
         Ok(Transfer {
             endpoints,
             destination: None,
-            source_name: location::masked(&spec.from),
+            spec,
             options,
             report,
             filter: Filter::new(options)?,
@@ -268,7 +279,8 @@ fn unsettled_error(paths: &Rejections, is_blind: bool) -> Error {
     let cause = if is_blind {
         "exist already or have changed, and the destination cannot be listed; allow listing it, or use other names"
     } else {
-        "keep changing at the source or the destination; exclude them, or back them up with `generations`"
+        "keep changing at the source or the destination; exclude them by name or with `older_than`, or back \
+            them up with `generations`"
     };
     let (count, paths) = (paths.count(), paths.examples());
     Error::new(Kind::Conflict, format!("cannot copy {count} of the files, because they {cause}:\n  {paths}"))

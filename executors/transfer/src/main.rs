@@ -13,7 +13,7 @@ use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{REMOTE_DIR, RemoteJob};
 use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
-use berth_transfer::store::Entry;
+use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{progress, shutdown};
 use berth_transfer::wait::{WAIT_FILE, Wait};
 use serde_json::json;
@@ -192,10 +192,7 @@ fn copy(dir: &Path) -> Result<String, Error> {
         }
         Outcome::Planned(plan) => describe_plan(&plan)?,
         Outcome::PlannedRows(rows) => format!("{rows} rows would be read"),
-        Outcome::Listed(files) => {
-            list(&files).map_err(|error| Error::from_disk("write the listing", &error))?;
-            return Ok(file_count(files.len() as u64));
-        }
+        Outcome::Listed(files) => return list(files).map(file_count),
         Outcome::VerifiedRows(rows) => format!("verified: {rows} rows"),
         Outcome::Verified(verification) => {
             write_outputs(&format!("files={}\nbytes={}\n", verification.files, verification.bytes));
@@ -238,14 +235,19 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
     })
 }
 
-/// Prints one JSON line per file.
-fn list(files: &[Entry]) -> io::Result<()> {
-    let mut out = BufWriter::new(io::stdout().lock());
-    for Entry { path, size, modified, .. } in files {
+/// Prints one JSON line per file, and returns the number of files.
+fn list(files: Entries<'_>) -> Result<u64, Error> {
+    let failed = |error| Error::from_disk("write the listing", &error);
+    let (mut out, mut count) = (BufWriter::new(io::stdout().lock()), 0);
+    for file in files {
+        let Entry { path, size, modified, .. } = file?;
         let modified_ms = modified.map(jiff::Timestamp::as_millisecond);
-        writeln!(out, "{}", json!({ "path": path, "size": size, "modified_ms": modified_ms }))?;
+        writeln!(out, "{}", json!({ "path": path, "size": size, "modified_ms": modified_ms }))
+            .map_err(failed)?;
+        count += 1;
     }
-    out.flush()
+    out.flush().map_err(failed)?;
+    Ok(count)
 }
 
 /// Formats the full summary of a transfer for its log.

@@ -18,13 +18,13 @@ use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Archive, Mode, Options, Verify};
-use crate::store::Entry;
+use crate::spec::options::{Archive, Mode, Options};
+use crate::store::Entries;
 use crate::task::progress::Counts;
 use crate::task::{self, progress};
 
 /// The result of running a transfer spec.
-#[derive(Debug)]
+#[expect(missing_debug_implementations, reason = "a listing is read lazily")]
 pub enum Outcome {
     Copied(Summary),
     /// A dry run of a file transfer.
@@ -34,7 +34,7 @@ pub enum Outcome {
     /// The destination was read back and verified.
     Verified(Verification),
     /// A listing of the source's files.
-    Listed(Vec<Entry>),
+    Listed(Entries<'static>),
     /// The destination has the values of this many rows of the source.
     VerifiedRows(u64),
 }
@@ -106,11 +106,11 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
 }
 
 /// Lists the files of the source.
-fn list(spec: &TransferSpec) -> Result<Vec<Entry>, Error> {
+fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
     if location::is_table(&spec.from) || pipe::command(&spec.from).is_some() {
         return Err(Error::invalid(format!("cannot list {}: it has no files", spec.from)));
     }
-    Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report).collect()
+    Ok(Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report))
 }
 
 /// Returns the spec with its destination changed to the directory of the current backup generation, if the
@@ -122,15 +122,10 @@ fn resolve_generation(spec: &TransferSpec) -> Result<TransferSpec, Error> {
 
 fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     match spec.options.archive {
-        Some(Archive::Unpack) => return archive::unpack(spec, counts),
-        Some(Archive::Pack) => return archive::pack(spec, counts),
-        None => {}
+        Some(Archive::Unpack) => archive::unpack(spec, counts),
+        Some(Archive::Pack) => archive::pack(spec, counts),
+        None => copy::files(spec, counts),
     }
-    let mut summary = copy::files(spec, counts)?;
-    if spec.options.verify == Verify::ReadBack {
-        (summary.is_verified, summary.data_version) = (true, verify(spec)?.data_version());
-    }
-    Ok(summary)
 }
 
 /// Verifies the destination by reading it back. If the spec has the data version (content digest) from an

@@ -45,6 +45,13 @@ pub(crate) fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
     Box::new(entries)
 }
 
+/// Omits an object store's marker for the listed directory itself.
+pub(crate) fn without_root(entries: Entries<'_>) -> Entries<'_> {
+    Box::new(
+        entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.is_dir() && entry.path.is_empty())),
+    )
+}
+
 pub trait Source: fmt::Debug + Send + Sync {
     /// Lists all entries. A store that has directories does not read those that `prune` skips.
     fn list(&self, prune: Prune) -> Entries<'_>;

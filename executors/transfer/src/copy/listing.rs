@@ -6,7 +6,7 @@ use std::thread;
 
 use super::Transfer;
 use crate::error::{Error, Kind};
-use crate::store::{Entries, Entry, EntryKind, sort};
+use crate::store::{Entries, Entry, EntryKind, sort, without_root};
 use crate::task::shutdown;
 
 /// The entries that have the same path at the source and the destination.
@@ -104,17 +104,11 @@ impl Transfer<'_> {
             )
         });
         let (source, destination) = (Lookahead::new(source?)?, Lookahead::new(destination?)?);
-        if source.next.is_none() && !self.options.allow_empty {
-            return Err(self.empty_source_error("copy"));
-        }
         Ok(Pairs { source, destination, renamed: self.endpoints.renamed.as_deref() })
     }
 
     fn list_source(&self, is_first: bool) -> Result<Entries<'static>, Error> {
-        let mut entries = without_root(self.endpoints.source.list(self.filter.prune())).peekable();
-        entries.next_if(|first| {
-            self.options.allow_empty && matches!(first, Err(Error { kind: Kind::NotFound, .. }))
-        });
+        let entries = self.filter.source_entries(&*self.endpoints.source, self.spec);
         let sorted = sort::sorted(entries.inspect(|entry| {
             if let (true, Ok(entry)) = (is_first, entry)
                 && self.filter.matches(entry) == Ok(true)
@@ -127,11 +121,6 @@ impl Transfer<'_> {
         }));
         self.counts.is_listed.store(true, Relaxed);
         sorted
-    }
-
-    pub(super) fn empty_source_error(&self, verb: &str) -> Error {
-        let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
-        Error::new(Kind::NotFound, format!("cannot {verb} {}: it has no files; {remedy}", self.source_name))
     }
 
     /// Decides whether the destination can hold a source entry. Copying and verifying both ask here.
@@ -176,9 +165,4 @@ impl Transfer<'_> {
 pub(super) enum Support {
     Copy,
     Skip { reason: String },
-}
-
-/// Omits an object store's marker for the listed directory itself.
-fn without_root(entries: Entries<'_>) -> impl Iterator<Item = Result<Entry, Error>> {
-    entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.is_dir() && entry.path.is_empty()))
 }

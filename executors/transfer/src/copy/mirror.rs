@@ -4,6 +4,7 @@ use super::compare::{Findings, is_unreadable, obstruction};
 use super::failures::Failures;
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
+use crate::spec::filter::empty_source_error;
 use crate::store::Entry;
 use crate::store::sort::Sorter;
 
@@ -52,7 +53,7 @@ impl Transfer<'_> {
     pub(super) fn deletion_error(&self, found: &Findings) -> Option<Error> {
         let (Surplus { files, total, .. }, percent) = (&found.surplus, self.options.mirror?);
         if *files > 0 && !found.has_files && !self.options.allow_empty {
-            return Some(self.empty_source_error("mirror"));
+            return Some(empty_source_error("mirror", self.spec));
         }
         (files * 100 > total * percent).then(|| {
             let count = format!("{files} of the {total} files at the destination");

@@ -145,6 +145,12 @@ impl Transfer<'_> {
         let mut pairs = self.list_both(false, list)?;
         while let Some(pair) = pairs.next()? {
             let unchecked = match pair {
+                Pair::Surplus(existing)
+                    if self.options.mirror.is_some() && self.is_in_data_version(&existing) =>
+                {
+                    results.reject(&existing, "not in the source");
+                    None
+                }
                 Pair::Surplus(existing) => Some(existing),
                 Pair::Source { source, existing, .. } if !self.should_verify(&source) => existing,
                 Pair::Source { source, existing, has_children } => {

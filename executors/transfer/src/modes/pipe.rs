@@ -6,7 +6,7 @@
 //! restarted task sends all chunks again.
 
 use std::fs::File;
-use std::io::{BufWriter, Read, Write};
+use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
 use crate::modes::table_copy;
+use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::task::{progress, shell, shutdown};
@@ -30,6 +31,8 @@ const CHUNK_ID_VAR: &str = "BERTH_CHUNK_ID";
 const CHUNK_SIZE: usize = 4 << 20;
 /// Maximum delivery attempts per chunk.
 const MAX_ATTEMPTS: u32 = 5;
+/// Interval at which to check whether the command has read the end of a chunk.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns the command if `location` is a `pipe:` location.
 pub(crate) fn command(location: &str) -> Option<&str> {
@@ -67,7 +70,7 @@ pub(crate) fn from<T>(
 
 /// Sends all selected data to a command.
 pub(crate) fn to(spec: &TransferSpec, command: &str) -> Result<Summary, Error> {
-    let mut chunks = ChunkSender { command, number: 0, bytes: 0 };
+    let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
     let options = ReadOptions::new(spec);
     table_copy::each_file(spec, |source, entry| {
         let open = || table_copy::reader(source, entry.clone());
@@ -84,6 +87,7 @@ pub(crate) fn to(spec: &TransferSpec, command: &str) -> Result<Summary, Error> {
 
 struct ChunkSender<'a> {
     command: &'a str,
+    report: &'a Report,
     /// Sequence number of the last chunk that was sent.
     number: u64,
     bytes: u64,
@@ -95,7 +99,7 @@ impl ChunkSender<'_> {
         &mut self,
         name: &str,
         digest: &str,
-        mut write: impl FnMut(&mut ChildStdin) -> Result<u64, Error>,
+        mut write: impl FnMut(&mut ChildStdin) -> Result<Option<u64>, Error>,
     ) -> Result<(), Error> {
         self.number += 1;
         for attempt in 0..MAX_ATTEMPTS {
@@ -110,10 +114,15 @@ impl ChunkSender<'_> {
             let mut stdin = child.stdin.take().expect("stdin is piped");
             // On error, kill the command before closing stdin, so that it cannot mistake a partial chunk for
             // a complete one.
-            let bytes = write(&mut stdin).inspect_err(|_| shell::kill(&mut child))?;
+            let read = write(&mut stdin)
+                .and_then(|bytes| Ok(if drains(&stdin, &mut child)? { bytes } else { None }));
+            let read = read.inspect_err(|_| shell::kill(&mut child))?;
             drop(stdin);
             if succeeds(&mut child, self.command)? {
-                self.bytes += bytes;
+                if read.is_none() {
+                    self.report.skipped(name, "the command succeeded without reading all of it");
+                }
+                self.bytes += read.unwrap_or(0);
                 progress::bytes(self.bytes, None);
                 return Ok(());
             }
@@ -123,16 +132,30 @@ impl ChunkSender<'_> {
     }
 }
 
-/// Copies `from` to the command's stdin. The command may exit before reading everything.
-fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<u64, Error> {
-    let (mut into, mut chunk, mut done) = (BufWriter::new(into), vec![0; 64 << 10], 0);
+/// Copies `from` to the command's stdin. Returns the number of bytes, or `None` if the command closed it early.
+fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<Option<u64>, Error> {
+    let (mut chunk, mut done) = (vec![0; 64 << 10], 0);
     loop {
         let count = from.read(&mut chunk).map_err(Error::from_read)?;
-        if count == 0 || into.write_all(&chunk[..count]).is_err() {
-            let _ = into.flush();
-            return Ok(done);
+        if count == 0 {
+            return Ok(Some(done));
+        }
+        if into.write_all(&chunk[..count]).is_err() {
+            return Ok(None);
         }
         done += count as u64;
+    }
+}
+
+/// Waits until the command has emptied the pipe's buffer. Returns `false` if it exits without doing so.
+fn drains(stdin: &ChildStdin, child: &mut Child) -> Result<bool, Error> {
+    loop {
+        let has_exited = !matches!(child.try_wait(), Ok(None));
+        let is_empty = rustix::io::ioctl_fionread(stdin).unwrap_or(0) == 0;
+        if is_empty || has_exited {
+            return Ok(is_empty);
+        }
+        shutdown::sleep(DRAIN_INTERVAL)?;
     }
 }
 

@@ -103,7 +103,7 @@ pub(crate) fn each_file(
 ) -> Result<Summary, Error> {
     let mut each = |spec: &TransferSpec| {
         let (source, mut files, mut bytes) = (location::source(spec)?, 0, 0);
-        for entry in Filter::new(&spec.options)?.list(&*source, &spec.report) {
+        for entry in Filter::new(&spec.options)?.source_files(&*source, spec) {
             let entry = entry?;
             (files, bytes) = (files + 1, bytes + entry.size);
             visit(&*source, &entry)?;

@@ -9,7 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::options::{Limits, Options};
-use crate::store::{Entries, Entry, EntryKind, Source, sort};
+use crate::spec::{TransferSpec, location};
+use crate::store::{self, Entries, Entry, EntryKind, Source, sort};
 
 /// Selects entries by glob patterns on their relative paths, and files also by size and age. An exclude
 /// pattern that matches a directory excludes everything below it.
@@ -105,9 +106,30 @@ impl Filter {
         Prune(Some(self.patterns.clone()))
     }
 
+    /// Lists a transfer's source in any order, including entries that are not selected. A source that is
+    /// missing or has no entries at all is an error, unless the spec allows it.
+    pub(crate) fn source_entries<'a>(&self, source: &'a dyn Source, spec: &TransferSpec) -> Entries<'a> {
+        let entries = store::without_root(source.list(self.prune()));
+        if spec.options.allow_empty {
+            return store::empty_if_missing(entries);
+        }
+        let mut entries = entries.peekable();
+        let error = entries.peek().is_none().then(|| Err(empty_source_error("copy", spec)));
+        Box::new(error.into_iter().chain(entries))
+    }
+
+    /// Like [`Filter::list`], but applies the spec's rule for an empty source.
+    pub(crate) fn source_files(self, source: &dyn Source, spec: &TransferSpec) -> Entries<'static> {
+        self.files(self.source_entries(source, spec), &spec.report)
+    }
+
     /// Lists the selected regular files of `source`, sorted by path. Selected symlinks and special files are
     /// reported as skipped, and a selected entry that is unreadable is an error.
-    pub(crate) fn list<'a>(self, source: &'a dyn Source, report: &Report) -> Entries<'a> {
+    pub(crate) fn list(self, source: &dyn Source, report: &Report) -> Entries<'static> {
+        self.files(source.list(self.prune()), report)
+    }
+
+    fn files(&self, entries: Entries<'_>, report: &Report) -> Entries<'static> {
         let file = |entry: Result<Entry, Error>| {
             let entry = entry?;
             if !self.matches(&entry)? {
@@ -124,7 +146,7 @@ impl Filter {
             }
             Ok(None)
         };
-        sort::sorted(source.list(self.prune()).filter_map(|entry| file(entry).transpose()))
+        sort::sorted(entries.filter_map(|entry| file(entry).transpose()))
             .unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
     }
 
@@ -169,6 +191,13 @@ impl Filter {
         let age = self.now.duration_since(modified).max(SignedDuration::ZERO).unsigned_abs();
         Ok(newer_than.is_none_or(|max| age <= max) && older_than.is_none_or(|min| age >= min))
     }
+}
+
+/// Returns the error for a source without files. `verb` completes the phrase "cannot ... SOURCE".
+pub(crate) fn empty_source_error(verb: &str, spec: &TransferSpec) -> Error {
+    let source = location::masked(&spec.from);
+    let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
+    Error::new(Kind::NotFound, format!("cannot {verb} {source}: it has no files; {remedy}"))
 }
 
 /// Lists all regular files of `source`, sorted by path, and ignores its other entries.

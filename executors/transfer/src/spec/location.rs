@@ -73,7 +73,7 @@ impl Location {
             Some((scheme, _))
                 if Kind::from_scheme(scheme).is_some() || matches!(scheme, "http" | "https") =>
             {
-                Err(Error::invalid(format!("`{text}` has no `//` after `{scheme}:`")))
+                Err(Error::invalid(format!("the location has no `//` after `{scheme}:`")))
             }
             _ => Ok(Location::File(text.into())),
         }

@@ -164,7 +164,7 @@ impl Files {
             });
         match result {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            Err(error) if self.only.is_none() => {
+            Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
                 Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display())))
             }
             result => result.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
@@ -219,7 +219,14 @@ impl Source for Files {
     }
 
     fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
-        self.with_file(entry, |file| file.read_exact_at(buffer, 0).map(|()| properties_of(file)))
+        self.with_file(entry, |file| {
+            file.read_exact_at(buffer, 0)?;
+            // The kernel generates files such as those in /proc when they are read.
+            if buffer.is_empty() && file.read_at(&mut [0], 0)? > 0 {
+                return Err(io::Error::other("it has content but no size; copy it with `pipe:cat FILE`"));
+            }
+            Ok(properties_of(file))
+        })
     }
 }
 
