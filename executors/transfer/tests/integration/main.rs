@@ -4,6 +4,8 @@
 mod backups;
 mod corruption;
 mod databases;
+mod files;
 mod final_status;
+mod http_sources;
 mod sftp;
 mod support;
