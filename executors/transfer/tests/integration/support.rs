@@ -12,13 +12,17 @@
 #![allow(dead_code, unused_imports, reason = "not every helper has a test yet")]
 
 mod azurite;
+mod certificates;
 mod client;
 mod seaweedfs;
 mod server;
+mod sshd;
 mod workspace;
 
 pub(crate) use azurite::{AzureAccount, Azurite, AzuriteOptions};
+pub(crate) use certificates::{PrivateCa, ServerFiles};
 pub(crate) use client::{ObjectStore, Reply, stdout_of};
 pub(crate) use seaweedfs::SeaweedFs;
 pub(crate) use server::{Server, env_or_skip, free_port, wait_for};
+pub(crate) use sshd::Sshd;
 pub(crate) use workspace::{Run, Workspace, random_bytes};

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use russh_sftp::protocol::StatusCode;
+
 use super::error::{SftpError, Status};
 use super::session::Session;
 use super::ssh::Ssh;
@@ -94,8 +96,8 @@ impl Server {
     /// Converts an error status to an [`Error`].
     pub(super) fn status_error(&self, operation: &str, path: &str, status: &Status) -> Error {
         let kind = match status.code {
-            Status::NO_SUCH_FILE => Kind::NotFound,
-            Status::PERMISSION_DENIED => Kind::AccessDenied,
+            StatusCode::NoSuchFile => Kind::NotFound,
+            StatusCode::PermissionDenied => Kind::AccessDenied,
             _ => Kind::Disk,
         };
         Error::new(kind, format!("cannot {operation} {path} at {}: {}", self.name, status.message))

@@ -107,6 +107,13 @@ impl AzureAccount {
         format!("sr=c&sp={permissions}&{}", self.sign(&fields))
     }
 
+    /// Returns a service SAS for one table, with permissions from `raud`, in this order.
+    pub(crate) fn table_sas(&self, table: &str, permissions: &str) -> String {
+        let resource = format!("/table/{}/{table}", self.name);
+        let fields = format!("{permissions}\n\n{SAS_EXPIRY}\n{resource}\n\n\n\n{VERSION}\n\n\n\n");
+        format!("tn={table}&sp={permissions}&{}", self.sign(&fields))
+    }
+
     fn sign(&self, fields: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key_bytes());
         let signature = BASE64.encode(hmac::sign(&key, fields.as_bytes()));

@@ -61,6 +61,14 @@ impl Workspace {
         Ok(fs::write(self.spec_dir().join(format!("{name}.connection")), text)?)
     }
 
+    /// Does what `berth connection test` does.
+    pub(crate) fn test_connection(&self, name: &str) -> Result<Run> {
+        let conditions = self.write("spec/wait", format!("until 1\nconnection {name}\n"))?;
+        let run = self.run("");
+        fs::remove_file(conditions)?;
+        run
+    }
+
     /// Writes a spec, in which `$DIR` stands for the workspace, and returns the command that runs it.
     pub(crate) fn command(&self, spec: &str) -> Result<Command> {
         fs::write(self.spec_dir().join("order"), spec.replace("$DIR", &self.dir().to_string_lossy()))?;
