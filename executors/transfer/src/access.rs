@@ -162,7 +162,13 @@ fn sign(
     authorize: impl FnOnce(&mut HttpRequest) -> object_store::Result<()>,
 ) -> Result<(), Error> {
     // The library panics on a URL that this parser rejects.
-    Url::parse(&request.uri().to_string()).map_err(cannot_sign)?;
+    let url = Url::parse(&request.uri().to_string()).map_err(cannot_sign)?;
+    // The library would sign the normalized path, which names another object.
+    if url.path() != request.uri().path() {
+        let message =
+            format!("cannot access {}: the name has a `.` or `..` segment; exclude it", request.uri().path());
+        return Err(Error::new(Kind::Rejected, message));
+    }
     let mut head = HttpRequest::new(HttpRequestBody::empty());
     *head.method_mut() = request.method().clone();
     *head.uri_mut() = request.uri().clone();
@@ -215,6 +221,8 @@ mod tests {
         assert!(authorize(Store::Azure, "account=a\n\nQQ==", with_metadata).is_err());
         assert!(authorize(Store::Azure, "account=a\n\nno key", Request::get("https://h/")).is_err());
         assert!(authorize(Store::S3, "account=a\n\ns", Request::get("https://1.2.3.4.5/")).is_err());
+        let dotted = authorize(Store::S3, "account=a\n\ns", Request::get("https://h/b/x/../y"));
+        assert_eq!(dotted.unwrap_err().kind, Kind::Rejected);
         assert!(authorize(Store::S3, "account=a\u{7}\n\ns", Request::get("https://h/")).is_err());
     }
 }

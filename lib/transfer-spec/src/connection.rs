@@ -243,14 +243,15 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
 /// Checks the settings of an identity in a node's policy. It has a provider, but names no particular store.
 ///
 /// # Errors
-/// Returns an error if the settings are invalid, or the provider does not issue temporary credentials.
+/// Returns an error if the settings are invalid, or the provider does not use the machine's own identity. A
+/// policy holds no secrets.
 pub fn check_identity(kind: &str, settings: &Settings) -> Result<(), Error> {
     let store = store(kind)?;
     let auth = check_provider(store, settings)?;
-    if auth.is_renewable() {
+    if auth.is_ambient() {
         return Ok(());
     }
-    let names = provider_names(store, Auth::is_renewable);
+    let names = provider_names(store, Auth::is_ambient);
     let remedy =
         if names.is_empty() { "use kind az, s3 or gs".to_owned() } else { format!("use one of: {names}") };
     Err(Error::new("auth", format!("`auth={}` cannot be a node identity; {remedy}", auth.name())))

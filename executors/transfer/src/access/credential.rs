@@ -8,6 +8,7 @@ use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::Auth;
 use object_store::aws::AwsCredential;
 use object_store::azure::{AzureAccessKey, AzureCredential};
+use percent_encoding::percent_decode_str;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,13 @@ impl fmt::Debug for Credential {
 }
 
 impl Credential {
+    /// Returns a field of a SAS, such as its expiry (`se`). Other credentials have no fields.
+    pub(crate) fn sas_field(&self, name: &str) -> Option<String> {
+        let Credential::Sas(token) = self else { return None };
+        let value = token.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
+        Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+    }
+
     /// Interprets the secret of a connection whose provider issues no tokens.
     pub(super) fn from_secret(
         store: Store,

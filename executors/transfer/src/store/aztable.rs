@@ -16,7 +16,7 @@ use crate::http::{Headers, Response, status_error};
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::azure::sign::{self, Account};
-use crate::store::objects::ObjectClient;
+use crate::store::objects::{ObjectClient, Protocol as _};
 use crate::table::column::Column;
 use crate::table::{BUFFER_SIZE, Export, Import, Table, rows};
 use entity::{Entity, PARTITION, Schema};
@@ -60,11 +60,16 @@ impl AzTable {
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         let display_name = format!("aztable://{name}");
         let api = ObjectClient::new(&display_name, Account::new(connection, sign::Service::Tables)?, options);
-        let response = api.request(&Method::GET, "Tables", &[("$top", "1")], &headers(None), &[])?;
-        if response.is_success() {
+        // A SAS for one table is not valid for listing the tables.
+        let table = api.account.access().credential()?.sas_field("tn");
+        let path = table.map_or_else(|| "Tables".to_owned(), |table| format!("{table}()"));
+        let response = api.request(&Method::GET, &path, &[("$top", "1")], &headers(None), &[])?;
+        let code = error_code(&response);
+        // The service checks permissions only after it has accepted the credentials.
+        if response.is_success() || code == "AuthorizationPermissionMismatch" {
             Ok(())
         } else {
-            Err(status_error(&display_name, "list tables in", &response, &error_code(&response)))
+            Err(status_error(&display_name, "access", &response, &code))
         }
     }
 

@@ -13,6 +13,7 @@ use servers::Databases;
 
 mod aztable;
 mod servers;
+mod tls;
 
 const ROWS: &str = "12002";
 

@@ -3,6 +3,7 @@
 
 mod backups;
 mod corruption;
+mod credentials;
 mod databases;
 mod files;
 mod final_status;

@@ -68,6 +68,7 @@ fn databases_are_verified_unless_on_loopback() {
 fn node_identities_issue_temporary_credentials_and_need_no_store() {
     assert!(check_identity("az", &settings("auth=managed-identity")).is_ok());
     assert!(check_identity("az", &settings("")).is_err());
+    assert!(check_identity("az", &settings("auth=client-secret tenant_id=t client_id=c")).is_err());
     assert!(check_identity("s3", &settings("auth=node identity=x")).is_err());
     assert!(!needs_secret(&settings("kind=s3 auth=instance")) && needs_secret(&settings("kind=gs")));
 }

@@ -29,6 +29,11 @@ pub(crate) struct Databases {
 impl Databases {
     /// Starts PostgreSQL and MariaDB. Returns `None` if either is not installed.
     pub(crate) fn start() -> Result<Option<Databases>> {
+        Databases::start_with(&[])
+    }
+
+    /// Like [`Databases::start`], with further arguments for MariaDB.
+    pub(crate) fn start_with(mariadb_arguments: &[String]) -> Result<Option<Databases>> {
         let (Some(postgres), Some(mariadb)) =
             (env_or_skip("BERTH_TEST_POSTGRES")?, env_or_skip("BERTH_TEST_MARIADB")?)
         else {
@@ -38,7 +43,7 @@ impl Databases {
         // When the test runs as root, the servers run as other users and need access to this directory.
         fs::set_permissions(home.path(), Permissions::from_mode(0o755))?;
         let postgres = start_postgres(&postgres, home.path())?;
-        let mariadb = start_mariadb(&mariadb, home.path())?;
+        let mariadb = start_mariadb(&mariadb, home.path(), mariadb_arguments)?;
         let databases = Databases { home, postgres, mariadb };
         wait_for("PostgreSQL", || databases.pg("SELECT 1").ok())?;
         let user = "CREATE DATABASE shop; CREATE USER berth IDENTIFIED BY 'it''s \\\\ secret'; GRANT ALL ON *.* TO berth";
@@ -128,7 +133,7 @@ fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     Server::start(server.args(["-p", &port.to_string()]), port, &home.join("postgres.log"), Signal::SIGQUIT)
 }
 
-fn start_mariadb(program: &Path, home: &Path) -> Result<Server> {
+fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Server> {
     let (port, data) = (free_port()?, home.join("mariadb"));
     fs::create_dir(&data)?;
     let data_dir = data.display();
@@ -144,7 +149,7 @@ fn start_mariadb(program: &Path, home: &Path) -> Result<Server> {
     ensure_success(&install.current_dir(&data).output()?)?;
     let socket = format!("--socket={}", data.join("socket").display());
     let mut server = Command::new(program);
-    server.args(&arguments).args(["--bind-address=127.0.0.1", "--skip-name-resolve", &socket]);
+    server.args(&arguments).args(further).args(["--bind-address=127.0.0.1", "--skip-name-resolve", &socket]);
     server.args([&format!("--port={port}"), "--innodb-flush-log-at-trx-commit=0"]).current_dir(&data);
     Server::start(&mut server, port, &home.join("mariadb.log"), Signal::SIGKILL)
 }
