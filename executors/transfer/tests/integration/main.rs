@@ -10,3 +10,4 @@ mod final_status;
 mod http_sources;
 mod sftp;
 mod support;
+mod tables;

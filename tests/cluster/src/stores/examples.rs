@@ -70,6 +70,7 @@ fn job_examples_work_against_real_stores() {
         }
         fs::write(dir.join("url"), format!("postgresql://postgres@127.0.0.1:{port}/crm"))?;
         check_output(&secure.local(&["secret", "set", "crm-url", "--file", "url"])?, 0, &[])?;
+        check_output(&secure.local(&["secret", "set", "mask-key", "--file", "key"])?, 0, &[])?;
 
         fs::create_dir_all(dir.join("data/orders/deep"))?;
         (0..40).try_for_each(|n| fs::write(dir.join(format!("data/orders/deep/{n}.json")), n.to_string()))?;
@@ -123,7 +124,7 @@ fn job_examples_work_against_real_stores() {
         ensure!(documents.lock().unwrap_or_else(PoisonError::into_inner).len() == 500);
         let bad =
             secure.local(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
-        check_output(&bad, 0, &["2,many", "invalid input syntax"])?;
+        check_output(&bad, 0, &["2,many", "is not a number"])?;
         for (from, expected) in [("reports", "Norway"), ("dumps", "CREATE TABLE public.customers")] {
             check_output(
                 &secure.local(&["cp", &format!("az://lake/{from}/"), from])?,

@@ -74,7 +74,15 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
     }
     // Lock the table against other writers, because concurrent transfers would not see each other's rows. The
     // lock does not block readers.
-    table.execute(&format!("LOCK TABLE {0} IN SHARE ROW EXCLUSIVE MODE; DELETE FROM {0}", table.own_rows))
+    table.execute(&format!("LOCK TABLE {0} IN SHARE ROW EXCLUSIVE MODE; DELETE FROM {0}", table.own_rows))?;
+    if table.query_count(&format!("SELECT count(*) FROM {}", table.own_rows))? > 0 {
+        let cause = "a trigger or rule kept some of them; use `rows: merge`";
+        return Err(Error::new(
+            Kind::Rejected,
+            format!("cannot delete the rows of {}: {cause}", table.display_name),
+        ));
+    }
+    Ok(())
 }
 
 /// Records the run's receipt (its idempotency key) in the import transaction. Returns `false` if the receipt
