@@ -88,6 +88,9 @@ pub(crate) trait SqlTable: Table {
         false
     }
 
+    /// Counts the rows that an export with these options would write.
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error>;
+
     /// Describes a column that is declared with `sql_type`.
     fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error>;
 

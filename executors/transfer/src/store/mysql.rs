@@ -108,6 +108,18 @@ impl Mysql {
         self.query.as_ref().map_or_else(|| self.name(), |query| format!("({query}) AS query"))
     }
 
+    /// Returns the relation, followed by the `WHERE` clause of an export.
+    fn selection(&self, options: &Export<'_>) -> String {
+        let Some((name, value)) = options.since else { return self.relation() };
+        let mut bound = String::new();
+        match value.parse::<i128>() {
+            // A quoted number would be compared as a double.
+            Ok(_) => bound.push_str(value),
+            Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
+        }
+        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+    }
+
     fn failed(&self, error: &mysql::Error) -> Error {
         convert_error(&self.display_name, error)
     }
@@ -193,16 +205,8 @@ impl Table for Mysql {
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
         let select = columns.iter().map(values::select_expression);
-        let mut query = format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.relation());
-        if let Some((name, value)) = options.since {
-            let mut bound = String::new();
-            match value.parse::<i128>() {
-                // A quoted number would be compared as a double.
-                Ok(_) => bound.push_str(value),
-                Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
-            }
-            query.push_str(&format!(" WHERE {0} >= {bound} OR {0} IS NULL", quoted(name)));
-        }
+        let query =
+            format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.selection(options));
         let socket = self.conn.as_raw_fd();
         let mut found =
             self.conn.query_iter(query).map_err(|error| convert_error(&self.display_name, &error))?;
@@ -240,8 +244,7 @@ impl Table for Mysql {
     }
 
     fn count(&mut self) -> Result<u64, Error> {
-        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.relation()));
-        found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
+        self.count_exported(&Export::default())
     }
 
     fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
@@ -260,6 +263,11 @@ impl Table for Mysql {
 impl SqlTable for Mysql {
     fn ignores_case(&self) -> bool {
         true
+    }
+
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
+        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.selection(options)));
+        found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
     }
 
     fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {

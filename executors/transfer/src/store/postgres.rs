@@ -94,6 +94,14 @@ impl Postgres {
         self.query.as_ref().map_or_else(|| self.own_rows.clone(), |query| format!("({query}) AS query"))
     }
 
+    /// Returns the relation, followed by the `WHERE` clause of an export.
+    fn selection(&self, options: &Export<'_>) -> String {
+        let Some((name, value)) = options.since else { return self.relation() };
+        // A quoted number would have to be in the range of the column's type.
+        let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
+        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+    }
+
     fn failed(&self, error: &postgres::Error) -> Error {
         convert_error(&self.display_name, error)
     }
@@ -162,14 +170,9 @@ impl Table for Postgres {
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
-        let filter = options.since.map(|(name, value)| {
-            // A quoted number would have to be in the range of the column's type.
-            let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
-            format!(" WHERE {0} >= {bound} OR {0} IS NULL", quoted(name))
-        });
-        let (relation, filter) = (self.relation(), filter.unwrap_or_default());
-        self.copy_out(&format!("COPY (SELECT * FROM {relation}{filter}) TO STDOUT (FORMAT csv, HEADER)"), to)
-            .map(drop)
+        let statement =
+            format!("COPY (SELECT * FROM {}) TO STDOUT (FORMAT csv, HEADER)", self.selection(options));
+        self.copy_out(&statement, to).map(drop)
     }
 
     fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
@@ -188,7 +191,7 @@ impl Table for Postgres {
     }
 
     fn count(&mut self) -> Result<u64, Error> {
-        self.query_count(&format!("SELECT count(*) FROM {}", self.relation()))
+        self.count_exported(&Export::default())
     }
 
     fn accept_row_security(&mut self) -> Result<(), Error> {
@@ -214,6 +217,10 @@ impl BinaryTable for Postgres {
 }
 
 impl SqlTable for Postgres {
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
+        self.query_count(&format!("SELECT count(*) FROM {}", self.selection(options)))
+    }
+
     fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
         let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
         let column = described.map_err(|error| self.failed(&error))?.columns.pop();

@@ -47,6 +47,8 @@ pub(crate) enum Restriction {
     SetOf(Vec<String>),
     /// A JSON type that keeps only one of several members with the same name.
     UniqueKeys,
+    /// An interval type whose smallest unit is larger than a second.
+    CoarseInterval,
 }
 
 impl Column {

@@ -367,7 +367,11 @@ fn table_transfer_is_atomic() {
         ensure!(sql("dwh", "SELECT count(*), count(DISTINCT id) FROM orders")? == "40000|20000");
         let csv = fs::read_to_string(cluster.path().join("out/orders.csv"))?;
         fs::write(cluster.path().join("bad.csv"), csv + "x,y,z\n")?;
-        check_output(&berth(&["cp", "bad.csv", "pg://dwh/orders"])?, 1, &["invalid input syntax", "line"])?;
+        check_output(
+            &berth(&["cp", "bad.csv", "pg://dwh/orders"])?,
+            1,
+            &["`x` is not a number", "row 20001"],
+        )?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "the failed load changed the table");
         for file in ["orders.csv.gz", "orders.ndjson.zst"] {
             check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 1 file"])?;

@@ -15,7 +15,7 @@ use crate::error::{Error, Kind};
 use crate::format::FileRows;
 use crate::modes::compression;
 use crate::report::Report;
-use crate::spec::options::Lookup;
+use crate::spec::options::{Lookup, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 use crate::table::column::{self, Column};
@@ -162,18 +162,51 @@ impl<'a> TableFeed<'a> {
     }
 
     /// Calls `visit` for all rows or, with `newer_by`, for those since this load's entry in `watermarks`.
+    ///
+    /// This is for a destination that cannot roll back, so late rows must be found before reading: an entry also
+    /// has the number of rows that the next load does not expect to need. If there are more by then, it reads all.
     pub(crate) fn read(
         mut self,
         watermarks: &BTreeMap<String, String>,
         mut visit: impl FnMut(Row) -> Result<(), Error>,
     ) -> Result<TableRead, Error> {
         let load_id = incremental::load_id(self.spec, self.columns())?;
-        self.resume(watermarks.get(&load_id).map(String::as_str));
+        if let Some((value, older)) = watermarks.get(&load_id).and_then(|entry| entry.split_once(';')) {
+            self.resume(Some(value));
+            if self.count_older()? > older.parse().unwrap_or_default() {
+                self.resume(None);
+            }
+        }
         self.with_rows(|next| std::iter::from_fn(|| next().transpose()).try_for_each(|row| visit(row?)))?;
-        let watermark = self.window.as_ref().map(|window| (load_id, window.watermark()));
+        let watermark = self.next_entry()?.map(|entry| (load_id, entry));
         let bytes = self.bytes;
         self.finish();
         Ok(TableRead { bytes, watermark })
+    }
+
+    /// Returns the entry for the next [`TableFeed::read`], if the load is incremental.
+    fn next_entry(&mut self) -> Result<Option<String>, Error> {
+        let Some(window) = &self.window else { return Ok(None) };
+        if window.has_regressed() {
+            self.spec
+                .report
+                .warn("the source no longer has its newest rows; the next load will read all rows");
+            return Ok(Some(String::new()));
+        }
+        let value = window.watermark();
+        self.resume(Some(&value));
+        Ok(Some(format!("{value};{}", self.count_older()?)))
+    }
+
+    /// Counts the rows that are too old for the next read. Returns 0 with `verify: none` or without snapshots.
+    fn count_older(&mut self) -> Result<u64, Error> {
+        let (started, options) = (self.begin()?, &self.spec.options);
+        let bound = self.window.as_mut().and_then(|window| window.start(started));
+        let since = options.newer_by.as_deref().zip(bound.as_deref());
+        match self.table.as_sql().filter(|_| since.is_some() && options.verify != Verify::None) {
+            Some(table) => Ok(table.count()?.saturating_sub(table.count_exported(&Export { since })?)),
+            None => Ok(0),
+        }
     }
 
     /// Makes the next read start at a watermark, or at the beginning.

@@ -91,6 +91,11 @@ impl Window {
         self.newest.and_then(|position| self.format(position)).unwrap_or_default()
     }
 
+    /// Returns `true` if the read found no row as new as its watermark, as after the source was restored.
+    pub(super) fn has_regressed(&self) -> bool {
+        self.newest < self.previous
+    }
+
     fn parse(&self, text: &str) -> Option<i128> {
         if self.kind.is_number() {
             Decimal::parse(text)?.reduce(0, Excess::Truncate).to_integer()
@@ -185,7 +190,7 @@ impl Checkpoint {
         self.next.destination_rows = if self.rows_before.is_some() { table.count()? } else { 0 };
         let Some(previous) = &self.previous else { return Ok(None) };
         let added = self.next.destination_rows.saturating_sub(self.rows_before.unwrap_or_default());
-        Ok(if window.newest < window.previous {
+        Ok(if window.has_regressed() {
             Some("the source no longer has its newest rows")
         } else if self.next.source_rows.saturating_sub(previous.source_rows) > added + rejected {
             Some("the source has new rows that are older than the lookback")

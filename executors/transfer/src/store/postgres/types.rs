@@ -55,6 +55,9 @@ fn parse(sql_type: &str) -> (Kind, Option<Restriction>) {
         "\"char\"" => Some(Restriction::MaxBytes(1)),
         "jsonb" => Some(Restriction::UniqueKeys),
         "money" => Some(Restriction::Scale(2)),
+        name if name.starts_with("interval ") && !name.ends_with("second") => {
+            Some(Restriction::CoarseInterval)
+        }
         name if name.starts_with("interval") || name == "time with time zone" => {
             Some(Restriction::Scale(digits.into()))
         }

@@ -148,6 +148,10 @@ impl Converter {
             (Kind::Bool, "f") if to.is_number() => "0",
             _ => value,
         };
+        // In a file, this is how a number may be written. In a text column, it is a code such as `007`.
+        if to.is_number() && from.is_text() && !self.is_untyped(from) && has_leading_zero(value) {
+            self.permit(self.cast.excess, Loss::permitted_by("round", "would lose its leading zeros"))?;
+        }
         Ok(Some(match to {
             Kind::Bool => self.boolean(value)?,
             Kind::Int(bytes) => self.integer(value, bytes)?,
@@ -383,6 +387,9 @@ impl Converter {
         if scale.is_some_and(|scale| digits.trim_end_matches('0').len() > scale) {
             self.permit(self.cast.excess, LOSES_DIGITS)?;
         }
+        if self.to.restriction == Some(Restriction::CoarseInterval) {
+            self.permit(self.cast.excess, Loss::permitted_by("round", "may lose its smaller units"))?;
+        }
         Ok(value.to_owned())
     }
 }
@@ -406,6 +413,10 @@ fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
         ("nonzero_is_true", cast.nonzero_is_true && kind != Kind::Bool),
     ];
     rules.into_iter().find_map(|(rule, is_inapplicable)| is_inapplicable.then_some(rule))
+}
+
+fn has_leading_zero(value: &str) -> bool {
+    matches!(value.as_bytes(), [b'0', b'0'..=b'9', ..])
 }
 
 fn signed_range(bytes: u8) -> RangeInclusive<i128> {

@@ -52,6 +52,7 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
         ),
         ("timestamptz '2026-01-31 23:00+00'", "date", "date", "truncate,zone=+02:00", "2026-02-01"),
         ("float8 '2.0000000001'", "real", "float", "round", "2"),
+        ("text '007'", "int", "int", "round", "7"),
         ("2.5", "int", "int", "round", "3"),
         ("text 'ab  '", "varchar(2)", "varchar(2)", "truncate", "ab"),
     ] {
@@ -63,7 +64,8 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
             servers.expect(connection, "SELECT v FROM n", stored)?;
         }
     }
-    Ok(())
+    let options = "query SELECT interval '36 hours' AS v; types v=interval day";
+    servers.copy("pg://a -> pg://b/coarse", options, 79, "may lose its smaller units").map(drop)
 }
 
 fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
@@ -121,8 +123,14 @@ fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
         r#"k|DE|1|ok|3.50|[1,null]|10.0.0.0/8|1 day|["ok"]"#,
     )?;
     servers.sql("a", "ALTER TABLE kinds DROP m")?;
+    // Equal types take the binary format, on which the speed depends.
+    servers.sql(
+        "b",
+        "CREATE TABLE unparsed AS SELECT k, c, n, e, d, l, i, v FROM kinds WITH NO DATA; \
+         ALTER TABLE unparsed ADD statement text DEFAULT current_query()",
+    )?;
     servers.copy("pg://a/kinds -> pg://b/unparsed", "verify read_back", 0, "and read back")?;
-    servers.expect("b", "SELECT e, d FROM unparsed", "ok|3.50")
+    servers.expect("b", "SELECT e, d, statement LIKE '%binary%' FROM unparsed", "ok|3.50|t")
 }
 
 fn new_columns_are_added_ignored_or_refused(servers: &Servers) -> Result<()> {
