@@ -73,7 +73,12 @@ impl Column {
 
     /// Returns the name of the type for messages.
     pub(crate) fn type_name(&self) -> &str {
-        let name = self.native_type.as_ref().map_or("text", |(_, name)| name);
+        let generic = match self.kind {
+            kind if kind.is_number() => "number",
+            kind if kind.is_time() => "timestamp",
+            _ => "text",
+        };
+        let name = self.native_type.as_ref().map_or(generic, |(_, name)| name);
         name.split(" COLLATE ").next().unwrap_or(name)
     }
 

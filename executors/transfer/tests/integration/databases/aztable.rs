@@ -41,7 +41,11 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
 
     // Rows that are not in the source are deleted by `replace` and preserved by `merge`.
     databases.pg("DELETE FROM wide WHERE id > 100")?;
-    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", 0, "complete: 102 rows")?;
+    databases.copy(
+        "from pg://crm/wide\nto aztable://lake/wide\nverify read_back\n",
+        0,
+        "complete: 102 rows",
+    )?;
     databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", 0, "complete: 102 rows")?;
     let file = databases.home.path().join("rows.csv");
     fs::write(&file, "name,id\na,7\nb,x\n1/2,8\nc,9\n")?;
@@ -49,16 +53,17 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "from {}\nto aztable://lake/again\nrows merge\nrename name=RowKey\nadd PartitionKey=p\n",
         file.display()
     );
-    databases.copy(&load, 79, "the key `p`, `1/2` contains one of")?;
+    databases.copy(&load, 79, "cannot hold the value `x` of `id`")?;
     databases.copy(&format!("{load}bad_rows 2\n"), 0, "complete: ")?;
     databases.copy(
         &format!("from {}\nto aztable://lake/again\n", file.display()),
         64,
         "requires a column `PartitionKey`",
     )?;
-    let some = "from aztable://lake/again\nto pg://crm/few\nquery PartitionKey eq 'p' and id gt 7\n";
+    let some =
+        "from aztable://lake/again\nto pg://crm/few\ndrop Timestamp\nquery PartitionKey eq 'p' and id gt 7\n";
     databases.copy(some, 0, "complete: 1 rows")?;
-    let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\n";
+    let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
     databases.copy(newer, 0, "complete: 10")?;
     databases.copy(newer, 0, "complete: 10")?;
     ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");
