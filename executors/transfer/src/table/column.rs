@@ -49,6 +49,8 @@ pub(crate) enum Restriction {
     UniqueKeys,
     /// An interval type whose smallest unit is larger than a second.
     CoarseInterval,
+    /// An amount with two digits after the point, which may have a currency symbol and thousands separators.
+    Money,
 }
 
 impl Column {

@@ -19,10 +19,11 @@ mod json;
 /// invalid for the column is returned unchanged.
 pub(crate) fn canonical<'v>(column: &Column, value: &'v str) -> Cow<'v, str> {
     let Some(element) = column.element else { return canonical_scalar(column.kind, value) };
-    let Some(array) = Item::parse(value, element) else { return value.into() };
+    let (bounds, elements) = array::split_bounds(value);
+    let Some(array) = Item::parse(elements, element) else { return value.into() };
     let Ok(array) =
         array.try_map(&mut |value| Ok::<_, Infallible>(Some(canonical_scalar(element, &value).into_owned())));
-    array.to_literal().into()
+    format!("{bounds}{}", array.to_literal()).into()
 }
 
 fn canonical_scalar(kind: Kind, value: &str) -> Cow<'_, str> {
@@ -83,6 +84,7 @@ mod tests {
                 r#"{"b": "\u00e9", "a": 1}"#,
                 r#"{"a":1.00000000000000000001,"b":"é"}"#,
             ),
+            (Kind::Array, "[0:0]={1}", r#"[0:0]={"1"}"#, "{1}"),
             (Kind::Array, "{{1,NULL},{2,3}}", "[[1.0, null], [2, 3]]", "{1,NULL,2,3}"),
         ] {
             let column =

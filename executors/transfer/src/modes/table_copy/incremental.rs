@@ -1,4 +1,4 @@
-//! Incremental loads (`newer_by`): which rows to read, and how to notice that this missed some.
+//! Incremental loads (`newer_by`): which rows to read, and how to detect that this missed some.
 //!
 //! The watermark is the newest value that a load has read and that was not in the future on the source's clock.
 //! The next load reads from there, minus the lookback.

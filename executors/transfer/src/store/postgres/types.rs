@@ -54,7 +54,7 @@ fn parse(sql_type: &str) -> (Kind, Option<Restriction>) {
         "name" => Some(Restriction::MaxBytes(63)),
         "\"char\"" => Some(Restriction::MaxBytes(1)),
         "jsonb" => Some(Restriction::UniqueKeys),
-        "money" => Some(Restriction::Scale(2)),
+        "money" => Some(Restriction::Money),
         name if name.starts_with("interval ") && !name.ends_with("second") => {
             Some(Restriction::CoarseInterval)
         }

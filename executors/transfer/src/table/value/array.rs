@@ -15,6 +15,12 @@ pub(super) enum Item {
     Array(Vec<Item>),
 }
 
+/// Splits a literal into its explicit bounds, if it has any, and its elements: `[0:1]=` and `{5,6}`.
+pub(super) fn split_bounds(literal: &str) -> (&str, &str) {
+    let is_bounds = |text: &str| text.starts_with('[') && !text.contains(['"', ',']);
+    literal.split_at(literal.find("={").filter(|at| is_bounds(&literal[..*at])).map_or(0, |at| at + 1))
+}
+
 impl Item {
     /// Parses a literal without explicit bounds, or a JSON array.
     pub(super) fn parse(text: &str, element: Kind) -> Option<Item> {

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use berth_transfer_spec::cast::{Cast, Excess};
 use jiff::tz::TimeZone;
 
-use super::array::Item;
+use super::array::{self, Item};
 use super::number::Decimal;
 use super::time::{self, Moment};
 use super::{json, parse_bool, parse_uuid};
@@ -132,10 +132,7 @@ impl Converter {
     }
 
     fn array(&mut self, value: &str, from: Kind, to: Kind) -> Converted {
-        // Explicit bounds precede the elements, as in `[0:1]={5,6}`.
-        let is_bounds = |text: &str| text.starts_with('[') && !text.contains(['"', ',']);
-        let start = value.find("={").filter(|at| is_bounds(&value[..*at])).map_or(0, |at| at + 1);
-        let (bounds, elements) = value.split_at(start);
+        let (bounds, elements) = array::split_bounds(value);
         let array = Item::parse(elements, to).ok_or(Loss::invalid("is not an array"))?;
         let array = array.try_map(&mut |element| self.scalar(&element, from, to))?;
         Ok(Some(format!("{bounds}{}", array.to_literal())))
@@ -164,6 +161,7 @@ impl Converter {
             Kind::Date | Kind::DateTime(_) | Kind::TimestampTz(_) => return self.timestamp(value, from, to),
             Kind::Uuid => parse_uuid(value).ok_or(Loss::invalid("is not a UUID"))?,
             Kind::Json => self.json(value)?,
+            Kind::Native if from.is_time() => return Err(Loss::invalid("would lose its date")),
             Kind::Array | Kind::Native => self.native(value)?,
         }))
     }
@@ -200,6 +198,7 @@ impl Converter {
     fn restricted_scale(&self) -> Option<i64> {
         match self.to.restriction {
             Some(Restriction::Scale(scale)) => Some(i64::from(scale)),
+            Some(Restriction::Money) => Some(2),
             _ => None,
         }
     }
@@ -381,6 +380,11 @@ impl Converter {
 
     /// Passes a value of a type that only the database can parse, such as `interval(0)` or `money`.
     fn native(&mut self, value: &str) -> Result<String, Loss> {
+        // The database ignores commas, so it would take `1,5` for 15.
+        let is_thousands = |group: &str| group.bytes().take_while(u8::is_ascii_digit).count() == 3;
+        if self.to.restriction == Some(Restriction::Money) && !value.split(',').skip(1).all(is_thousands) {
+            return Err(NOT_A_NUMBER);
+        }
         let fraction = value.rsplit_once('.').map_or("", |(_, fraction)| fraction);
         let digits = fraction.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
         let scale = self.restricted_scale().and_then(|scale| usize::try_from(scale).ok());

@@ -64,8 +64,19 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
             servers.expect(connection, "SELECT v FROM n", stored)?;
         }
     }
-    let options = "query SELECT interval '36 hours' AS v; types v=interval day";
-    servers.copy("pg://a -> pg://b/coarse", options, 79, "may lose its smaller units").map(drop)
+    for (value, sql_type, error) in [
+        ("interval '36 hours'", "interval day", "may lose its smaller units"),
+        ("timestamp '2026-01-31 10:00'", "timetz", "would lose its date"),
+        ("text '1,5'", "money", "is not a number"),
+    ] {
+        servers.copy(
+            "pg://a -> pg://b/native",
+            &format!("query SELECT {value} AS v; types v={sql_type}"),
+            79,
+            error,
+        )?;
+    }
+    Ok(())
 }
 
 fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
