@@ -59,6 +59,7 @@ pub struct Summary {
     pub bytes: u64,
     /// Number of files copied by this attempt.
     pub copied: u64,
+    /// Number of files that mirroring deleted, or of generations that a backup's retention deleted.
     pub deleted: u64,
     /// For table transfers, the number of rows written.
     pub rows: Option<u64>,
@@ -70,6 +71,8 @@ pub struct Summary {
     /// content.
     pub is_verified: bool,
     pub data_version: Option<String>,
+    /// The backup generation that was written or restored.
+    pub generation: Option<String>,
 }
 
 /// Copies the files that a spec selects, and reads them back if it says so.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
+use berth_transfer::modes::backup::{Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{REMOTE_DIR, RemoteJob};
 use berth_transfer::report::Totals;
@@ -187,12 +188,19 @@ fn copy(dir: &Path) -> Result<String, Error> {
             write_outputs(&format!(
                 "files={files}\nbytes={bytes}\ncopied={copied}\ndeleted={deleted}\n{rows}{data_version}"
             ));
+            if let Some(name) = &summary.generation {
+                write_outputs(&format!("generation={name}\n"));
+            }
             let first = totals.messages.first().map(|first| format!(" ({first})")).unwrap_or_default();
             return Ok(short_summary(&summary) + &totals.counts() + &first);
         }
         Outcome::Planned(plan) => describe_plan(&plan)?,
         Outcome::PlannedRows(rows) => format!("{rows} rows would be read"),
         Outcome::Listed(files) => return list(files).map(file_count),
+        Outcome::Generations(generations) => {
+            list_generations(&generations).map_err(|error| Error::from_disk("write the listing", &error))?;
+            return Ok(format!("{} generations", generations.len()));
+        }
         Outcome::VerifiedRows(rows) => format!("verified: {rows} rows"),
         Outcome::Verified(verification) => {
             write_outputs(&format!("files={}\nbytes={}\n", verification.files, verification.bytes));
@@ -250,6 +258,17 @@ fn list(files: Entries<'_>) -> Result<u64, Error> {
     Ok(count)
 }
 
+/// Prints one JSON line per backup generation.
+fn list_generations(generations: &[Generation]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    generations.iter().try_for_each(|Generation { name, trailer, .. }| {
+        let Trailer { time_ms, files, bytes, complete, .. } = trailer;
+        let line =
+            json!({ "name": name, "time_ms": time_ms, "files": files, "bytes": bytes, "complete": complete });
+        writeln!(out, "{line}")
+    })
+}
+
 /// Formats the full summary of a transfer for its log.
 fn full_summary(summary: &Summary) -> String {
     let Summary { files, bytes, copied, rows, is_repeated, is_verified, .. } = summary;
@@ -258,7 +277,7 @@ fn full_summary(summary: &Summary) -> String {
         Some(rows) => format!("complete: {rows} rows written, {bytes} bytes read"),
         None => format!("complete: {}, {bytes} bytes, {copied} copied by this attempt", file_count(*files)),
     };
-    message + &removal_counts(summary) + if *is_verified { ", and read back" } else { "" }
+    message + &summary_suffix(summary) + if *is_verified { ", and read back" } else { "" }
 }
 
 /// Formats the short summary that is shown with the task's result.
@@ -272,11 +291,14 @@ fn short_summary(summary: &Summary) -> String {
         None if copied < files => format!("{copied} of {files} files were new"),
         None => file_count(files),
     };
-    message + &removal_counts(summary)
+    message + &summary_suffix(summary)
 }
 
-fn removal_counts(summary: &Summary) -> String {
-    if summary.deleted == 0 { String::new() } else { format!(", {} deleted", summary.deleted) }
+/// Names the backup generation, and counts the deleted files or generations.
+fn summary_suffix(summary: &Summary) -> String {
+    let generation = summary.generation.as_ref().map(|name| format!(", generation {name}"));
+    let deleted = (summary.deleted > 0).then(|| format!(", {} deleted", summary.deleted));
+    [generation, deleted].into_iter().flatten().collect()
 }
 
 fn file_count(files: u64) -> String {

@@ -2,8 +2,8 @@
 //! other mode is a submodule.
 
 pub mod archive;
+pub mod backup;
 pub mod search_index;
-pub(crate) mod backup;
 pub(crate) mod compression;
 pub(crate) mod pipe;
 pub(crate) mod table_copy;
@@ -20,8 +20,8 @@ use crate::spec::filter::Filter;
 use crate::spec::location;
 use crate::spec::options::{Archive, Mode, Options};
 use crate::store::Entries;
+use crate::task;
 use crate::task::progress::Counts;
-use crate::task::{self, progress};
 
 /// The result of running a transfer spec.
 #[expect(missing_debug_implementations, reason = "a listing is read lazily")]
@@ -35,6 +35,8 @@ pub enum Outcome {
     Verified(Verification),
     /// A listing of the source's files.
     Listed(Entries<'static>),
+    /// The generations of a backup, from the oldest to the newest.
+    Generations(Vec<backup::Generation>),
     /// The destination has the values of this many rows of the source.
     VerifiedRows(u64),
 }
@@ -50,12 +52,8 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
 /// Selects the mode. A mode that stages its data on disk comes back here with a rewritten spec.
 fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
     let options = &spec.options;
-    if let Some(until) = &options.restore {
-        let from = backup::restore_dir(spec, until)?;
-        progress::note(&format!("from {from}"));
-        let mut spec = TransferSpec { from, ..spec.clone() };
-        spec.options.restore = None;
-        return dispatch(&spec);
+    if let Some(selector) = &options.restore {
+        return restore(spec, selector);
     }
     let command = pipe::command(&spec.from).or(pipe::command(&spec.to));
     let is_file_transfer =
@@ -71,9 +69,14 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         Mode::List => return list(spec).map(Outcome::Listed),
         Mode::Plan if has_rows => return table_copy::plan(spec).map(Outcome::PlannedRows),
         Mode::Verify if has_rows => return table_copy::verify(spec).map(Outcome::VerifiedRows),
-        Mode::Generations => return Err(Error::invalid("cannot list generations")),
-        Mode::Plan => return copy::plan(&resolve_generation(spec)?).map(Outcome::Planned),
-        Mode::Verify => return verify(&resolve_generation(spec)?).map(Outcome::Verified),
+        Mode::Generations => return backup::generations(spec).map(Outcome::Generations),
+        Mode::Plan => {
+            let plan =
+                options.generations.map_or_else(|| copy::plan(spec), |retain| backup::plan(spec, retain));
+            return plan.map(Outcome::Planned);
+        }
+        Mode::Verify if options.generations.is_some() => return backup::verify(spec).map(Outcome::Verified),
+        Mode::Verify => return verify(spec).map(Outcome::Verified),
     }
     if let Some(shard) = options.shard {
         let is_sharded =
@@ -98,7 +101,7 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         table_copy::copy(spec)?
     } else {
         with_progress(&counts, || match options.generations {
-            Some(keep) => backup::run(spec, keep, |spec| files(spec, &counts)),
+            Some(retain) => backup::run(spec, retain, &counts),
             None => files(spec, &counts),
         })?
     };
@@ -113,11 +116,16 @@ fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
     Ok(Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report))
 }
 
-/// Returns the spec with its destination changed to the directory of the current backup generation, if the
-/// spec uses generations.
-fn resolve_generation(spec: &TransferSpec) -> Result<TransferSpec, Error> {
-    let to = if spec.options.generations.is_some() { backup::generation_dir(spec)? } else { spec.to.clone() };
-    Ok(TransferSpec { to, ..spec.clone() })
+/// Runs the transfer with a backup generation as its source.
+fn restore(spec: &TransferSpec, selector: &str) -> Result<Outcome, Error> {
+    let snapshot = backup::Snapshot::open(spec, selector)?;
+    let spec = snapshot.as_source_of(spec);
+    let mut outcome = dispatch(&spec)?;
+    if let Outcome::Copied(summary) = &mut outcome {
+        snapshot.report_lost_attributes(&spec)?;
+        summary.generation = Some(snapshot.name().to_owned());
+    }
+    Ok(outcome)
 }
 
 fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {

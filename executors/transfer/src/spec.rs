@@ -19,6 +19,7 @@ pub use berth_transfer_spec::options;
 pub use connection::Connection;
 
 use crate::error::Error;
+use crate::modes::backup::Snapshot;
 use crate::report::Report;
 use crate::spec::options::Options;
 
@@ -34,6 +35,8 @@ pub struct TransferSpec {
     pub dir: PathBuf,
     /// True if `from` is a temporary file or directory that each attempt creates anew.
     pub is_staged: bool,
+    /// The backup generation that `restore` has selected. It is opened in place of its location.
+    pub snapshot: Option<Snapshot>,
     /// Collects what the transfer skips or alters.
     pub report: Report,
 }
@@ -65,6 +68,7 @@ impl TransferSpec {
             from,
             to,
             is_staged: false,
+            snapshot: None,
             report: Report::new(options.exact),
             options,
             dir: dir.to_owned(),

@@ -18,6 +18,7 @@ pub use crate::spec::filter::Prune;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
 pub use properties::{BlobType, Properties};
+pub(crate) use walk::is_partial_file;
 
 pub(crate) mod aztable;
 pub mod azure;
@@ -72,6 +73,17 @@ pub trait Source: fmt::Debug + Send + Sync {
         if self.read(entry, 0, buffer)?.is_none() { Ok(None) } else { self.properties(entry) }
     }
 
+    /// Reads a file that has changed since it was listed, up to its end or that of `buffer`. Returns `None` if
+    /// it has been deleted, or the store reads only listed versions.
+    fn read_current(
+        &self,
+        _: &Entry,
+        _offset: u64,
+        _buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        Ok(None)
+    }
+
     /// Returns the checksum of a large file whose parts [`Source::read`] cannot verify individually.
     fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         Ok(None)
@@ -87,6 +99,17 @@ pub trait Source: fmt::Debug + Send + Sync {
     fn reference(&self, _: &Entry) -> Result<Option<Reference>, Error> {
         Ok(None)
     }
+}
+
+/// The result of [`Source::read_current`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CurrentRead {
+    /// Number of bytes that were read.
+    pub length: u64,
+    /// The size of the file in bytes.
+    pub size: u64,
+    /// True if another file is known to have taken the place of the listed one.
+    pub is_replaced: bool,
 }
 
 /// The location of an object, for a server-side copy.

@@ -97,8 +97,8 @@ const RULES: &[Rule] = &[
         "files on both sides, and neither `generations` nor `restore`"),
 
     // Backups.
-    rule("generations", |o| o.generations.is_some(), |t| t.to.has_files() && t.options.restore.is_none(),
-        "files as the destination, and no `restore`"),
+    rule("generations", |o| o.generations.is_some(), |t| t.copies_files() && t.options.restore.is_none(),
+        "files on both sides (for a database, a `pipe:` source that dumps it), and no `restore`"),
     rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
 
     // Rows.

@@ -26,6 +26,11 @@ pub struct Verification {
 }
 
 impl Verification {
+    /// Returns the result of verifying something other than a plain copy. It has no data version.
+    pub(crate) fn of(files: u64, bytes: u64) -> Verification {
+        Verification { files, bytes, has_extra_files: true, ..Verification::default() }
+    }
+
     fn add(&mut self, entry: &Entry, content: &blake3::Hash) {
         (self.files, self.bytes) = (self.files + 1, self.bytes + entry.size);
         let file = blake3::Hasher::new().update(content.as_bytes()).update(entry.path_bytes()).finalize();

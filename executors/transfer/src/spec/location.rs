@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::Error;
+use crate::error::{self, Error};
 use crate::spec::options::Options;
 use crate::spec::{Connection, TransferSpec};
 use crate::store::files::Files;
 use crate::store::web::Web;
-use crate::store::{Prune, Sink, Source, web};
+use crate::store::{Entry, Prune, Sink, Source, web};
 use crate::table::Table;
 use kind::{KINDS, Kind, Open};
 
@@ -256,7 +256,26 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
 
 /// Opens the source.
 pub fn source(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
-    Location::parse(&spec.from)?.source(spec)
+    match &spec.snapshot {
+        Some(snapshot) if snapshot.location() == spec.from => Ok(Box::new(snapshot.clone())),
+        _ => Location::parse(&spec.from)?.source(spec),
+    }
+}
+
+/// Looks up the current version of a regular file of the source. Returns `None` if there is none.
+pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entry>, Error> {
+    let from = Location::parse(&spec.from)?;
+    let found = match &from {
+        Location::File(dir) if from.is_dir() => return Files::dir(dir).find(file),
+        // A sink does not follow a symlink.
+        _ if from.is_dir() => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
+        _ => from.source(spec)?.list(Prune::default()).next(),
+    };
+    match found.transpose() {
+        // The name is invalid for a single file if a directory has taken its place.
+        Err(Error { kind: error::Kind::NotFound | error::Kind::Invalid, .. }) => Ok(None),
+        found => Ok(found?.filter(Entry::is_file).map(|found| Entry { path: file.path.clone(), ..found })),
+    }
 }
 
 /// Opens the source and the destination.
@@ -264,7 +283,7 @@ pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
     let (is_dir, to) = (from.is_dir(), destination(&from, to));
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
-    Ok(Endpoints { source: from.source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
+    Ok(Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
 }
 
 #[cfg(test)]

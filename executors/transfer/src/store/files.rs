@@ -15,13 +15,14 @@ use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use super::{
-    Capabilities, Comparison, Entries, Entry, EntryKind, Owner, Parts, Properties, Prune, Sink, Source,
-    WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Owner, Parts, Properties, Prune, Sink,
+    Source, WriteOutcome,
 };
 use crate::error::{Error, Kind};
 use partial::PartialFile;
 use target::{Parents, Target};
 
+mod current;
 mod partial;
 mod target;
 mod version;
@@ -212,6 +213,15 @@ impl Source for Files {
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         self.with_file(entry, |file| file.read_exact_at(buffer, offset))
+    }
+
+    fn read_current(
+        &self,
+        entry: &Entry,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        self.read_current_file(entry, offset, buffer)
     }
 
     fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {

@@ -9,12 +9,14 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use russh_sftp::protocol::StatusCode;
 
 use super::walk::{self, PARTIAL_SUFFIX};
-use super::{Capabilities, Comparison, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome};
+use super::{
+    Capabilities, Comparison, CurrentRead, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome,
+};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::spec::options::{Mode, Options};
 use error::{SftpError, Status};
-use handle::OpenMode;
+use handle::{FileHandle, OpenMode};
 use partial::{PartialFile, hidden_sibling};
 use server::Server;
 use session::{Session, Symlinks};
@@ -185,6 +187,24 @@ impl Sftp {
         Ok(*self.time_support.get_or_init(|| TimeSupport::from_probe(&found)))
     }
 
+    /// Opens a listed file and calls `read`. Returns `None` if the file has been deleted.
+    fn with_file<T>(
+        &self,
+        entry: &Entry,
+        mut read: impl FnMut(&FileHandle<'_>) -> Result<Option<T>, SftpError>,
+    ) -> Result<Option<T>, Error> {
+        let path = format!("{}{}", self.dir, entry.path);
+        match self.server.run(|session| read(&session.open_file(&path, OpenMode::Read)?))? {
+            Ok(value) => Ok(value),
+            Err(status) if status.is_not_found() => Ok(None),
+            Err(status) => {
+                let error = self.server.status_error("read", &path, &status);
+                // One unreadable file does not stop the others.
+                Err(if self.only.is_none() { Error { kind: Kind::Rejected, ..error } } else { error })
+            }
+        }
+    }
+
     /// Converts the status of a failed write into an error that explains the cause.
     fn write_error(&self, path: &str, status: &Status) -> Error {
         let is_dir = self.server.run(|session| session.stat(path, Symlinks::NoFollow));
@@ -214,26 +234,30 @@ impl Source for Sftp {
     }
 
     fn read(&self, expected: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        let path = format!("{}{}", self.dir, expected.path);
         self.settling.wait(expected);
-        let read = self.server.run(|session| {
-            let file = session.open_file(&path, OpenMode::Read)?;
+        self.with_file(expected, |file| {
             if !file.read(offset, buffer)? {
-                return Ok(false);
+                return Ok(None);
             }
             // The data that was read is valid only if the file has not changed in the meantime.
             let found = file.stat()?;
-            Ok(found.modified.to_string() == expected.version && found.size == expected.size)
-        })?;
-        match read {
-            Ok(is_same) => Ok(is_same.then_some(())),
-            Err(status) if status.is_not_found() => Ok(None),
-            Err(status) => {
-                let error = self.server.status_error("read", &path, &status);
-                // One unreadable file does not stop the others.
-                Err(if self.only.is_none() { Error { kind: Kind::Rejected, ..error } } else { error })
-            }
-        }
+            Ok((found.modified.to_string() == expected.version && found.size == expected.size).then_some(()))
+        })
+    }
+
+    fn read_current(
+        &self,
+        entry: &Entry,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        self.with_file(entry, |file| {
+            let size = file.stat()?.size;
+            let length = buffer.len().min(size.saturating_sub(offset).try_into().unwrap_or(usize::MAX));
+            // The protocol has nothing like an inode number.
+            let current = CurrentRead { length: length as u64, size, is_replaced: false };
+            Ok(file.read(offset, &mut buffer[..length])?.then_some(current))
+        })
     }
 }
 

@@ -68,10 +68,12 @@ pub(super) fn child(dir: &[u8], name: &[u8], kind: EntryKind) -> Entry {
 
 /// Removes partial files from the listing of a destination, where they belong to the transfer itself.
 pub(super) fn without_partial_files(entries: Entries<'_>) -> Entries<'_> {
-    Box::new(entries.filter(|entry| {
-        let kind = entry.as_ref().map(|entry| &entry.kind);
-        !matches!(kind, Ok(EntryKind::Special { description }) if description == PARTIAL_DESCRIPTION)
-    }))
+    Box::new(entries.filter(|entry| !entry.as_ref().is_ok_and(is_partial_file)))
+}
+
+/// Returns `true` if a source has listed the entry as a partial file. It can be deleted, but not written.
+pub(crate) fn is_partial_file(entry: &Entry) -> bool {
+    matches!(&entry.kind, EntryKind::Special { description } if description == PARTIAL_DESCRIPTION)
 }
 
 fn is_valid_name(name: &[u8]) -> bool {
@@ -85,7 +87,10 @@ pub(super) fn check_path(entry: &Entry) -> Result<(), Error> {
     let path = if entry.is_dir() { path.strip_suffix(b"/").unwrap_or(path) } else { path };
     let reason = if !path.split(|byte| *byte == b'/').all(is_valid_name) {
         "it is not a valid file name"
-    } else if !entry.is_dir() && path.rsplit(|byte| *byte == b'/').next().is_some_and(is_partial) {
+    } else if !entry.is_dir()
+        && !is_partial_file(entry)
+        && path.rsplit(|byte| *byte == b'/').next().is_some_and(is_partial)
+    {
         "the name is reserved for partial files"
     } else {
         return Ok(());

@@ -5,23 +5,18 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 
-use crate::support::{Run, Workspace, stdout_of, wait_for};
+use crate::support::{Run, Workspace, wait_for};
 
 const COPY: &str = "from s/\nto out/\n";
-const NOBODY: u32 = 65_534;
-
-fn sh(workspace: &Workspace, script: &str) -> Result<String> {
-    stdout_of(Command::new("sh").args(["-ec", script]).current_dir(workspace.dir()))
-}
 
 /// Creates a workspace, in which `script` has run in the source directory `s`.
 fn source(script: &str) -> Result<Workspace> {
     let workspace = Workspace::new()?;
-    sh(&workspace, &format!("mkdir s; cd s; {script}"))?;
+    workspace.sh(&format!("mkdir s; cd s; {script}"))?;
     Ok(workspace)
 }
 
@@ -30,30 +25,16 @@ fn copy(workspace: &Workspace, options: &str) -> Result<Run> {
 }
 
 fn ensure_same(workspace: &Workspace) -> Result<()> {
-    let differences = sh(workspace, "diff -r --no-dereference s out 2>&1 || true")?;
+    let differences = workspace.sh("diff -r --no-dereference s out 2>&1 || true")?;
     ensure!(differences.is_empty(), "{differences}");
     Ok(())
 }
 
 /// Checks the destination's paths, which `expected` separates with spaces.
 fn ensure_paths(workspace: &Workspace, expected: &str) -> Result<()> {
-    let found = sh(workspace, "find out -mindepth 1 -printf '%P\\n' | LC_ALL=C sort | xargs")?;
+    let found = workspace.sh("find out -mindepth 1 -printf '%P\\n' | LC_ALL=C sort | xargs")?;
     ensure!(found.trim() == expected, "the destination has `{found}`");
     Ok(())
-}
-
-/// Runs a spec as a user to whom file modes apply.
-fn run_unprivileged(workspace: &Workspace, spec: &str) -> Result<Run> {
-    let mut command = workspace.command(spec)?;
-    if nix::unistd::geteuid().is_root() {
-        // The build directory may be private.
-        let program = command.get_program().display();
-        sh(workspace, &format!("cp '{program}' transfer; chown -R {NOBODY}:{NOBODY} ."))?;
-        command = Command::new("setpriv");
-        command.args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")]).arg("--clear-groups");
-        command.arg("./transfer").arg(workspace.spec_dir()).current_dir(workspace.dir());
-    }
-    Run::of(&mut command)
 }
 
 #[test]
@@ -67,7 +48,7 @@ fn copies_change_that_keeps_size_and_time() -> Result<()> {
         "printf 4444 > b; touch -d @1600000000 b; mv b s/a",
         "printf edit > out/a",
     ] {
-        sh(&workspace, change)?;
+        workspace.sh(change)?;
         copy(&workspace, "")?.expect(0, "1 copied")?;
         ensure_same(&workspace)?;
     }
@@ -82,15 +63,16 @@ fn keeps_symlinks_directories_modes_and_times() -> Result<()> {
          touch -h -d @1000000000.25 releases/3/app releases/3 empty current",
     )?;
     let attributes =
-        |dir: &str| sh(&workspace, &format!("find {dir} -mindepth 1 -printf '%P %y %m %T@ %l\\n' | sort"));
+        |dir: &str| workspace.sh(&format!("find {dir} -mindepth 1 -printf '%P %y %m %T@ %l\\n' | sort"));
     for change in ["true", "echo new > s/releases/3/app; ln -sfn releases s/current"] {
-        sh(&workspace, change)?;
-        run_unprivileged(&workspace, &format!("{COPY}verify read_back\nexact true\n"))?
+        workspace.sh(change)?;
+        workspace
+            .run_unprivileged(&format!("{COPY}verify read_back\nexact true\n"))?
             .expect(0, "read back")?;
         ensure_same(&workspace)?;
         assert_eq!(attributes("out")?, attributes("s")?);
     }
-    sh(&workspace, "chmod -R u+w s out").map(drop)
+    workspace.sh("chmod -R u+w s out").map(drop)
 }
 
 #[test]
@@ -117,7 +99,7 @@ fn empty_source_is_an_error_unless_allowed() -> Result<()> {
         workspace.run(&format!("from {from}\nto out/\nallow_empty true\n"))?.expect(0, "0 files")?;
     }
     // The root of a new volume has a directory but no files.
-    sh(&workspace, "mkdir s/lost+found")?;
+    workspace.sh("mkdir s/lost+found")?;
     copy(&workspace, "mirror 100\n")?.expect(66, "nothing was deleted")?;
     ensure_paths(&workspace, "a lost+found")?;
     copy(&workspace, "mirror 100\nallow_empty true\n")?.expect(0, "1 deleted")?;
@@ -142,12 +124,12 @@ fn unreadable_entry_stops_neither_others_nor_a_transfer_that_excludes_it() -> Re
     for name in ["s/lost+found", "s/key"] {
         fs::set_permissions(workspace.path(name), Permissions::from_mode(0o000))?;
     }
-    let run = |options: &str| run_unprivileged(&workspace, &format!("{COPY}mirror 100\n{options}"));
+    let run = |options: &str| workspace.run_unprivileged(&format!("{COPY}mirror 100\n{options}"));
     run("")?.expect(79, "lost+found")?.expect(79, "s/key")?.expect(79, "all others were copied")?;
     ensure_paths(&workspace, "a old z")?;
     run("exclude lost+found/\nexclude key\nverify read_back\n")?.expect(0, "1 deleted")?;
     ensure_paths(&workspace, "a z")?;
-    sh(&workspace, "chmod 700 s/lost+found").map(drop)
+    workspace.sh("chmod 700 s/lost+found").map(drop)
 }
 
 #[test]
@@ -183,9 +165,9 @@ fn rejects_transfer_that_overlaps_itself_or_mirrors_a_file() -> Result<()> {
 fn verification_does_not_trust_the_records_of_the_copy() -> Result<()> {
     let workspace = source("printf 1111 > a; echo b > b; ln -s a link")?;
     copy(&workspace, "")?.expect(0, "3 files")?;
-    sh(&workspace, "printf 2222 > out/a; touch -r s/a out/a")?;
+    workspace.sh("printf 2222 > out/a; touch -r s/a out/a")?;
     copy(&workspace, "verify read_back\n")?.expect(79, "a: content differs")?;
-    sh(&workspace, "rm out/b; ln -sfn b out/link; echo c > out/c")?;
+    workspace.sh("rm out/b; ln -sfn b out/link; echo c > out/c")?;
     let run = copy(&workspace, "only verify\nmirror 100\n")?.expect(79, "b: missing")?;
     run.expect(79, "link: file type or symlink target differs")?.expect(79, "c: not in the source").map(drop)
 }
@@ -224,7 +206,7 @@ fn killed_transfer_copies_only_the_remaining_files() -> Result<()> {
     child.kill()?;
     child.wait()?;
     started?;
-    let present: u32 = sh(&workspace, "ls out | wc -l")?.trim().parse()?;
+    let present: u32 = workspace.sh("ls out | wc -l")?.trim().parse()?;
     copy(&workspace, "")?.expect(0, "40 files")?.expect_output("copied", 40 - present)?;
     ensure_same(&workspace)
 }

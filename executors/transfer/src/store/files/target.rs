@@ -62,6 +62,11 @@ impl Target {
         Ok(Target { parent, name, path, is_top_level })
     }
 
+    /// Opens what has this name, unless it is a symlink.
+    pub(super) fn open_existing(&self, flags: OFlags) -> Result<OwnedFd, Errno> {
+        rustix::fs::openat(&self.parent, &self.name[..], flags | OFlags::NOFOLLOW, Mode::empty())
+    }
+
     /// Opens or creates the partial file or its manifest.
     pub(super) fn open_partial(&self, suffix: &str, source: &Entry) -> io::Result<File> {
         self.open_hidden(suffix, source, OFlags::empty())

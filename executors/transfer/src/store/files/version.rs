@@ -29,6 +29,11 @@ pub(super) fn of(found: &Metadata) -> String {
     format!("{modified} {changed}.{} {}", found.ctime_nsec(), found.ino())
 }
 
+/// Returns `true` if `found` is the file that was listed as `entry`, whether or not it has changed since.
+pub(super) fn has_inode(entry: &Entry, found: &Metadata) -> bool {
+    entry.version.ends_with(&format!(" {}", found.ino()))
+}
+
 fn mtime_text(found: &Metadata) -> String {
     format!("{}.{}", found.mtime(), found.mtime_nsec())
 }

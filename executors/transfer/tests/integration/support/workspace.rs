@@ -9,6 +9,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 
+use super::stdout_of;
+
 /// Returns bytes that do not compress or repeat. The same length always gives the same bytes.
 pub(crate) fn random_bytes(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
@@ -84,6 +86,25 @@ impl Workspace {
     pub(crate) fn run(&self, spec: &str) -> Result<Run> {
         Ok(Run { spec: spec.to_owned(), ..Run::of(&mut self.command(spec)?)? })
     }
+
+    /// Runs a spec as a user to whom file modes apply. As root, it gives the workspace to that user.
+    pub(crate) fn run_unprivileged(&self, spec: &str) -> Result<Run> {
+        const NOBODY: u32 = 65_534;
+        if !nix::unistd::geteuid().is_root() {
+            return self.run(spec);
+        }
+        // The build directory may be private.
+        let program = self.command(spec)?.get_program().display().to_string();
+        self.sh(&format!("cp -u '{program}' transfer; chown -R {NOBODY}:{NOBODY} ."))?;
+        let mut command = Command::new("setpriv");
+        command.args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")]).arg("--clear-groups");
+        Run::of(command.arg("./transfer").arg(self.spec_dir()).current_dir(self.dir()))
+    }
+
+    /// Runs a shell script that must succeed, and returns its standard output.
+    pub(crate) fn sh(&self, script: &str) -> Result<String> {
+        stdout_of(Command::new("sh").args(["-ec", script]).current_dir(self.dir()))
+    }
 }
 
 /// The result of running the binary.
@@ -101,6 +122,8 @@ impl Run {
     /// Runs a command from [`Workspace::command`], for example after adding environment variables.
     pub(crate) fn of(command: &mut Command) -> Result<Run> {
         let file = tempfile::NamedTempFile::new()?;
+        // The command may run as another user.
+        file.as_file().set_permissions(Permissions::from_mode(0o666))?;
         let output = command.env("BERTH_OUTPUT", file.path()).output()?;
         let outputs = fs::read_to_string(file.path())?;
         let outputs = outputs.lines().filter_map(|line| line.split_once('='));

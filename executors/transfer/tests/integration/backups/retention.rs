@@ -1,0 +1,87 @@
+//! Choosing and deleting generations, also next to backups that are running or have been killed.
+
+use anyhow::{Result, ensure};
+
+use super::{BACKUP, Background, Paused, RESTORE, generations, objects, run_on, source};
+use crate::support::wait_for;
+
+#[test]
+fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
+    let workspace = source("echo shared > b")?;
+    for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
+        workspace.write("s/a", content)?;
+        run_on(&workspace, day, BACKUP)?.expect(0, "2 files")?;
+    }
+    ensure!(objects(&workspace)? == "2 3 5 shared");
+    let listed = generations(&workspace, "bk/")?;
+    ensure!(listed.len() == 3 && listed[0]["time_ms"] == 1_767_322_800_000_i64, "{listed:?}");
+    ensure!(listed[0]["files"] == 2 && listed[0]["bytes"] == 8, "{listed:?}");
+    let restore = |selector: &str| workspace.run(&format!("from bk/\nto out/\nrestore {selector}"));
+    for (selector, content) in
+        [("latest", "5"), ("2026-01-04", "3"), (listed[0]["name"].as_str().unwrap(), "2")]
+    {
+        restore(selector)?.expect(0, "2 files")?;
+        ensure!(workspace.read("out/a")? == content.as_bytes(), "{selector}");
+    }
+    restore("2026-01-01")?.expect(66, "2026-01-02T03-00-00Z")?;
+    restore("yesterday")?.expect(64, "not a valid time")?;
+    run_on(&workspace, 1, BACKUP)?.expect(0, "`restore: latest` does not select it")?;
+    workspace.run("from typo/\nto \nonly generations")?.expect(66, "it has none").map(drop)
+}
+
+#[test]
+fn simultaneous_backups_do_not_collide() -> Result<()> {
+    let workspace = source("for n in $(seq 50); do echo $n > $n; done")?;
+    Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(0)?;
+    let listed = generations(&workspace, "bk/")?;
+    ensure!(listed.len() == 3, "{listed:?}");
+    for (index, generation) in listed.iter().enumerate() {
+        let name = generation["name"].as_str().unwrap();
+        workspace.run(&format!("from bk/\nto {index}/\nrestore {name}"))?.expect(0, "50 files")?;
+        workspace.sh(&format!("diff -r s {index}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
+    let workspace = source("seq -s - 1000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
+    // The rate limit lets the first file pass, and holds back the second for an hour.
+    let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
+    let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
+    let stored = wait_for("the first object", first)?;
+    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(0, "1 file")?;
+    drop(stalled);
+    ensure!(generations(&workspace, "bk/")?.len() == 1);
+
+    workspace.write("bk/objects/00/.0123456789abcdef.berth-part", "interrupted")?;
+    workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "2 files")?.expect_output("copied", 1)?;
+    ensure!(first() == Some(stored), "the first object was stored again");
+    ensure!(workspace.sh("find bk -type f | wc -l")?.trim() == "3", "one manifest and two objects remain");
+    workspace.run(RESTORE)?.expect(0, "")?;
+    workspace.sh("diff -r s out").map(drop)
+}
+
+#[test]
+fn lease_of_another_host_protects_objects_until_it_expires() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "");
+    backup()?;
+    workspace.sh("echo 2 > s/a; echo > bk/leases/backup.elsewhere.1.0")?;
+    backup()?;
+    ensure!(objects(&workspace)? == "1 2");
+    workspace.sh("touch -d '1 hour ago' bk/leases/*")?;
+    backup()?;
+    ensure!(objects(&workspace)? == "2");
+    Ok(())
+}
+
+#[test]
+fn backup_whose_lease_was_broken_writes_no_generation() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
+    workspace.sh("rm bk/leases/backup.*")?;
+    ensure!(paused.finish(69)?.contains("its lease has expired"));
+    ensure!(generations(&workspace, "bk/")?.is_empty());
+    Ok(())
+}
