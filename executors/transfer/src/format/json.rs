@@ -8,7 +8,6 @@ use serde_json::value::RawValue;
 
 use crate::table::column::{Column, Kind};
 
-mod array;
 mod splitter;
 mod writer;
 
@@ -87,9 +86,6 @@ impl<'de> Visitor<'de> for ObjectVisitor {
 pub(super) fn read_value(column: &Column, value: &RawValue) -> Result<Option<String>, String> {
     match value.get() {
         text if column.kind == Kind::Json => Ok(Some(text.to_owned())),
-        text if column.kind == Kind::Array && text.starts_with('[') => {
-            array::from_json(value, column).map(Some)
-        }
         _ => read_scalar(value),
     }
 }

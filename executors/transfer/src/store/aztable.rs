@@ -175,7 +175,7 @@ impl Table for AzTable {
         let columns = self.columns()?.unwrap_or_default();
         let schema = self.schema.clone().unwrap_or_default();
         let mut filter = self.filter.clone();
-        if let Some((name, value)) = options.since {
+        if let Some((name, value)) = options.since.filter(|(name, _)| schema.is_uniform(name)) {
             let column = columns.iter().find(|column| column.name == name);
             let column = column
                 .ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))?;

@@ -56,8 +56,9 @@ impl RejectedRows {
         self.count += 1;
         let Log { total, names, path, file } = &mut *self.log();
         *total += 1;
-        if self.limit == 0 && !self.is_non_atomic {
-            return Err(Error::new(Kind::Rejected, reason));
+        if self.limit == 0 {
+            let others = if self.is_non_atomic { " (other rows may have been written)" } else { "" };
+            return Err(Error::new(Kind::Rejected, format!("{reason}{others}")));
         }
         if *total > self.limit {
             let others =

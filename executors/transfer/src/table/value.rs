@@ -20,10 +20,15 @@ mod json;
 pub(crate) fn canonical<'v>(column: &Column, value: &'v str) -> Cow<'v, str> {
     let Some(element) = column.element else { return canonical_scalar(column.kind, value) };
     let (bounds, elements) = array::split_bounds(value);
-    let Some(array) = Item::parse(elements, element) else { return value.into() };
+    let Some(array) = Item::parse(elements) else { return value.into() };
     let Ok(array) =
         array.try_map(&mut |value| Ok::<_, Infallible>(Some(canonical_scalar(element, &value).into_owned())));
     format!("{bounds}{}", array.to_literal()).into()
+}
+
+/// Converts an array to JSON. Returns `None` if it has explicit bounds, which JSON cannot express.
+pub(crate) fn array_to_json(literal: &str, element: Kind) -> Option<String> {
+    Item::parse(literal).map(|array| array.to_json(element))
 }
 
 fn canonical_scalar(kind: Kind, value: &str) -> Cow<'_, str> {

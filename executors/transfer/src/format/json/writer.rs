@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use super::array;
 use crate::report::Report;
 use crate::table::column::{Column, Kind};
+use crate::table::value::array_to_json;
 
 /// Writes the rows of one table as JSON objects, each on one line.
 pub(crate) struct ObjectWriter {
@@ -44,8 +44,8 @@ impl ObjectWriter {
                 continue;
             };
             *reformatted += u64::from(column.kind == Kind::Json && value.contains(['\n', '\r']));
-            match (column.kind == Kind::Array).then(|| array::to_json(value, column)).flatten() {
-                Some(json) => into.extend(json),
+            match column.element.and_then(|element| array_to_json(value, element)) {
+                Some(json) => into.extend_from_slice(json.as_bytes()),
                 None => column.kind.to_json(value, into),
             }
         }

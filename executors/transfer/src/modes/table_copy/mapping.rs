@@ -4,6 +4,7 @@ use berth_transfer_spec::cast::Cast;
 
 use super::transform;
 use crate::error::Error;
+use crate::format::edm;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::NewColumns;
@@ -120,7 +121,12 @@ impl Mapping {
         let mut pairs = Vec::new();
         for (index, from) in source.iter().enumerate() {
             let Some(to) = find(table, existing, &from.name) else {
-                skip_new_column(spec, &from.name)?;
+                // The type of the destination's column takes the place of an annotation.
+                let is_annotation = edm::annotated(&from.name)
+                    .is_some_and(|name| source.iter().any(|column| column.name == name));
+                if !is_annotation {
+                    skip_new_column(spec, &from.name)?;
+                }
                 continue;
             };
             if to.is_computed() && !from.is_computed() {

@@ -3,7 +3,7 @@
 //! A property whose values have different types in different entities becomes two columns: the values, and
 //! an annotation (see [`edm`]) with the type of each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::format::edm::{self, EdmType};
 use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
+use crate::table::value::number::Decimal;
 
 /// The system property that holds the first part of an entity's key.
 pub(super) const PARTITION: &str = "PartitionKey";
@@ -45,16 +46,29 @@ fn properties<'a>(entity: &'a Entity<'_>) -> impl Iterator<Item = (&'a str, EdmT
 
 /// The types that each property has in the entities seen so far.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Schema(BTreeMap<String, Vec<EdmType>>);
+pub(super) struct Schema {
+    types: BTreeMap<String, Vec<EdmType>>,
+    /// The properties that every entity has, or `None` before the first one.
+    universal: Option<BTreeSet<String>>,
+}
 
 impl Schema {
     pub(super) fn add(&mut self, entity: &Entity<'_>) {
         for (name, edm_type, _) in properties(entity).filter(|(name, ..)| !SYSTEM_PROPERTIES.contains(name)) {
-            let types = self.0.entry(name.to_owned()).or_default();
+            let types = self.types.entry(name.to_owned()).or_default();
             if !types.contains(&edm_type) {
                 types.push(edm_type);
             }
         }
+        let universal = self.universal.get_or_insert_with(|| entity.keys().cloned().collect());
+        universal.retain(|name| entity.get(name).is_some_and(|value| value.get() != "null"));
+    }
+
+    /// Returns `true` if every entity has the property, with the same type. A filter on any other property never
+    /// matches some of the entities.
+    pub(super) fn is_uniform(&self, name: &str) -> bool {
+        self.universal.as_ref().is_some_and(|names| names.contains(name))
+            && self.types.get(name).is_none_or(|types| types.len() == 1)
     }
 
     /// Returns the system columns, and then the other properties by name.
@@ -66,7 +80,7 @@ impl Schema {
             system(ROW, Kind::Text(Some(MAX_KEY_LEN)), Some(1)),
             system(TIMESTAMP, EdmType::DateTime.kind(), None),
         ];
-        for (name, types) in &self.0 {
+        for (name, types) in &self.types {
             let kind = match types[..] {
                 [only] => {
                     let native_type = Some((edm::SCHEME, only.name().to_owned()));
@@ -91,7 +105,7 @@ impl Schema {
             .iter()
             .map(|name| values.remove(name).and_then(|(edm_type, value)| read(edm_type, value)))
             .collect();
-        for (name, types) in &self.0 {
+        for (name, types) in &self.types {
             let found = values.remove(name.as_str());
             row.push(match found {
                 None => None,
@@ -184,7 +198,8 @@ impl EntityWriter {
                 entity.insert(edm::annotation(name), json!(edm_type.name()));
             }
         }
-        Ok(Value::Object(entity).to_string())
+        // The emulator takes these characters for line breaks, and then fails the batch.
+        Ok(Value::Object(entity).to_string().replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029"))
     }
 }
 
@@ -212,22 +227,15 @@ fn json_value(edm_type: EdmType, text: &str) -> Option<Value> {
 
 /// Parses a number, unless a double would lose some of its digits.
 fn exact_double(text: &str) -> Option<f64> {
-    let digits = |text: &str| {
-        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
-        mantissa.replace(['.', '-', '+'], "").trim_matches('0').to_owned()
-    };
-    let (number, given) = (text.parse::<f64>().ok().filter(|number| number.is_finite())?, digits(text));
-    // Programs print a double either with as few digits as possible or with 17.
-    [format!("{number:e}"), format!("{number:.16e}")]
-        .iter()
-        .any(|printed| digits(printed) == given)
-        .then_some(number)
+    let given = Decimal::parse(text)?;
+    text.parse::<f64>().ok().filter(|number| number.is_finite() && given.is_kept_by(*number))
 }
 
 /// Formats a value as an OData literal.
 pub(super) fn literal(kind: Kind, value: &str) -> String {
     match kind {
         Kind::Int(8) => format!("{value}L"),
+        Kind::Float(_) if !value.contains('.') => format!("{value}.0"),
         Kind::Int(_) | Kind::Float(_) => value.to_owned(),
         Kind::TimestampTz(_) => format!("datetime'{}'", value.replacen(' ', "T", 1).replace("+00", "Z")),
         Kind::Uuid => format!("guid'{value}'"),

@@ -124,7 +124,9 @@ impl<'a> Load<'a> {
         for row in rows {
             match self.check(&row) {
                 Ok(()) => accepted.push(row),
-                Err(reason) => rejected.skip(&row, &format!("{}: {reason}", self.table.display_name))?,
+                Err(reason) => {
+                    rejected.skip(&row, &format!("cannot write to {}: {reason}", self.table.display_name))?
+                }
             }
         }
         Ok(accepted)

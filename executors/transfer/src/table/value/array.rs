@@ -23,22 +23,21 @@ pub(super) fn split_bounds(literal: &str) -> (&str, &str) {
 
 impl Item {
     /// Parses a literal without explicit bounds, or a JSON array.
-    pub(super) fn parse(text: &str, element: Kind) -> Option<Item> {
+    pub(super) fn parse(text: &str) -> Option<Item> {
         let mut rest = text.trim_ascii();
         if rest.starts_with('[') {
-            return Item::from_json(serde_json::from_str(rest).ok()?, element, 0);
+            return Item::from_json(serde_json::from_str(rest).ok()?, 0);
         }
         let item = Item::from_literal(&mut rest, 0)?;
         (rest.is_empty() && matches!(item, Item::Array(_))).then_some(item)
     }
 
-    fn from_json(raw: &RawValue, element: Kind, depth: usize) -> Option<Item> {
+    fn from_json(raw: &RawValue, depth: usize) -> Option<Item> {
         Some(match raw.get() {
             "null" => Item::Null,
-            text if element == Kind::Json && depth > 0 => Item::Value(text.to_owned()),
             text if text.starts_with('[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).ok().filter(|_| depth < MAX_DEPTH)?;
-                let items = items.into_iter().map(|item| Item::from_json(item, element, depth + 1));
+                let items = items.into_iter().map(|item| Item::from_json(item, depth + 1));
                 Item::Array(items.collect::<Option<_>>()?)
             }
             text if text.starts_with('"') => Item::Value(serde_json::from_str(text).ok()?),
@@ -114,8 +113,8 @@ impl Item {
             Item::Null => "null".to_owned(),
             Item::Value(value) => {
                 let mut text = Vec::new();
-                // The text of a database-specific value may only look like JSON.
-                if element == Kind::Native { Kind::Text(None) } else { element }.to_json(value, &mut text);
+                // Documents stay strings, or their arrays and nulls could not be told from the outer array's.
+                if element == Kind::Json { Kind::Text(None) } else { element }.to_json(value, &mut text);
                 String::from_utf8_lossy(&text).into_owned()
             }
             Item::Array(items) => {

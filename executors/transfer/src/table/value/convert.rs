@@ -13,6 +13,7 @@ use super::number::Decimal;
 use super::time::{self, Moment};
 use super::{json, parse_bool, parse_uuid};
 use crate::error::Error;
+use crate::format::edm;
 use crate::table::column::{Column, Kind, Restriction};
 use crate::table::rows;
 
@@ -98,9 +99,10 @@ impl Converter {
     pub(crate) fn convert(&mut self, value: &str) -> Result<Option<String>, String> {
         self.is_altered = false;
         let converted = match (self.from.element, self.to.element) {
+            (None, Some(_)) if self.from.kind == Kind::Json && value == "null" => Ok(None),
             (from, Some(to)) => self.array(value, from.unwrap_or(Kind::Text(None)), to),
-            (Some(from), None) if self.to.kind == Kind::Json => Item::parse(value, from)
-                .map(|array| Some(array.to_json(from)))
+            (Some(from), None) if self.to.kind == Kind::Json => super::array_to_json(value, from)
+                .map(Some)
                 .ok_or(Loss::invalid("has bounds that JSON cannot express")),
             _ => self.scalar(value, self.from.kind, self.to.kind),
         };
@@ -133,7 +135,7 @@ impl Converter {
 
     fn array(&mut self, value: &str, from: Kind, to: Kind) -> Converted {
         let (bounds, elements) = array::split_bounds(value);
-        let array = Item::parse(elements, to).ok_or(Loss::invalid("is not an array"))?;
+        let array = Item::parse(elements).ok_or(Loss::invalid("is not an array"))?;
         let array = array.try_map(&mut |element| self.scalar(&element, from, to))?;
         Ok(Some(format!("{bounds}{}", array.to_literal())))
     }
@@ -279,7 +281,7 @@ impl Converter {
     fn padded_text(&mut self, value: &str, from: Kind, length: u32) -> Result<String, Loss> {
         let trimmed = value.trim_end_matches(' ');
         // A file that was exported from such a column contains the padding.
-        let is_padding = self.is_untyped(from) && value.chars().count() == length as usize;
+        let is_padding = self.may_be_exported(from) && value.chars().count() == length as usize;
         if trimmed.len() < value.len() && !is_padding {
             self.permit_truncation("would lose its trailing spaces")?;
         }
@@ -291,8 +293,15 @@ impl Converter {
         self.from.native_type.is_none() && matches!(from, Kind::Text(_))
     }
 
+    /// Returns `true` if the value is text that may have been exported from a column like the destination's: it is
+    /// from a file, from a store that lacks the type, or from an array that was stored as text or JSON.
+    fn may_be_exported(&self, from: Kind) -> bool {
+        let is_element = self.to.element.is_some() && self.from.element.is_none();
+        self.is_untyped(from) || is_element || self.from.native_type_in(edm::SCHEME).is_some()
+    }
+
     fn bytes(&mut self, value: &str, from: Kind) -> Result<String, Loss> {
-        let mut bytes = if from == Kind::Bytes || self.is_untyped(from) && value.starts_with("\\x") {
+        let mut bytes = if from == Kind::Bytes || self.may_be_exported(from) && value.starts_with("\\x") {
             rows::bytes(value).ok_or(Loss::invalid("is not an even number of hexadecimal digits"))?
         } else {
             value.as_bytes().to_vec()

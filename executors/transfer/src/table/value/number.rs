@@ -93,7 +93,7 @@ impl Decimal {
     }
 
     /// Returns `true` if `float` gives this number back, in its shortest form or with this many digits.
-    pub(super) fn is_kept_by(&self, float: impl fmt::LowerExp) -> bool {
+    pub(crate) fn is_kept_by(&self, float: impl fmt::LowerExp) -> bool {
         // No binary64 number has more significant digits.
         let precision = self.digits.len().saturating_sub(1).min(767);
         let is_same = |text: String| Decimal::parse(&text).as_ref() == Some(self);
