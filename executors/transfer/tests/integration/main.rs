@@ -1,13 +1,17 @@
 //! Integration tests for `berth-transfer`, built as one executable. Each module that needs an external server
 //! documents the environment variable that enables it.
 
+mod archives;
 mod backups;
 mod corruption;
 mod credentials;
 mod databases;
+mod file_formats;
 mod files;
 mod final_status;
 mod http_sources;
+mod round_trip_tables;
 mod sftp;
 mod support;
+mod table_stores;
 mod tables;
