@@ -61,15 +61,6 @@ fn mode_for(source: &Entry) -> Option<u32> {
     source.mode.map(|mode| mode & 0o777 | owner)
 }
 
-/// Renames a finished partial file into place. The outcome has the file's time, because a server may have
-/// rounded or ignored the one that was set.
-fn commit(session: &Session, partial: &str, path: &str) -> Result<WriteOutcome, SftpError> {
-    session.rename(partial, path)?;
-    // A drop box may forbid this, or may have moved the file away already.
-    let found = session.stat(path, Symlinks::NoFollow).ok();
-    Ok(WriteOutcome::Done { version: found.map(|found| found.modified.to_string()) })
-}
-
 /// Returns the parent directory without a trailing slash.
 fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
@@ -205,6 +196,15 @@ impl Sftp {
         }
     }
 
+    /// Renames a finished partial file into place. The outcome has the file's version, because a server may
+    /// have rounded or ignored the time that was set.
+    fn commit(&self, session: &Session, partial: &str, path: &str) -> Result<WriteOutcome, SftpError> {
+        session.rename(partial, path)?;
+        // A drop box may forbid this, or may have moved the file away already.
+        let found = session.stat(path, Symlinks::NoFollow).ok();
+        Ok(WriteOutcome::Done { version: found.map(|found| self.server.version(path, &found)) })
+    }
+
     /// Converts the status of a failed write into an error that explains the cause.
     fn write_error(&self, path: &str, status: &Status) -> Error {
         let is_dir = self.server.run(|session| session.stat(path, Symlinks::NoFollow));
@@ -241,7 +241,8 @@ impl Source for Sftp {
             }
             // The data that was read is valid only if the file has not changed in the meantime.
             let found = file.stat()?;
-            Ok((found.modified.to_string() == expected.version && found.size == expected.size).then_some(()))
+            let version = self.server.version(&format!("{}{}", self.dir, expected.path), &found);
+            Ok((version == expected.version && found.size == expected.size).then_some(()))
         })
     }
 
@@ -297,7 +298,7 @@ impl Sink for Sftp {
             let file = session.open_file(&partial, OpenMode::Truncate { mode: mode_for(source) })?;
             file.write(0, bytes)?;
             file.finish(version::times_for(source))?;
-            commit(session, &partial, &path)
+            self.commit(session, &partial, &path)
         })?;
         written.map_err(|status| {
             let _ = self.server.run(|session| session.remove(&partial));

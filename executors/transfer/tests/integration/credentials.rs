@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::{ObjectStore, Run, Workspace};
+use crate::support::{ObjectStore, PrivateCa, Run, Workspace};
+use token_service::{Response, serve};
 
 /// A store, and a workspace in which it is the connection `cloud`.
 struct Cloud<'a> {
@@ -73,4 +74,15 @@ fn without_cloud_variables(command: &mut Command) -> &mut Command {
         }
     }
     command
+}
+
+#[test]
+fn https_source_is_verified_against_the_roots_of_the_system() -> Result<()> {
+    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
+    let spec = format!("from {}/a\nto $DIR/out/\n", serve(Some(&ca), |_| Response::ok("content"))?);
+    workspace.run(&spec)?.expect(77, "cannot establish TLS")?;
+    let roots = ca.write_server_files(workspace.dir())?.ca;
+    Run::of(workspace.command(&spec)?.env("SSL_CERT_FILE", roots))?.expect(0, "complete: 1 file")?;
+    ensure!(workspace.read("out/a")? == b"content");
+    Ok(())
 }

@@ -95,6 +95,15 @@ fn detects_changes_that_keep_the_size() -> Result<()> {
     ensure_copied(&workspace, UPLOAD, 1)?;
     ensure!(fs::read_to_string(&copy)? == "3333");
 
+    // Different files with the same size and time.
+    for dir in ["old", "new"] {
+        write_at(&sshd.home().join(dir).join("a"), dir, 0)?;
+        ensure_copied(&workspace, &format!("from sftp://server/{dir}/\nto $DIR/back/\n"), 1)?;
+        ensure_copied(&workspace, &format!("from sftp://server/{dir}/a\nto sftp://server/copy\n"), 1)?;
+        ensure!(workspace.read("back/a")? == dir.as_bytes());
+        ensure!(fs::read(sshd.home().join("copy"))? == dir.as_bytes());
+    }
+
     // The server reports whole seconds, and these changes follow each download at once.
     for content in ["5555", "6666", "7777"] {
         fs::write(&copy, content)?;

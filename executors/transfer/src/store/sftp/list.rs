@@ -34,7 +34,7 @@ impl Sftp {
             EntryKind::Special { description } => {
                 Err(Error::invalid(format!("cannot use {path}: it is a {description}; name a regular file")))
             }
-            kind => Ok(with_attributes(walk::child(b"", name.as_bytes(), kind), &found)),
+            kind => Ok(self.with_attributes(walk::child(b"", name.as_bytes(), kind), &path, &found)),
         }
     }
 
@@ -57,7 +57,7 @@ impl Sftp {
                 Some(found).filter(|found| found.mode.is_some() && !found.is_incomplete && !is_suspect);
             match self.examine(&path, found) {
                 Ok(Ok((kind, found))) => {
-                    Some(Ok(with_attributes(walk::child(&dir, name.as_bytes(), kind), &found)))
+                    Some(Ok(self.with_attributes(walk::child(&dir, name.as_bytes(), kind), &path, &found)))
                 }
                 Ok(Err(_)) if is_suspect => Some(Ok(not_utf8(&dir, &name, &path))),
                 // The entry was deleted after its directory was read.
@@ -109,17 +109,17 @@ impl Sftp {
             FileType::CharacterDevice | FileType::BlockDevice | FileType::Unknown => special("device"),
         })
     }
-}
 
-fn with_attributes(entry: Entry, found: &Attributes) -> Entry {
-    Entry {
-        size: if entry.is_file() { found.size } else { 0 },
-        version: found.modified.to_string(),
-        modified: Timestamp::from_second(found.modified.into()).ok(),
-        copied_from: version::stamp(found),
-        // Servers without Unix permissions report none at all, even for readable files.
-        mode: found.mode.filter(|mode| mode & OWNER_READ != 0).map(|mode| mode & 0o7777),
-        ..entry
+    fn with_attributes(&self, entry: Entry, path: &str, found: &Attributes) -> Entry {
+        Entry {
+            size: if entry.is_file() { found.size } else { 0 },
+            version: self.server.version(path, found),
+            modified: Timestamp::from_second(found.modified.into()).ok(),
+            copied_from: version::stamp(found),
+            // Servers without Unix permissions report none at all, even for readable files.
+            mode: found.mode.filter(|mode| mode & OWNER_READ != 0).map(|mode| mode & 0o7777),
+            ..entry
+        }
     }
 }
 

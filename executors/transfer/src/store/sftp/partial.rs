@@ -16,7 +16,7 @@ use russh_sftp::protocol::StatusCode;
 use super::error::{SftpError, unless};
 use super::handle::OpenMode;
 use super::session::{Session, Symlinks};
-use super::{Sftp, commit, mode_for, version};
+use super::{Sftp, mode_for, version};
 use crate::error::{Error, Kind};
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -177,7 +177,7 @@ impl Parts for PartialFile<'_> {
             let is_complete = file.stat()?.size == self.source.size;
             let outcome = if is_complete {
                 file.finish(version::times_for(&self.source))?;
-                commit(session, &self.partial_path, &self.path)?
+                self.store.commit(session, &self.partial_path, &self.path)?
             } else {
                 WriteOutcome::Changed
             };

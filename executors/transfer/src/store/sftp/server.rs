@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use russh_sftp::protocol::StatusCode;
 
 use super::error::{SftpError, Status};
-use super::session::Session;
+use super::session::{Attributes, Session};
 use super::ssh::Ssh;
 use crate::error::{Error, Kind};
 use crate::http::limiter::AdaptiveLimiter;
@@ -91,6 +91,13 @@ impl Server {
             self.limiter.record_success();
             return Ok(result);
         }
+    }
+
+    /// Returns the [version](crate::store::Entry::version) of a file. It includes the file's location, because
+    /// different files often have the same size and were written in the same second.
+    pub(super) fn version(&self, path: &str, found: &Attributes) -> String {
+        let location = blake3::hash(format!("{}/{path}", self.ssh.login()).as_bytes());
+        format!("{} {}", found.modified, &location.to_hex()[..16])
     }
 
     /// Converts an error status to an [`Error`].

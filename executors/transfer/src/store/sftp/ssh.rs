@@ -131,6 +131,11 @@ impl Ssh {
         &self.address
     }
 
+    /// Returns `user@host:port`, which determines what a path refers to.
+    pub(super) fn login(&self) -> String {
+        format!("{}@{}", self.user, self.address)
+    }
+
     /// Logs in and starts the SFTP subsystem. Returns the connection and the subsystem's input and output.
     pub(super) fn open(&self) -> Result<(Link, ChannelStream<client::Msg>), SftpError> {
         self.runtime.block_on(async {

@@ -88,7 +88,7 @@ impl TimeSupport {
 /// Delays reads until a file's modification time identifies its content.
 ///
 /// A file can change again within the second of its modification time. One second after it was listed, that
-/// second is over by the server's clock too, so any later change gives the file another time.
+/// second has passed by the server's clock too, so any later change gives the file another time.
 #[derive(Debug, Default)]
 pub(super) struct Settling {
     /// When a recently modified file was last listed.

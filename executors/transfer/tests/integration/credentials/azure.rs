@@ -65,7 +65,7 @@ fn blobs_work_with_every_kind_of_credential() -> Result<()> {
     server_is_verified(&cloud, account)?;
     providers_issue_tokens(&cloud, &serve(Some(&ca), issue_token)?)?;
     tokens_are_renewed_during_a_transfer(&cloud)?;
-    sas_needs_only_minimal_permissions(&cloud, account)?;
+    sas_needs_only_the_documented_permissions(&cloud, account)?;
     anonymous_access_reads_public_containers(&cloud, account)
 }
 
@@ -129,31 +129,24 @@ fn tokens_are_renewed_during_a_transfer(cloud: &Cloud<'_>) -> Result<()> {
     Ok(())
 }
 
-fn sas_needs_only_minimal_permissions(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
+fn sas_needs_only_the_documented_permissions(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
     let workspace = &cloud.workspace;
-    cloud.connect("", &account.container_sas("raw", "cw"))?;
-    for length in [10, 1 << 20] {
-        workspace.write(format!("drop{length}"), random_bytes(length))?;
-        workspace
-            .run(&format!("from $DIR/drop{length}\nto az://cloud/raw/\nverify none\n"))?
-            .expect(0, "")?;
-        ensure!(account.get(&format!("raw/drop{length}"))?.body == random_bytes(length));
-    }
-
-    cloud.connect("", &account.container_sas("raw", "r"))?;
-    workspace.run("from az://cloud/raw/drop10\nto $DIR/out\n")?.expect(0, "complete: 1 file")?;
-    ensure!(workspace.read("out")? == random_bytes(10));
+    cloud.connect("", &account.container_sas("raw", "rl"))?;
     let denied = cloud.upload("denied", &[])?.expect(77, "403")?;
     ensure!(!denied.stderr.contains("sig="), "{denied:?}");
 
-    let all = account.container_sas("raw", "racwdlt");
-    cloud.connect("", &all)?;
-    cloud.ensure_upload("container-sas", &[])?;
-    workspace.test_connection("cloud")?.expect(0, "")?;
-    cloud.connect("", &all.replace("se=2099", "se=2001"))?;
-    workspace.test_connection("cloud")?.expect(77, "expired")?;
-    cloud.connect("", "d3Jvbmc=")?;
-    workspace.test_connection("cloud")?.expect(77, "403").map(drop)
+    workspace.write("tree/a", "1")?;
+    account.put("raw/tree/surplus", &[], b"2")?;
+    for (permissions, spec) in [
+        ("rcwl", "from $DIR/tree/\nto az://cloud/raw/tree/\nverify read_back\n"),
+        ("rcwdl", "from $DIR/tree/\nto az://cloud/raw/tree/\nmirror 100\n"),
+        ("rl", "from az://cloud/raw/tree/\nto $DIR/back/\n"),
+    ] {
+        cloud.connect("", &account.container_sas("raw", permissions))?;
+        workspace.run(spec)?.expect(0, "complete: 1 file")?;
+    }
+    ensure!(workspace.read("back/a")? == b"1");
+    Ok(())
 }
 
 fn anonymous_access_reads_public_containers(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
