@@ -6,6 +6,7 @@
 mod docker;
 mod image;
 mod packages;
+mod remote;
 mod stores;
 mod venv;
 
@@ -33,6 +34,9 @@ pub(crate) enum Prerequisite {
     SeaweedFs,
     Rclone,
     Sshd,
+    Livy,
+    Spark,
+    Yarn,
     Chromium,
     Python,
     GoAndNode,
@@ -94,6 +98,9 @@ impl Environment {
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
             Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
+            Livy => ("BERTH_TEST_LIVY", remote::livy(host)?),
+            Spark => ("BERTH_TEST_SPARK", remote::spark(host)?),
+            Yarn => ("BERTH_TEST_YARN", remote::yarn(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)

@@ -1,6 +1,7 @@
 //! HTTP client for stores. Transient failures are retried with backoff, honoring `Retry-After`.
 
 pub(crate) mod limiter;
+pub(crate) mod one_shot;
 
 use std::io::{self, Read};
 use std::sync::LazyLock;
@@ -92,7 +93,7 @@ impl Service {
     fn build(name: &str, access: Option<Access>, options: &Options) -> Service {
         let Options { concurrency, retry_timeout, .. } = *options;
         Service {
-            agent: agent(concurrency, access.as_ref()),
+            agent: agent(concurrency, access.as_ref().map(|access| &access.tls)),
             access,
             limiter: AdaptiveLimiter::new(concurrency, retry_timeout),
             name: name.to_owned(),
@@ -212,34 +213,16 @@ pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
     Ok(ONE_SHOT_AGENT.get(url).call()?.status().as_u16())
 }
 
-/// Sends a request without retries. An error explains why there was no response; the request may still have
-/// been received.
-pub(crate) fn send_once(
-    method: &Method,
-    url: &str,
-    headers: &[(String, String)],
-    body: &str,
-) -> Result<Response, String> {
-    let mut request = Request::builder().method(method).uri(url);
-    for (name, value) in headers {
-        request = request.header(name, value);
-    }
-    let request = request.body(body).map_err(|error| error.to_string())?;
-    let response = ONE_SHOT_AGENT.run(request).map_err(|error| error.to_string())?;
-    let (head, mut body) = response.into_parts();
-    let text = body.with_config().limit(MAX_BODY_SIZE).read_to_vec().map_err(|error| error.to_string())?;
-    Ok(Response { status: head.status.as_u16(), headers: head.headers, body: text })
-}
-
 /// Returns `true` if the status code indicates a transient failure.
 pub(crate) fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
 }
 
-fn agent(concurrency: usize, access: Option<&Access>) -> Agent {
-    let config = match access {
-        // A redirect could carry a session token to another host, or leave TLS.
-        Some(access) => Agent::config_builder().tls_config(access.tls.http_config()).max_redirects(0),
+/// Creates an HTTP client. `tls` is set for a client whose requests carry credentials.
+fn agent(concurrency: usize, tls: Option<&Tls>) -> Agent {
+    let config = match tls {
+        // A redirect could carry credentials to another host, or leave TLS.
+        Some(tls) => Agent::config_builder().tls_config(tls.http_config()).max_redirects(0),
         None => Agent::config_builder().tls_config(Tls::default().http_config()),
     };
     let config = config

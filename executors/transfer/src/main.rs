@@ -11,7 +11,7 @@ use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
 use berth_transfer::modes::backup::{Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
-use berth_transfer::remote_job::{REMOTE_DIR, RemoteJob};
+use berth_transfer::remote_job::{Finished, REMOTE_DIR, RemoteJob};
 use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
 use berth_transfer::store::{Entries, Entry};
@@ -137,7 +137,7 @@ fn wait(dir: &Path) -> Result<String, Error> {
 
 /// Runs a remote job and waits for it.
 fn run_remote_job(dir: &Path) -> Result<String, Error> {
-    let (id, state) = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
+    let Finished { id, state } = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
     let result = format!("job {id} finished: {state}");
     log(&result);
     // A line break in the service's response would add further outputs.

@@ -51,7 +51,6 @@ pub(super) fn conda(_host: &Host, packages: &[&str]) -> Result<PathBuf> {
 
 /// Downloads Maven artifacts, given as `GROUP:ARTIFACT:VERSION[:TYPE]`, with their runtime dependencies, and
 /// returns the directory that contains them.
-#[expect(dead_code, reason = "used by the suites that follow")]
 pub(super) fn maven(host: &Host, name: &str, artifacts: &[&str]) -> Result<PathBuf> {
     host.require(&[("java", "default-jre-headless"), ("mvn", "maven")])?;
     cached(name, &artifacts.join(" "), |dir| {

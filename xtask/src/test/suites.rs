@@ -94,6 +94,11 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "remote",
+        about: "remote jobs against Livy with Spark, YARN and scripted HTTP services",
+        steps: &[tests("remote", &[Livy, Spark, Yarn], "integration", &["remote::"])],
+    },
+    Suite {
         name: "stores",
         about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[

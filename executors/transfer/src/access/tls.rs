@@ -78,6 +78,11 @@ impl Tls {
         Ok(tls)
     }
 
+    /// Returns settings that trust only the certificates in `pem`, or `None` if it is not a PEM file of them.
+    pub(crate) fn trusting(pem: &str) -> Option<Tls> {
+        Some(Tls { roots: Some(parse_certificates(pem.as_bytes())?), ..Tls::default() })
+    }
+
     /// Returns the settings for a token service. It is always verified, and may have a public certificate even
     /// if the store has a private one.
     pub(super) fn for_token_service(connection: &Connection) -> Result<Tls, Error> {
@@ -152,14 +157,17 @@ impl Tls {
 /// Decodes a setting that holds a PEM file in base64.
 fn certificates(connection: &Connection, setting: &str) -> Result<Option<Certificates>, Error> {
     let Some(encoded) = connection.get(setting) else { return Ok(None) };
-    let pem = BASE64.decode(encoded).unwrap_or_default();
-    match CertificateDer::pem_slice_iter(&pem).collect::<Result<Certificates, _>>() {
-        Ok(all) if !all.is_empty() && all.iter().all(is_usable_root) => Ok(Some(all)),
-        _ => Err(Error::invalid(format!(
+    parse_certificates(&BASE64.decode(encoded).unwrap_or_default()).map(Some).ok_or_else(|| {
+        Error::invalid(format!(
             "cannot use the connection's `{setting}`: it is not a PEM file with certificates; set it again \
              with `berth connection set`"
-        ))),
-    }
+        ))
+    })
+}
+
+fn parse_certificates(pem: &[u8]) -> Option<Certificates> {
+    let all: Certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
+    (!all.is_empty() && all.iter().all(is_usable_root)).then_some(all)
 }
 
 fn is_usable_root(certificate: &CertificateDer<'_>) -> bool {

@@ -103,7 +103,7 @@ fn remote_job_reports_final_state() -> Result<()> {
     fs::create_dir(&settings)?;
     let url = format!("http://{address}/");
     for (name, text) in
-        [("keys", "k"), ("submit", &url), ("status", &url), ("succeeded", "DONE"), ("failed", "KILLED")]
+        [("key", "k"), ("submit", &url), ("status", &url), ("succeeded", "DONE"), ("failed", "KILLED")]
     {
         fs::write(settings.join(name), text)?;
     }
