@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use berth_transfer_spec::Store;
+use jiff::Timestamp;
 
 use super::generation::{Generation, Selector};
 use super::listing::Cursor;
@@ -24,6 +25,7 @@ use crate::task::progress;
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     location: String,
+    opened: Timestamp,
     manifest: Arc<Manifest>,
     pieces: Arc<Pieces>,
 }
@@ -43,6 +45,7 @@ impl Snapshot {
         progress::note(&format!("from generation {}", generation.name));
         Ok(Snapshot {
             location: repository.location().to_owned(),
+            opened: Timestamp::now(),
             manifest: Arc::new(repository.manifest(generation)?),
             pieces: Arc::new(Pieces::list(repository.objects())?),
         })
@@ -86,7 +89,7 @@ impl Snapshot {
         }
         for Loss { attribute, count, first } in losses {
             let subject = if count > 1 { format!("{first} and {} more", count - 1) } else { first };
-            let reason = format!("the destination did not accept the original {attribute}");
+            let reason = format!("the original {attribute} was not restored");
             spec.report.altered_many(count, subject, reason);
         }
         Ok(())
@@ -140,7 +143,10 @@ fn piece_of(file: &Entry, number: u64) -> Option<Piece> {
 
 impl Source for Snapshot {
     fn list(&self, _: Prune) -> Entries<'_> {
-        Box::new(self.manifest.records().map(|record| record.map(entry_of)))
+        // A disk that cannot record versions compares times instead. It must not trust a file that was there
+        // before the restore, which may be damaged or from another generation.
+        let changed = Some(self.opened);
+        Box::new(self.manifest.records().map(move |record| Ok(Entry { changed, ..entry_of(record?) })))
     }
 
     fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {

@@ -90,9 +90,7 @@ fn owners_that_cannot_be_restored_are_reported() -> Result<()> {
     }
     let workspace = source("echo 1 > a; echo 2 > tool; chmod 4755 tool")?;
     workspace.run(BACKUP)?.expect(0, "")?;
-    workspace
-        .run_unprivileged(RESTORE)?
-        .expect(0, "a and 1 more: the destination did not accept the original owner")?;
+    workspace.run_unprivileged(RESTORE)?.expect(0, "a and 1 more: the original owner was not restored")?;
     ensure!(workspace.sh("stat -c %a out/tool")? == "755\n");
     Ok(())
 }
