@@ -35,6 +35,7 @@ mod failures;
 mod listing;
 mod mirror;
 mod multipart;
+mod ordered_md5;
 mod rate_limit;
 mod plan;
 mod verify;

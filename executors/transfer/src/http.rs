@@ -44,7 +44,7 @@ pub(crate) type Headers = Vec<(&'static str, String)>;
 pub(crate) struct PreparedRequest<'a> {
     pub(crate) method: Method,
     pub(crate) url: String,
-    pub(crate) headers: Headers,
+    pub(crate) headers: Vec<(&'a str, String)>,
     pub(crate) body: &'a [u8],
 }
 
@@ -106,7 +106,12 @@ impl Service {
     /// # Errors
     /// Returns an error if the service was unavailable for too long, or shutdown was requested.
     pub(crate) fn request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
-        self.send(build, |_| None)
+        self.send(build, is_transient, |_| None)
+    }
+
+    /// Like [`Service::request`], but returns an internal server error at once, for a caller that has another way.
+    pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
+        self.send(build, |status| status != 500 && is_transient(status), |_| None)
     }
 
     /// Like [`Service::request`], but fills `buffer` from the body of a successful response.
@@ -115,7 +120,7 @@ impl Service {
         build: impl Fn() -> PreparedRequest<'a>,
         buffer: &mut [u8],
     ) -> Result<Response, Error> {
-        self.send(build, |body| Some(body.as_reader().read_exact(buffer)))
+        self.send(build, is_transient, |body| Some(body.as_reader().read_exact(buffer)))
     }
 
     /// Like [`Service::request`], but leaves the body of a successful response for the caller to read.
@@ -124,7 +129,7 @@ impl Service {
         build: impl Fn() -> PreparedRequest<'a>,
     ) -> Result<(Response, Body), Error> {
         let mut unread = Body::builder().data([]);
-        let response = self.send(build, |body| {
+        let response = self.send(build, is_transient, |body| {
             std::mem::swap(body, &mut unread);
             Some(Ok(()))
         })?;
@@ -134,6 +139,7 @@ impl Service {
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
+        should_retry: fn(u16) -> bool,
         mut read_body: impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, Error> {
         loop {
@@ -141,7 +147,7 @@ impl Service {
             let response = self.try_once(build(), &mut read_body);
             drop(permit);
             let (retry_after, cause) = match response {
-                Ok(response) if !is_transient(response.status) => {
+                Ok(response) if !should_retry(response.status) => {
                     self.limiter.record_success();
                     return Ok(response);
                 }

@@ -95,6 +95,11 @@ pub trait Source: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns `true` if reading a file a second time causes no network traffic.
+    fn is_local(&self) -> bool {
+        false
+    }
+
     /// Returns a reference with which another service can read the file, for [`Sink::copy_from`].
     fn reference(&self, _: &Entry) -> Result<Option<Reference>, Error> {
         Ok(None)
@@ -123,8 +128,8 @@ pub struct Reference {
     pub path: String,
     /// The URL of the object. It may contain a signature.
     pub url: String,
-    /// The `Authorization` header that reading `url` requires, if any.
-    pub authorization: Option<String>,
+    /// The signature in `url` is the connection's own secret, rather than one for this object alone.
+    pub is_secret: bool,
 }
 
 impl fmt::Debug for Reference {
@@ -258,6 +263,14 @@ pub trait Parts: fmt::Debug + Send + Sync {
     fn read(&self, _number: u32, _buffer: &mut [u8]) -> bool {
         false
     }
+
+    /// Returns `true` if the store keeps an MD5 of the whole file that it cannot compute itself.
+    fn needs_md5(&self) -> bool {
+        false
+    }
+
+    /// Supplies the MD5 of the whole file before [`Parts::finish`], if it is needed and known.
+    fn set_md5(&self, _md5: [u8; 16]) {}
 
     /// Assembles the parts into the final file.
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<WriteOutcome, Error>;

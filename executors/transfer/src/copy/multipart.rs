@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
+use super::ordered_md5::OrderedMd5;
 use super::queue::FileJob;
 use super::rate_limit::RateLimiter;
 use super::worker::resize;
@@ -64,6 +65,8 @@ pub(super) struct MultipartFile<'a> {
     checksum: Option<Checksum>,
     /// The MD5 of each part that this process has read, if `checksum` is a multipart checksum.
     sums: Mutex<BTreeMap<u32, [u8; 16]>>,
+    /// The MD5 of the whole file, if the destination needs it.
+    md5: OrderedMd5,
     /// Number of parts that are queued or in flight.
     remaining: AtomicUsize,
     /// The parts that no worker has taken yet, in ascending order.
@@ -90,7 +93,12 @@ impl<'a> MultipartFile<'a> {
             shard.is_none_or(|shard| shard.has_part(*number)) && !completed.contains_key(number)
         };
         let unread: VecDeque<u32> = (0..layout.count).filter(is_missing).collect();
+        let md5 = OrderedMd5::default();
+        if parts.needs_md5() && unread.len() == layout.count as usize {
+            md5.start();
+        }
         Ok(MultipartFile {
+            md5,
             job,
             parts,
             layout,
@@ -139,9 +147,11 @@ impl<'a> MultipartFile<'a> {
         let _turn = from.is_sequential().then_some(unread);
         let (offset, length) = self.range(number);
         resize(buffer, length);
-        rate_limiter.acquire(length as u64)?;
-        let read = from.read(&self.job.source, offset, buffer);
-        if read != Ok(Some(())) {
+        let read =
+            rate_limiter.acquire(length as u64).and_then(|()| from.read(&self.job.source, offset, buffer));
+        if read == Ok(Some(())) {
+            self.md5.add(number, buffer);
+        } else {
             self.abandon();
         }
         Ok(read?.map(|()| number))
@@ -186,6 +196,9 @@ impl<'a> MultipartFile<'a> {
         let Some(sum) = self.checksum.filter(|sum| sum.md5 != md5_of(&sums)) else { return Ok(Some(())) };
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let (mut verifier, mut agrees) = (sum.verifier(), round > 1);
+            if self.parts.needs_md5() {
+                self.md5.start();
+            }
             for number in 0..self.layout.count {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
@@ -206,6 +219,7 @@ impl<'a> MultipartFile<'a> {
                     self.put(number, buffer)?;
                 }
                 verifier = verifier.update(buffer);
+                self.md5.add(number, buffer);
             }
             if verifier.matches() || (sum.is_etag && agrees) {
                 return Ok(Some(()));
@@ -214,9 +228,30 @@ impl<'a> MultipartFile<'a> {
         Err(Error::checksum_mismatch(&self.job.source.path))
     }
 
+    /// Returns the MD5 of the whole file. If other attempts or shards have copied some of its parts, only a
+    /// local file is worth reading again for that.
+    fn whole_md5(&self, from: &dyn Source, buffer: &mut Vec<u8>) -> Result<Option<[u8; 16]>, Error> {
+        let known = self.md5.finish(self.layout.count);
+        if known.is_some() || !self.parts.needs_md5() || !from.is_local() {
+            return Ok(known);
+        }
+        self.md5.start();
+        for number in 0..self.layout.count {
+            if shutdown::is_requested() {
+                return Err(Error::stopped());
+            }
+            let (offset, length) = self.range(number);
+            resize(buffer, length);
+            let Some(()) = from.read(&self.job.source, offset, buffer)? else { return Ok(None) };
+            self.md5.add(number, buffer);
+        }
+        Ok(self.md5.finish(self.layout.count))
+    }
+
     /// Skips the remaining parts. If the source has changed, the next pass starts over with the new version.
     pub(super) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
+        self.md5.stop();
     }
 
     /// Counts a part as done. Returns `true` for the worker that finished the last one.
@@ -236,6 +271,9 @@ impl<'a> MultipartFile<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<WriteOutcome, Error> {
         let Some(()) = self.verify(from, rate_limiter, buffer)? else { return Ok(WriteOutcome::Changed) };
+        if let Some(md5) = self.whole_md5(from, buffer)? {
+            self.parts.set_md5(md5);
+        }
         let values: Vec<ChainingValue> = self.values().values().copied().collect();
         self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.job.source.size))
     }

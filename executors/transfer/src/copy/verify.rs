@@ -297,7 +297,7 @@ fn difference(text: &str) -> Error {
 
 /// Compares the property that [`Properties::names`] calls `name`.
 fn is_kept(name: &str, source: &Properties, copy: &Properties) -> bool {
-    // Stores differ in the characters that they allow in metadata keys, and in the names of their tiers.
+    // Stores differ in the characters that they allow in metadata keys.
     let has_value = |value| copy.metadata.values().any(|other| other == value);
     match name {
         "content type" => source.content_type == copy.content_type,
@@ -305,8 +305,9 @@ fn is_kept(name: &str, source: &Properties, copy: &Properties) -> bool {
         "content disposition" => source.content_disposition == copy.content_disposition,
         "content language" => source.content_language == copy.content_language,
         "cache control" => source.cache_control == copy.cache_control,
-        "metadata" => source.metadata.values().all(has_value),
+        "metadata" => source.user_metadata().all(has_value),
         "tags" => source.tags == copy.tags,
+        "tier" => source.has_same_tier(copy),
         "blob type" => source.blob_type == copy.blob_type,
         _ => true,
     }

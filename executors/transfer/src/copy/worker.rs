@@ -32,6 +32,8 @@ impl<'a> Transfer<'a> {
         job: &FileJob,
         buffer: &mut Vec<u8>,
     ) -> Result<JobOutcome, Error> {
+        let completed = self.complete_for_comparison(job)?;
+        let job = completed.as_ref().unwrap_or(job);
         let source = &job.source;
         if self.is_present(job, buffer)? {
             let complete =
@@ -71,7 +73,7 @@ impl<'a> Transfer<'a> {
         let FileJob { source, existing: Some(existing) } = job else { return Ok(false) };
         let named = self.at_destination(source.clone());
         let is_present = match self.comparison(job) {
-            Comparison::Same => return Ok(true),
+            Comparison::Same => true,
             Comparison::Unknown if self.endpoints.sink.inspect(existing, &named)? => true,
             // Another program may have written the same content.
             Comparison::Unknown | Comparison::Different => {
@@ -82,6 +84,16 @@ impl<'a> Transfer<'a> {
             self.confirmed.insert(&named, &existing.version);
         }
         Ok(is_present)
+    }
+
+    /// Returns the job with all properties of its source, if the comparison needs more than the listing has.
+    fn complete_for_comparison(&self, job: &FileJob) -> Result<Option<FileJob>, Error> {
+        if !job.source.properties.is_partial || self.comparison(job) != Comparison::Unknown {
+            return Ok(None);
+        }
+        Ok(self
+            .with_properties(&job.source)?
+            .map(|source| FileJob { source, existing: job.existing.clone() }))
     }
 
     fn has_same_content(

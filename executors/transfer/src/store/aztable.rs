@@ -15,7 +15,7 @@ use crate::format::edm;
 use crate::http::{Headers, Response, status_error};
 use crate::spec::Connection;
 use crate::spec::options::Options;
-use crate::store::azure::sign::{self, Account};
+use crate::store::azure::account::{self, Account};
 use crate::store::objects::{ObjectClient, Protocol as _};
 use crate::table::column::Column;
 use crate::table::{BUFFER_SIZE, Export, Import, Table, rows};
@@ -50,7 +50,7 @@ impl AzTable {
             );
             return Err(Error::invalid(why));
         }
-        let account = Account::new(connection, sign::Service::Tables)?;
+        let account = Account::new(connection, account::Service::Tables)?;
         let api = ObjectClient::new(&display_name, account, &Options::default());
         let (table, filter) = (table.to_owned(), query.map(str::to_owned));
         Ok(AzTable { api, table, filter, display_name, schema: None })
@@ -59,7 +59,8 @@ impl AzTable {
     /// Checks connectivity and credentials.
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         let display_name = format!("aztable://{name}");
-        let api = ObjectClient::new(&display_name, Account::new(connection, sign::Service::Tables)?, options);
+        let api =
+            ObjectClient::new(&display_name, Account::new(connection, account::Service::Tables)?, options);
         // A SAS for one table is not valid for listing the tables.
         let table = api.account.access().credential()?.sas_field("tn");
         let path = table.map_or_else(|| "Tables".to_owned(), |table| format!("{table}()"));

@@ -92,6 +92,16 @@ impl Entry {
         self.kind == EntryKind::Directory
     }
 
+    /// Returns the modification time for a copy in a file system. An object may record that of its source file.
+    pub fn file_time(&self) -> Option<Timestamp> {
+        self.properties.recorded_time().or(self.modified)
+    }
+
+    /// Returns the mode for a copy in a file system. An object may record that of its source file.
+    pub fn file_mode(&self) -> Option<u32> {
+        self.mode.or_else(|| self.properties.recorded_mode())
+    }
+
     /// Returns a short hash of the size and version: 16 hexadecimal digits. Destinations store it to record
     /// which version of the source file they hold.
     pub fn fingerprint(&self) -> String {

@@ -228,6 +228,10 @@ impl Source for Files {
         self.with_file(entry, |file| Ok(properties_of(file)))
     }
 
+    fn is_local(&self) -> bool {
+        true
+    }
+
     fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
         self.with_file(entry, |file| {
             file.read_exact_at(buffer, 0)?;
@@ -250,7 +254,15 @@ impl Sink for Files {
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        // Without a record, times are compared, and an object's metadata may hold the time that counts.
+        if existing.copied_from.is_empty() && source.properties.is_partial {
+            return Comparison::Unknown;
+        }
         Comparison::from(version::is_copy(existing, source))
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(version::is_copy(existing, source))
     }
 
     fn losses(&self, source: &Entry) -> Vec<String> {

@@ -58,7 +58,7 @@ pub struct Sftp {
 /// replace it.
 fn mode_for(source: &Entry) -> Option<u32> {
     let owner = if source.is_dir() { 0o700 } else { 0o600 };
-    source.mode.map(|mode| mode & 0o777 | owner)
+    source.file_mode().map(|mode| mode & 0o777 | owner)
 }
 
 /// Returns the parent directory without a trailing slash.

@@ -88,7 +88,7 @@ impl Target {
     fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
         let name = partial_name(&self.name, suffix);
         let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mode = Mode::from_raw_mode((source.mode.unwrap_or(0o666) & 0o777) | 0o600);
+        let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | 0o600);
         Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
     }
 
@@ -99,7 +99,7 @@ impl Target {
 
     /// Gives a completed partial file the attributes of its source, and renames it into place.
     pub(super) fn commit(&self, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
-        if let Some(modified) = source.modified {
+        if let Some(modified) = source.file_time() {
             rustix::fs::futimens(file, &timestamps(modified))?;
         }
         let found = file.metadata()?;
@@ -234,7 +234,7 @@ fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
             || fchown(file, Some(owner.uid), Some(owner.gid)).is_ok()
     });
     let dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
-    source.mode.map(|mode| mode & 0o7777 & !dropped)
+    source.file_mode().map(|mode| mode & 0o7777 & !dropped)
 }
 
 fn timestamps(modified: Timestamp) -> Timestamps {

@@ -89,9 +89,10 @@ fn times_match(existing: &Entry, source: &Entry) -> Option<bool> {
     let (modified, written) = (existing.modified?.as_nanosecond(), existing.changed?.as_nanosecond());
     // The file system set the change time itself, so that time shows its real granularity.
     let step = GRANULARITIES_NS.into_iter().find(|step| written % step == 0 && modified % step == 0)?;
-    let expected = source.modified?.as_nanosecond();
+    let expected = source.file_time()?.as_nanosecond();
     // Other stores report whole seconds, so the source may have changed until the end of that second.
-    let source_changed = source.changed.map_or(expected + 1_000_000_000, Timestamp::as_nanosecond);
+    let source_changed =
+        source.changed.map_or(source.modified?.as_nanosecond() + 1_000_000_000, Timestamp::as_nanosecond);
     // FAT has no change time, and reports the mtime instead.
     let is_later = written == modified || written > source_changed;
     Some(modified == expected - expected.rem_euclid(step) && is_later)

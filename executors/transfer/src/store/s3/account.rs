@@ -3,17 +3,14 @@
 use std::collections::BTreeMap;
 
 use berth_transfer_spec::Store;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use ureq::http::Method;
 
 use crate::access::Access;
 use crate::error::Error;
 use crate::http::{Headers, PreparedRequest, Response};
 use crate::spec::Connection;
-use crate::store::objects::Protocol;
-
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+use crate::store::objects::{IN_PATH, IN_QUERY, Protocol};
 
 /// A bucket and its credentials.
 #[derive(Debug)]
@@ -63,7 +60,7 @@ impl Protocol for Account {
         method: &Method,
         key: &str,
         query: &[(&str, &str)],
-        headers: Headers,
+        headers: Vec<(&'a str, String)>,
         body: &'a [u8],
     ) -> PreparedRequest<'a> {
         let path = format!("{}/{}", self.path, utf8_percent_encode(key, IN_PATH));

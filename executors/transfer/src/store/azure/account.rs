@@ -1,22 +1,20 @@
 //! The URLs and common headers of Azure Storage requests. [`crate::access`] authorizes them.
 
 use berth_transfer_spec::Store;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use ureq::http::Method;
 
 use crate::access::Access;
 use crate::error::Error;
 use crate::http::{Headers, PreparedRequest, Response};
 use crate::spec::Connection;
-use crate::store::objects::Protocol;
+use crate::store::objects::{IN_PATH, IN_QUERY, Protocol};
 
 /// The `x-ms-version` of the REST API.
 const VERSION: &str = "2021-08-06";
-const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 /// The characters to percent-encode in table paths. `$`, `(` and `)` are excluded, because they appear in
 /// paths such as `orders()` and `$batch`.
 const IN_TABLES: &AsciiSet = &IN_PATH.remove(b'$').remove(b'(').remove(b')');
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// A storage account and its credentials.
 #[derive(Debug)]
@@ -67,7 +65,7 @@ impl Protocol for Account {
         method: &Method,
         path: &str,
         query: &[(&str, &str)],
-        mut headers: Headers,
+        mut headers: Vec<(&'a str, String)>,
         body: &'a [u8],
     ) -> PreparedRequest<'a> {
         let encode_set = if self.service == Service::Tables { IN_TABLES } else { IN_PATH };
