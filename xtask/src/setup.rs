@@ -7,6 +7,7 @@ mod docker;
 mod image;
 mod packages;
 mod remote;
+mod search;
 mod stores;
 mod venv;
 
@@ -37,6 +38,8 @@ pub(crate) enum Prerequisite {
     Livy,
     Spark,
     Yarn,
+    Elasticsearch,
+    OpenSearch,
     Chromium,
     Python,
     GoAndNode,
@@ -101,6 +104,8 @@ impl Environment {
             Livy => ("BERTH_TEST_LIVY", remote::livy(host)?),
             Spark => ("BERTH_TEST_SPARK", remote::spark(host)?),
             Yarn => ("BERTH_TEST_YARN", remote::yarn(host)?),
+            Elasticsearch => ("BERTH_TEST_ELASTICSEARCH", search::elasticsearch(host)?),
+            OpenSearch => ("BERTH_TEST_OPENSEARCH", search::opensearch(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)

@@ -117,7 +117,8 @@ const RULES: &[Rule] = &[
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
     rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql(), SQL_DESTINATION),
-    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql(), SQL_DESTINATION),
+    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to == Store::Search,
+        "a PostgreSQL or MySQL table or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
@@ -135,10 +136,12 @@ const RULES: &[Rule] = &[
 
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
-    rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search, "a search index as the destination"),
+    rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
+        "a search index as the destination, and `rows: append` or `rows: merge`"),
 
     // Verification.
-    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable(), REPEATABLE),
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to == Store::Search,
+        "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
     rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
         "a table as the destination if the source is one; for an export, use `verify: read_back`"),

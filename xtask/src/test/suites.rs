@@ -99,6 +99,24 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[tests("remote", &[Livy, Spark, Yarn], "integration", &["remote::"])],
     },
     Suite {
+        name: "search",
+        about: "transfers into Elasticsearch and OpenSearch",
+        steps: &[
+            tests(
+                "search: berth-transfer",
+                &[Elasticsearch, OpenSearch, Postgres],
+                "integration",
+                &["search::"],
+            ),
+            tests(
+                "search: through a cluster",
+                &[OpenSearch, Postgres, Azurite],
+                "cluster",
+                &["search_example"],
+            ),
+        ],
+    },
+    Suite {
         name: "stores",
         about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[

@@ -28,7 +28,6 @@ use feed::{Feed, TableFeed};
 pub(crate) use file::reader;
 pub(crate) use verify::verify;
 
-#[expect(dead_code, reason = "search indexes do not read from it yet")]
 pub(crate) mod feed;
 mod file;
 mod incremental;

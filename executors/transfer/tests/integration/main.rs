@@ -13,6 +13,7 @@ mod http_sources;
 mod objects;
 mod remote;
 mod round_trip_tables;
+mod search;
 mod sftp;
 mod support;
 mod table_stores;

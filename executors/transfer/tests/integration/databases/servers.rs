@@ -109,7 +109,7 @@ impl Databases {
 }
 
 /// Starts PostgreSQL, as another user if necessary, because it refuses to run as root.
-fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
+pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     let (port, data) = (free_port()?, home.join("postgres"));
     fs::create_dir(&data)?;
     let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
