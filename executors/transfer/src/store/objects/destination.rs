@@ -30,7 +30,7 @@ impl Destination {
         }
     }
 
-    /// Passes a listing through, and notes whether it is forbidden. The engine decides whether to go on.
+    /// Passes a listing through, and notes whether it is forbidden. The engine decides whether to continue.
     pub(in crate::store) fn entries<'a>(&'a self, entries: Entries<'a>) -> Entries<'a> {
         Box::new(entries.map(|entry| match entry {
             Err(Error { kind: Kind::AccessDenied, message }) if message.contains(": HTTP 403") => {
