@@ -33,6 +33,7 @@ pub(crate) enum Prerequisite {
     MariaDb,
     Azurite,
     SeaweedFs,
+    FakeGcs,
     Rclone,
     Sshd,
     Livy,
@@ -50,7 +51,7 @@ pub(crate) enum Prerequisite {
 
 use Prerequisite::*;
 
-pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, SeaweedFs, Rclone, Sshd];
+pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd];
 
 /// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
 #[derive(Debug)]
@@ -99,6 +100,7 @@ impl Environment {
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
+            FakeGcs => ("BERTH_TEST_GCS", stores::fake_gcs(host)?),
             Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
             Livy => ("BERTH_TEST_LIVY", remote::livy(host)?),

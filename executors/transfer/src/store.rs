@@ -25,6 +25,7 @@ pub mod azure;
 pub mod checksum;
 mod entry;
 pub mod files;
+pub(crate) mod gcs;
 pub(crate) mod mysql;
 mod objects;
 pub(crate) mod postgres;

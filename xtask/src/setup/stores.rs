@@ -13,6 +13,8 @@ use crate::host::Host;
 const AZURITE: &str = "azurite@3.35.0";
 /// An S3-compatible object store.
 const SEAWEEDFS: &str = "seaweedfs=4.18";
+/// The Google Cloud Storage emulator, as a Go module.
+const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
 
@@ -50,6 +52,17 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
 
 pub(super) fn seaweedfs(host: &Host) -> Result<PathBuf> {
     Ok(packages::conda(host, &[SEAWEEDFS])?.join("bin/weed"))
+}
+
+pub(super) fn fake_gcs(host: &Host) -> Result<PathBuf> {
+    let dir = packages::cached("fake-gcs-server", FAKE_GCS, |dir| {
+        host.require(&[("go", "golang-go")])?;
+        // It has many dependencies, which compile faster without optimizations and debug information.
+        let mut go =
+            command("go", &["install", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w", FAKE_GCS]);
+        quiet(go.env("GOBIN", dir).env("CGO_ENABLED", "0")).map(drop)
+    })?;
+    Ok(dir.join("fake-gcs-server"))
 }
 
 pub(super) fn rclone(host: &Host) -> Result<PathBuf> {

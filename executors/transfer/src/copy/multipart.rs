@@ -13,7 +13,7 @@ use super::worker::resize;
 use crate::copy::digest;
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::spec::options::Shard;
-use crate::store::checksum::{Checksum, md5_of};
+use crate::store::checksum::{Checksum, PartChecksum};
 use crate::store::{Entry, Parts, Sink, Source, WriteOutcome};
 use crate::task::shutdown;
 
@@ -63,8 +63,8 @@ pub(super) struct MultipartFile<'a> {
     values: Mutex<BTreeMap<u32, ChainingValue>>,
     /// The source's checksum of the whole file, if it provides one.
     checksum: Option<Checksum>,
-    /// The MD5 of each part that this process has read, if `checksum` is a multipart checksum.
-    sums: Mutex<BTreeMap<u32, [u8; 16]>>,
+    /// The checksum of each part that this process has read, if `checksum` can be computed from them.
+    sums: Mutex<BTreeMap<u32, PartChecksum>>,
     /// The MD5 of the whole file, if the destination needs it.
     md5: OrderedMd5,
     /// Number of parts that are queued or in flight.
@@ -176,8 +176,7 @@ impl<'a> MultipartFile<'a> {
         let value = digest::part(self.range(number).0, bytes);
         self.parts.put(number, bytes, value)?;
         self.values().insert(number, value);
-        if self.checksum.is_some_and(|sum| sum.part == Some(self.layout.part)) {
-            let sum = md5_of(bytes);
+        if let Some(sum) = self.checksum.and_then(|sum| sum.of_part(self.layout.part, bytes)) {
             self.sums.lock().unwrap_or_else(PoisonError::into_inner).insert(number, sum);
         }
         Ok(())
@@ -191,9 +190,9 @@ impl<'a> MultipartFile<'a> {
         rate_limiter: &RateLimiter,
         buffer: &mut Vec<u8>,
     ) -> Result<Option<()>, Error> {
-        let sums: Vec<u8> =
-            self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().copied().collect();
-        let Some(sum) = self.checksum.filter(|sum| sum.md5 != md5_of(&sums)) else { return Ok(Some(())) };
+        let sums: Vec<_> =
+            self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect();
+        let Some(sum) = self.checksum.filter(|sum| !sum.is_sum_of(sums)) else { return Ok(Some(())) };
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let (mut verifier, mut agrees) = (sum.verifier(), round > 1);
             if self.parts.needs_md5() {
@@ -221,7 +220,7 @@ impl<'a> MultipartFile<'a> {
                 verifier = verifier.update(buffer);
                 self.md5.add(number, buffer);
             }
-            if verifier.matches() || (sum.is_etag && agrees) {
+            if verifier.matches() || (sum.is_etag() && agrees) {
                 return Ok(Some(()));
             }
         }

@@ -49,7 +49,7 @@ static RULES: PropertyRules = PropertyRules {
     metadata_name,
     is_header_char: |c| c == ' ' || c.is_ascii_graphic(),
     is_tag_char: |c| c.is_ascii_alphanumeric() || " +-./:=_".contains(c),
-    tier: |name| TIERS.iter().find(|tier| tier.azure == name || tier.s3 == name).map(|tier| tier.azure),
+    tier: |name| TIERS.iter().find(|tier| tier.has_name(name)).map(|tier| tier.azure),
     format_mtime: |time| format!("{time:.9}"),
     has_blob_types: true,
 };

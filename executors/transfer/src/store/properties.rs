@@ -13,18 +13,25 @@ pub(super) const MODE: &str = "mode";
 /// The file type in the `mode` of a regular file.
 pub(super) const REGULAR_FILE: u32 = 0o100_000;
 
-/// An Azure access tier and an S3 storage class that correspond to each other.
+/// An Azure access tier, and the storage classes of S3 and Google Cloud Storage, that correspond to each other.
 pub(super) struct Tier {
     pub(super) azure: &'static str,
     pub(super) s3: &'static str,
+    pub(super) gcs: &'static str,
+}
+
+impl Tier {
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        [self.azure, self.s3, self.gcs].contains(&name)
+    }
 }
 
 pub(super) const TIERS: [Tier; 5] = [
-    Tier { azure: "Hot", s3: "STANDARD" },
-    Tier { azure: "Cool", s3: "STANDARD_IA" },
-    Tier { azure: "Cold", s3: "GLACIER_IR" },
-    Tier { azure: "Archive", s3: "DEEP_ARCHIVE" },
-    Tier { azure: "Archive", s3: "GLACIER" },
+    Tier { azure: "Hot", s3: "STANDARD", gcs: "STANDARD" },
+    Tier { azure: "Cool", s3: "STANDARD_IA", gcs: "NEARLINE" },
+    Tier { azure: "Cold", s3: "GLACIER_IR", gcs: "COLDLINE" },
+    Tier { azure: "Archive", s3: "DEEP_ARCHIVE", gcs: "ARCHIVE" },
+    Tier { azure: "Archive", s3: "GLACIER", gcs: "ARCHIVE" },
 ];
 
 /// The type of an Azure blob. Objects in other stores are like block blobs.
@@ -87,8 +94,7 @@ impl Properties {
     /// Returns `true` if both have the same tier, in the terms of either store.
     pub(crate) fn has_same_tier(&self, other: &Properties) -> bool {
         let names = [self, other].map(|properties| properties.tier.as_deref().unwrap_or(TIERS[0].s3));
-        names[0] == names[1]
-            || TIERS.iter().any(|tier| names.contains(&tier.azure) && names.contains(&tier.s3))
+        names[0] == names[1] || TIERS.iter().any(|tier| names.iter().all(|name| tier.has_name(name)))
     }
 
     /// Names the properties that are lost if only the content of the file at `path` is kept. The MD5, and a

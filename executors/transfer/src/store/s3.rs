@@ -47,7 +47,11 @@ static RULES: PropertyRules = PropertyRules {
     is_tag_char: |c| c.is_alphanumeric() || " +-./:=_@".contains(c),
     tier: |name| {
         let is_class = name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-        TIERS.iter().find(|tier| tier.azure == name).map(|tier| tier.s3).or(is_class.then_some(name))
+        TIERS
+            .iter()
+            .find(|tier| tier.azure == name || tier.gcs == name)
+            .map(|tier| tier.s3)
+            .or(is_class.then_some(name))
     },
     format_mtime,
     has_blob_types: false,
@@ -199,7 +203,7 @@ fn checksum_of(entry: &Entry, first: &Response) -> Option<Checksum> {
     // Some services ignore the part number and return the length of the whole object.
     let lengths = [first.header("content-length"), RULES.own_value(first, PART_SIZE)];
     let part = lengths.into_iter().filter_map(|length| length?.parse().ok()).find(fits);
-    (!is_custom_encrypted && (rest.is_empty() || part.is_some())).then_some(Checksum {
+    (!is_custom_encrypted && (rest.is_empty() || part.is_some())).then_some(Checksum::Md5 {
         md5,
         part,
         is_etag: true,

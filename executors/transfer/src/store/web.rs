@@ -127,7 +127,7 @@ impl Web {
             content_type: head.content_type.clone(),
             // The body is never decoded: `a.tar.gz` is often served with this header, and must stay as it is.
             content_encoding: head.content_encoding.clone(),
-            md5: head.checksum.map(|checksum| checksum.md5),
+            md5: head.checksum.and_then(Checksum::md5),
             ..Properties::default()
         };
         Entry {

@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use md5::{Digest, Md5};
 use tempfile::TempDir;
 
-use crate::support::{Azurite, ObjectStore, SeaweedFs, Server};
+use crate::support::{Azurite, FakeGcs, ObjectStore, SeaweedFs, Server};
 
 const SIZES: [usize; 2] = [16 << 10, 20 << 20];
 const ALWAYS: u32 = u32::MAX;
@@ -122,6 +122,21 @@ fn verifies_blob_uploads_and_downloads() -> Result<()> {
     ensure!(stderr.contains("corrupted data") && !stderr.contains("loopback"), "{stderr}");
     for size in SIZES {
         let location = format!("az://az/raw/{size}");
+        let stderr = proxy.upload(size, &location, 1)?;
+        ensure!(stderr.contains("complete"), "{stderr}");
+        proxy.assert_downloads_correct_or_absent(&location, size)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn verifies_gcs_objects_by_crc32c() -> Result<()> {
+    let Some(gcs) = FakeGcs::start()? else { return Ok(()) };
+    let proxy = proxy_for(&gcs.server, "gs", &gcs)?;
+    let stderr = proxy.upload(SIZES[0], "gs://gs/raw/never", ALWAYS)?;
+    ensure!(stderr.contains("corrupted data") && gcs.objects("")?.is_empty(), "{stderr}");
+    for size in [SIZES[0], 9 << 20] {
+        let location = format!("gs://gs/raw/{size}");
         let stderr = proxy.upload(size, &location, 1)?;
         ensure!(stderr.contains("complete"), "{stderr}");
         proxy.assert_downloads_correct_or_absent(&location, size)?;

@@ -2,6 +2,7 @@
 
 mod aws;
 mod azure;
+mod google;
 mod token_service;
 
 use std::io::Write as _;

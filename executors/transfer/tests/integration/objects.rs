@@ -12,6 +12,7 @@ use proxy::Proxy;
 
 mod azure;
 mod between;
+mod gcs;
 mod proxy;
 mod s3;
 

@@ -14,6 +14,7 @@
 mod azurite;
 mod certificates;
 mod client;
+mod gcs;
 mod seaweedfs;
 mod server;
 mod sshd;
@@ -22,6 +23,7 @@ mod workspace;
 pub(crate) use azurite::{AzureAccount, Azurite, AzuriteOptions};
 pub(crate) use certificates::{PrivateCa, ServerFiles};
 pub(crate) use client::{ObjectStore, Reply, stdout_of};
+pub(crate) use gcs::FakeGcs;
 pub(crate) use seaweedfs::SeaweedFs;
 pub(crate) use server::{Server, env_or_skip, free_port, wait_for};
 pub(crate) use sshd::Sshd;

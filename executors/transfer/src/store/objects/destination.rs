@@ -42,11 +42,15 @@ impl Destination {
         }))
     }
 
+    pub(in crate::store) fn is_write_only(&self) -> bool {
+        self.is_write_only.load(Relaxed)
+    }
+
     /// Returns the header that prevents a write from overwriting a concurrent change.
     pub(in crate::store) fn precondition(&self, existing: Option<&Entry>) -> HeaderList {
         match existing {
             Some(existing) => vec![("if-match".to_owned(), existing.version.clone())],
-            None if self.is_write_only.load(Relaxed) => Vec::new(),
+            None if self.is_write_only() => Vec::new(),
             None => vec![("if-none-match".to_owned(), "*".to_owned())],
         }
     }
@@ -97,6 +101,11 @@ impl Destination {
             }
             is_reduced = true;
         }
+    }
+
+    /// Omits a tier from now on, so that it appears in [`Stored::losses`].
+    pub(in crate::store) fn refuse_tier(&self, tier: &str) {
+        self.refused.write().unwrap_or_else(PoisonError::into_inner).tiers.insert(tier.to_owned());
     }
 
     pub(in crate::store) fn accepts_copies(&self) -> bool {
