@@ -12,6 +12,7 @@ mod final_status;
 mod http_sources;
 mod objects;
 mod remote;
+mod round_trip_files;
 mod round_trip_tables;
 mod search;
 mod sftp;
