@@ -36,6 +36,8 @@ pub(crate) enum Prerequisite {
     FakeGcs,
     Rclone,
     Sshd,
+    /// The programs that the store tests use to prepare inputs and to check results.
+    StoreTools,
     Livy,
     Spark,
     Yarn,
@@ -51,7 +53,8 @@ pub(crate) enum Prerequisite {
 
 use Prerequisite::*;
 
-pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd];
+pub(crate) const STORES: &[Prerequisite] =
+    &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools];
 
 /// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
 #[derive(Debug)]
@@ -82,6 +85,19 @@ impl Environment {
                     ("mkfs.ext4", "e2fsprogs"),
                     ("mkfs.xfs", "xfsprogs"),
                     ("mkfs.btrfs", "btrfs-progs"),
+                ]);
+            }
+            StoreTools => {
+                return host.require(&[
+                    ("bzip2", "bzip2"),
+                    ("curl", "curl"),
+                    ("mariadb", "mariadb-client-core"),
+                    ("openssl", "openssl"),
+                    ("python3", "python3"),
+                    ("setpriv", "util-linux"),
+                    ("unzip", "unzip"),
+                    ("xz", "xz-utils"),
+                    ("zip", "zip"),
                 ]);
             }
             Docker => return self.provide_docker(),

@@ -39,7 +39,7 @@ object! {
         /// changed. `never` leaves them as they are.
         optional overwrite: OverwriteWord = "changed", aka "if_exists";
         /// Archive handling. `unpack` extracts the archive in `from`. `pack` writes `to` as an archive, in
-        /// the format given by its extension: .zip, .tar, .tar.gz or .tar.zst.
+        /// the format given by its extension: .zip, .tar, .tar.gz, .tar.bz2 or .tar.zst.
         optional archive: ArchiveWord, aka "compress", aka "zip", aka "extract";
         /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
         /// key.
@@ -98,8 +98,8 @@ object! {
         optional server_side: ServerSideWord = "auto";
         /// Number of backup generations to retain in `to`. Unchanged files are stored only once.
         optional generations: IntIn<1, 10_000>, aka "retention", aka "versions";
-        /// Restores a backup generation: `latest`, or the newest one as of a point in time, such as
-        /// `2026-01-31`.
+        /// Restores a backup generation: `latest`, a generation's name, or the newest one as of a point in
+        /// time, such as `2026-01-31`.
         optional restore: TemplateText, aka "as_of", aka "generation";
         /// Bandwidth limit in bytes per second, shared by all tasks of an array.
         optional max_rate: Memory, aka "bandwidth", aka "rate", aka "bwlimit";

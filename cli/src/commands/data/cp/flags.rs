@@ -35,14 +35,14 @@ pub(super) struct FileFlags {
     /// Treat FROM as an archive and extract it
     #[arg(long, conflicts_with = "pack", help_heading = FILES)]
     unpack: bool,
-    /// Archive a directory to TO; the extension selects the format (.zip, .tar, .tar.gz or .tar.zst)
+    /// Archive a directory to TO; the extension selects the format (.zip, .tar, .tar.gz, .tar.bz2 or .tar.zst)
     #[arg(long, help_heading = FILES)]
     pack: bool,
     /// Store a new backup generation in TO, and retain the latest N
     #[arg(long, value_name = "N", help_heading = FILES)]
     generations: Option<u64>,
-    /// Restore a backup made with --generations: the latest one, or the one for the given time (e.g.
-    /// --restore=2026-01-31)
+    /// Restore a backup made with --generations: the latest one, or the one with the given name or time
+    /// (e.g. --restore=2026-01-31)
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "latest", help_heading = FILES)]
     restore: Option<String>,
     /// Whether Azure or S3 may copy objects without sending them through this host [default: auto]

@@ -58,6 +58,17 @@ fn check_object_store(store: &dyn ObjectStore, scheme: &str) -> Result<()> {
     let download = || store.rclone(&["copy", "store:raw/bk", &copy]).map(drop);
     check_location(&workspace, &format!("{scheme}://lake/raw/bk/"), download)?;
 
+    // Objects as the source keep their properties, even through a disk.
+    let metadata = if scheme == "az" { "x-ms-meta-owner" } else { "x-amz-meta-owner" };
+    store.put("raw/site/index", &["Content-Type: text/html", &format!("{metadata}: ops")], b"<p>")?;
+    workspace.run(&format!("from {scheme}://lake/raw/site/\nto bk/\ngenerations 1"))?.expect(0, "1 file")?;
+    workspace
+        .run(&format!("from bk/\nto {scheme}://lake/raw/back/\nrestore latest\nexact true"))?
+        .expect(0, "")?;
+    let restored = store.get("raw/back/index")?;
+    let found = (restored.header("content-type"), restored.header(metadata), restored.text());
+    ensure!(found == ("text/html", "ops", "<p>".to_owned()), "{found:?}");
+
     check_growing_log(&workspace, &format!("{scheme}://lake/raw/live/"))
 }
 
