@@ -16,7 +16,7 @@ use crate::store::search::Index;
 /// Digits with which a time since 1970 in milliseconds cannot be mistaken for `20260131`.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
 
-/// A value that is stored as it is, but not indexed as it is.
+/// A value that is not stored or not indexed as it is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Loss {
     pub(super) path: String,
@@ -94,6 +94,9 @@ impl<'a> Walk<'a> {
     fn leaf(&mut self, field: &Value, value: &mut Json) -> Result<(), String> {
         if self.is_untyped {
             apply_type(field, value);
+            if *value == Json::Null {
+                self.lose("an empty string became null, because the field does not hold text");
+            }
         }
         let subfields = field["fields"].as_object().into_iter().flatten();
         for (subfield, field) in

@@ -37,6 +37,11 @@ impl<'a> FieldTransformer<'a> {
     /// Transforms a record. A step does nothing if the record lacks its field.
     pub(super) fn apply(&mut self, mut members: Members) -> Result<Members, Error> {
         let steps = self.steps;
+        if let Some(path) = steps.mask.iter().chain(&steps.drop).find(|path| leads_into_value(path, &members))
+        {
+            let cause = "only top-level fields can be masked or dropped";
+            return Err(Error::invalid(format!("cannot transform `{path}`: {cause}")));
+        }
         for (lookup, table) in steps.lookups.iter().zip(&self.resources.lookups) {
             let key = members.iter().find(|(name, _)| *name == lookup.by);
             if key.is_some() {
@@ -97,6 +102,14 @@ impl<'a> FieldTransformer<'a> {
         self.unseen.remove(name);
         Some(at)
     }
+}
+
+/// Returns `true` if a name such as `user.mail` also denotes a nested field, as it does to the server.
+fn leads_into_value(path: &str, members: &Members) -> bool {
+    members.iter().any(|(name, value)| {
+        matches!(value, Json::Object(_) | Json::Array(_))
+            && path.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with('.'))
+    })
 }
 
 /// Returns the fields that the steps read.

@@ -37,9 +37,10 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
         r#"{"id":9007199254740993,"price":0.25,"size":{"w":[1,1.5]},"mixed":[1,"a"],"odd":[{"a":1},2]}"#;
     workspace.write("in/b.ndjson", line)?;
     let spec = "from in/\nto es://search/prices\nid id\nverify read_back\n";
-    workspace.run(&format!("{spec}exact true\n"))?.expect(79, "`odd`: stored, but not searchable")?;
+    workspace.run(&format!("{spec}exact true\n"))?.expect(79, "`at`: an empty string became null")?;
     ensure!(server.indexes("prices")? == 0);
-    workspace.run(spec)?.expect_output("rows", 2502)?.expect_output("altered", 1)?;
+    let run = workspace.run(spec)?.expect(0, "`odd`: stored, but not searchable")?;
+    run.expect_output("rows", 2502)?.expect_output("altered", 2)?;
     server.expect_types("prices", &[("id", "long"), ("price", "double"), ("zip", "text"), ("at", "date")])?;
     ensure!(server.sum("prices", "price")? == 25_000.75 && server.sum("prices", "size.w")? == 2.5);
     ensure!(
@@ -198,6 +199,9 @@ pub(super) fn transforms_apply_to_json(server: &SearchServer) -> Result<()> {
     );
     ensure!(second["country"] == "Chile" && second.get("pin").is_none(), "{second}");
     ensure!(second["mail"].as_str().is_some_and(|mail| !mail.contains('@')), "{second}");
+
+    workspace.write("a.ndjson", "{\"user.pin\":1}\n{\"user\":{\"pin\":2}}\n")?;
+    workspace.run("from a.ndjson\nto es://search/masked\ndrop user.pin\n")?.expect(64, "only top-level")?;
     Ok(())
 }
 
