@@ -159,9 +159,9 @@ fn create_spec_dir(transfer_spec: &str, locations: &[&str]) -> Result<TempDir, F
 fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
     let mut command = Command::new(transfer_program::require()?);
     command.arg(dir.path()).arg("--delete-spec").env_remove("BERTH_OUTPUT");
-    // Remove the run ID that `berth cp` inherits when it runs inside a task. It would make separate transfers
-    // look like the same one.
-    command.env_remove("BERTH_RUN_ID");
+    // Remove the run ID and the logical date that `berth cp` inherits when it runs inside a task. They would
+    // make separate transfers look like the same one.
+    command.env_remove("BERTH_RUN_ID").env_remove("BERTH_LOGICAL_DATE");
     Ok(command)
 }
 

@@ -16,6 +16,7 @@ use crate::error::{Error, Kind, Rejections};
 use crate::spec::options::{Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;
+use crate::task;
 use crate::task::progress::Counts;
 use capture::{Capture, Tally};
 pub use generation::Generation;
@@ -169,30 +170,61 @@ struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     fn new(spec: &'a TransferSpec) -> Result<Backup<'a>, Error> {
-        let variable = |name| std::env::var(name).ok();
-        let (started, id, logical_date) = (Timestamp::now(), random_id(), logical_date());
-        let time = logical_date.unwrap_or(started);
-        // Attempts have the run and the task in common. An interactive backup is a run of its own.
-        let run = variable("BERTH_RUN_ID")
-            .or(logical_date.map(|date| date.to_string()))
-            .unwrap_or_else(|| id.clone());
-        let task = ["BERTH_TASK", "BERTH_TASK_INDEX"].map(|name| variable(name).unwrap_or_default());
-        let trailer = Trailer {
-            time_ms: time.as_second() * 1000,
+        let (source, repository) = (location::source(spec)?, Repository::open(spec, &spec.to)?);
+        // They are listed before the clock is read, so that none can have started after this backup.
+        let earlier = repository.generations()?;
+        let last = earlier.iter().filter(|it| !it.is_damaged).map(|it| it.trailer.sequence).max();
+        let (started, id) = (Timestamp::now(), random_id());
+        let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
-            run: short_hash(&format!("{run}/{}", task.join("/"))),
+            sequence: last.unwrap_or(0).saturating_add(1),
+            // A backup that was started from a shell is a run of its own.
+            run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
             source: short_hash(&spec.from),
             complete: true,
             ..Trailer::default()
         };
-        let (source, repository) = (location::source(spec)?, Repository::open(spec, &spec.to)?);
-        Ok(Backup { spec, source, repository, started, name: generation::name(time, &id), trailer })
+        let mut time = logical_date().unwrap_or(started);
+        if generation::is_future(time.as_millisecond(), &trailer) {
+            spec.report.warn(format_args!(
+                "the logical date {time} is in the future, so the generation has the current time"
+            ));
+            time = started;
+        }
+        trailer.time_ms = time.as_second() * 1000;
+        let backup = Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
+        backup.warn_about(&earlier);
+        Ok(backup)
+    }
+
+    /// Reports the earlier generations that this one will not supersede.
+    fn warn_about(&self, earlier: &[Generation]) {
+        let is_later = |Generation { trailer, .. }: &&Generation| {
+            trailer.complete
+                && trailer.time_ms > self.trailer.time_ms
+                && !generation::is_future(trailer.time_ms, &self.trailer)
+        };
+        if let Some(later) = earlier.iter().rfind(is_later) {
+            let (own, later) = (&self.name, &later.name);
+            self.spec.report.warn(format_args!(
+                "generation {own} is dated before {later}, so `restore: latest` does not select it, and it \
+                 expires first"
+            ));
+        }
+        if let Some(Generation { name, .. }) = generation::find_foreign(earlier, &self.trailer.source) {
+            self.spec.report.warn(format_args!(
+                "generation {name} is from another source, so this backup never deletes it; give each source \
+                 a location of its own"
+            ));
+        }
     }
 
     /// Downloads the manifest that was last written for this source. Without one, all files are read.
     fn previous(&self, generations: &[Generation]) -> Result<Option<Manifest>, Error> {
         let own = generations.iter().filter(|generation| generation.trailer.source == self.trailer.source);
-        let Some(last) = own.max_by_key(|generation| generation.trailer.started_ns) else { return Ok(None) };
+        let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
+            return Ok(None);
+        };
         match self.repository.manifest(last) {
             Err(Error { kind: Kind::Rejected | Kind::NotFound, .. }) => Ok(None),
             manifest => manifest.map(Some),
@@ -202,17 +234,6 @@ impl<'a> Backup<'a> {
     /// Stores and verifies the pieces of the selected files, and returns their manifest.
     fn store(&self, selection: Selection, counts: &Counts) -> Result<(Manifest, Tally), Error> {
         let generations = self.repository.generations()?;
-        let is_later = |it: &&Generation| it.trailer.complete && it.trailer.time_ms > self.trailer.time_ms;
-        // A backup that started later has merely overtaken this one.
-        if let Some(later) =
-            generations.iter().rfind(|it| is_later(it) && it.trailer.started_ns < self.trailer.started_ns)
-        {
-            let (own, later) = (&self.name, &later.name);
-            self.spec.report.warn(format_args!(
-                "generation {own} is dated before {later}, so `restore: latest` does not select it, and it \
-                 expires first"
-            ));
-        }
         let (manifest, mut tally) = self.capture(selection, self.previous(&generations)?.as_ref(), counts)?;
         let faults = self.remove_faulty_objects(&manifest)?;
         if faults.is_empty() {

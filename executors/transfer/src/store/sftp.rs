@@ -297,7 +297,13 @@ impl Sink for Sftp {
         let written = self.server.run(|session| {
             let file = session.open_file(&partial, OpenMode::Truncate { mode: mode_for(source) })?;
             file.write(0, bytes)?;
-            file.finish(version::times_for(source))?;
+            if source.modified.is_none() && source.version.is_empty() {
+                // There is nothing to record, so the file keeps the server's time. Backup leases rely on that.
+                file.sync()?;
+                file.close()?;
+            } else {
+                file.finish(version::times_for(source))?;
+            }
             self.commit(session, &partial, &path)
         })?;
         written.map_err(|status| {

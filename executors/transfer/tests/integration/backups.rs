@@ -102,5 +102,6 @@ impl Paused {
 
 /// Runs a spec as the run for a day in January 2026.
 fn run_on(workspace: &Workspace, day: u8, spec: &str) -> Result<Run> {
-    Run::of(workspace.command(spec)?.env("BERTH_LOGICAL_DATE", format!("2026-01-{day:02}T03:00:00Z")))
+    let date = format!("2026-01-{day:02}T03:00:00Z");
+    Run::of(workspace.command(spec)?.env("BERTH_RUN_ID", &date).env("BERTH_LOGICAL_DATE", &date))
 }

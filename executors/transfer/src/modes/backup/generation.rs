@@ -12,6 +12,8 @@ use crate::store::Entry;
 
 /// Number of generations that an error message offers as alternatives.
 const MAX_SUGGESTED: usize = 10;
+/// The largest difference between two clocks that is not taken for a wrong date.
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 /// The format of the time in a name. Not every store allows colons.
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
 
@@ -39,9 +41,29 @@ pub(super) fn time_of(name: &str) -> Option<Timestamp> {
     TimeZone::UTC.to_timestamp(time).ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// Returns `true` if `time_ms` was in the future when the backup `observer` started.
+pub(super) fn is_future(time_ms: i64, observer: &Trailer) -> bool {
+    time_ms > observer.started_ns / 1_000_000 + MAX_CLOCK_SKEW_MS
+}
+
 /// Sorts generations from the oldest to the newest.
+///
+/// If a later backup found a generation dated in the future, one of their clocks was wrong. Whichever it was,
+/// that generation is the older one, so it is placed before that backup.
 pub(super) fn sort(generations: &mut [Generation]) {
-    generations.sort_by_key(|generation| (generation.trailer.time_ms, generation.trailer.started_ns));
+    let trailers: Vec<Trailer> = generations.iter().map(|generation| generation.trailer.clone()).collect();
+    generations.sort_by_cached_key(|Generation { trailer, .. }| {
+        let observers = trailers
+            .iter()
+            .filter(|later| later.sequence > trailer.sequence && is_future(trailer.time_ms, later));
+        let time_ms = observers.map(|later| later.time_ms).fold(trailer.time_ms, i64::min);
+        (time_ms, trailer.sequence, trailer.started_ns)
+    });
+}
+
+/// Returns a generation that is known to be from another source than `source`.
+pub(super) fn find_foreign<'a>(generations: &'a [Generation], source: &str) -> Option<&'a Generation> {
+    generations.iter().rfind(|generation| !generation.is_damaged && generation.trailer.source != source)
 }
 
 /// The value of the `restore` option.
@@ -49,8 +71,10 @@ pub(super) fn sort(generations: &mut [Generation]) {
 pub(super) enum Selector {
     Latest,
     Name(String),
-    /// The newest generation that is older than this time.
+    /// The newest generation that is dated before this time, and if possible was also read before it.
     Before(Timestamp),
+    /// The newest generation that is dated before this time, whenever it was read.
+    DatedBefore(Timestamp),
 }
 
 impl Selector {
@@ -69,34 +93,67 @@ impl Selector {
     }
 
     /// Returns `true` if the selector allows a generation, whatever its state.
-    pub(super) fn matches(&self, generation: &Generation) -> bool {
+    fn matches(&self, generation: &Generation) -> bool {
         match self {
             Selector::Latest => true,
             Selector::Name(name) => generation.name == *name,
-            Selector::Before(end) => generation.trailer.time_ms < end.as_millisecond(),
+            Selector::Before(end) | Selector::DatedBefore(end) => {
+                generation.trailer.time_ms < end.as_millisecond()
+            }
         }
     }
 
-    /// Selects the newest matching generation of a sorted list, and an incomplete one only if there is no
-    /// other. A damaged one counts as complete, so that a restore fails instead of returning older data.
+    /// Returns `true` if a generation may have data from after the selected time.
+    fn is_read_late(&self, generation: &Generation) -> bool {
+        matches!(self, Selector::Before(end) if generation.trailer.finished_ms >= end.as_millisecond())
+    }
+
+    /// Returns the ways in which `selected` may not be the generation that the user expects.
+    pub(super) fn caveats(&self, generations: &[Generation], selected: &Generation) -> Vec<String> {
+        let read_late = |Generation { name, trailer, .. }: &Generation| {
+            let time = Timestamp::from_millisecond(trailer.finished_ms).unwrap_or(Timestamp::MAX);
+            format!("generation {name} has data that was read after the requested time, until {time:.0}")
+        };
+        let mut caveats = Vec::new();
+        if self.is_read_late(selected) {
+            caveats.push(read_late(selected));
+        }
+        let newest = generations.iter().rfind(|other| self.matches(other));
+        if let Some(newest) = newest.filter(|newest| newest.name != selected.name) {
+            let reason = if newest.trailer.complete {
+                read_late(newest)
+            } else {
+                format!("generation {} is newer but incomplete", newest.name)
+            };
+            caveats.push(format!("{reason}; restore it by its name"));
+        }
+        let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
+        if let Some(other) = find_foreign(generations, &selected.trailer.source).filter(|_| is_ambiguous) {
+            caveats.push(format!("generation {} is from another source; restore it by its name", other.name));
+        }
+        caveats
+    }
+
+    /// Selects the newest matching generation of a sorted list, and one that is incomplete or was read late
+    /// only if there is no other. A damaged one counts as complete, so that a restore fails instead of
+    /// returning older data.
     pub(super) fn select<'a>(
         &self,
         generations: &'a [Generation],
         location: &str,
     ) -> Result<&'a Generation, Error> {
         let matching = generations.iter().filter(|generation| self.matches(generation));
-        matching.max_by_key(|generation| generation.trailer.complete || generation.is_damaged).ok_or_else(
-            || {
-                let newest: Vec<&str> =
-                    generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();
-                let reason = if newest.is_empty() {
-                    "it has no generations; check the location".to_owned()
-                } else {
-                    format!("no generation matches; the newest are {}", newest.join(", "))
-                };
-                Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
-            },
-        )
+        let rank = |it: &&Generation| (it.trailer.complete || it.is_damaged, !self.is_read_late(it));
+        matching.max_by_key(rank).ok_or_else(|| {
+            let newest: Vec<&str> =
+                generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();
+            let reason = if newest.is_empty() {
+                "it has no generations; check the location".to_owned()
+            } else {
+                format!("no generation matches; the newest are {}", newest.join(", "))
+            };
+            Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
+        })
     }
 }
 
@@ -121,24 +178,31 @@ fn end_of(text: &str) -> Option<Timestamp> {
 
 /// Returns the generations of a sorted list that retention deletes.
 ///
-/// The newest `retain` complete generations stay. Incomplete ones are counted separately, so they never
-/// displace a complete one. Of several attempts of one run, only the best stays. `own`, the name of the
-/// generation that was just written, always stays: a backup that succeeds has stored something.
+/// The complete generations of the newest `retain` runs stay, so a retry neither replaces nor displaces one.
+/// Incomplete ones are counted separately, and stay only until their run has a newer or a complete one.
+/// `own`, the name of the generation that was just written, always stays, and so do those of other sources.
 pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str) -> Vec<&'a Generation> {
-    let newest_first = |complete| generations.iter().rev().filter(move |it| it.trailer.complete == complete);
-    let (mut runs, mut expired) = (HashSet::new(), Vec::new());
+    let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
+    // The source of a damaged generation is unknown.
+    let is_shared = find_foreign(generations, &own.trailer.source).is_some();
+    let has_own_source =
+        |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.source == own.trailer.source };
+    let (mut kept_runs, mut expired) = (HashSet::new(), Vec::new());
     // Once enough complete generations exist, nothing older than the last of them is of use.
-    let mut horizon_ms = i64::MIN;
+    let mut horizon = 0;
     for complete in [true, false] {
         let mut kept = 0;
-        for generation in newest_first(complete) {
-            let Trailer { run, time_ms, .. } = &generation.trailer;
-            if runs.insert(run) && kept < retain && *time_ms >= horizon_ms {
+        for (position, generation) in generations.iter().enumerate().rev() {
+            if generation.trailer.complete != complete || !has_own_source(generation) {
+                continue;
+            }
+            let run = &generation.trailer.run;
+            if kept < retain && position >= horizon && kept_runs.insert(run) {
                 kept += 1;
                 if kept == retain {
-                    horizon_ms = *time_ms;
+                    horizon = position;
                 }
-            } else if generation.name != own {
+            } else if generation.name != own.name && !(complete && kept_runs.contains(run)) {
                 expired.push(generation);
             }
         }
@@ -202,7 +266,9 @@ mod tests {
 
     #[test]
     fn attempts_of_one_run_count_once() {
-        assert_eq!(retained("ABB", 2, 2), "AB");
+        assert_eq!(retained("ABB", 2, 2), "ABB");
+        assert_eq!(retained("AAB", 2, 1), "AAB");
+        assert_eq!(retained("AABC", 2, 3), "BC");
         assert_eq!(retained("AbB", 3, 2), "AB");
         assert_eq!(retained("Abb", 3, 2), "Ab");
         assert_eq!(retained("ABb", 3, 2), "ABb");

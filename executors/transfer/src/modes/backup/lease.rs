@@ -65,7 +65,7 @@ impl Lease {
     ) -> Result<T, Error> {
         let name = format!("{}{}.{}.{}", purpose.prefix(), host(), std::process::id(), super::random_id());
         let lease = &Lease { directory: repository.leases(), name, renewed: Mutex::new(Timestamp::now()) };
-        lease.directory.put(&lease.name, b"\n", None)?;
+        lease.directory.touch(&lease.name, None)?;
         let (stop, stopped) = sync_channel::<()>(0);
         thread::scope(|scope| {
             let _stop = stop;
@@ -86,7 +86,7 @@ impl Lease {
     fn renew(&self) -> Result<(), Error> {
         let (now, heartbeat) = (Timestamp::now(), format!("{}{HEARTBEAT_SUFFIX}", self.name));
         let existing = self.files()?.into_iter().find(|file| file.path == heartbeat);
-        self.directory.put(&heartbeat, now.to_string().as_bytes(), existing.as_ref())?;
+        self.directory.touch(&heartbeat, existing.as_ref())?;
         self.ensure_unbroken()?;
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = now;
         Ok(())
@@ -109,7 +109,7 @@ impl Lease {
         let renewed = |name: &str| {
             files.iter().filter(|file| lease_of(file) == name).filter_map(|file| file.modified).max()
         };
-        // Both times are by the store's clock, if it has one.
+        // Both times are by the store's clock, so the holders' clocks need not agree.
         let now = renewed(&self.name).ok_or_else(lost)?;
         let mut has_rival = false;
         for file in files.iter().filter(|file| file.path.starts_with(purpose.prefix())) {

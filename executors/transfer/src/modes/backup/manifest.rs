@@ -32,8 +32,12 @@ const MAX_RECORD_LEN: u64 = 64 << 20;
 pub struct Trailer {
     /// The logical date of the run, or else the start of the backup, in whole seconds.
     pub time_ms: i64,
-    /// The start of the backup, which orders generations that have the same time.
+    /// The start of the backup.
     pub(super) started_ns: i64,
+    /// The time by which the source had been read.
+    pub(super) finished_ms: i64,
+    /// Greater than that of every generation that existed when the backup started, whatever the clocks say.
+    pub(super) sequence: u64,
     /// Equal for all attempts of a run.
     pub(super) run: String,
     /// A hash of the source location. The versions of files are comparable only within one source.
@@ -182,7 +186,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Starts a manifest. The writer fills in the totals and the digest of `trailer`.
+    /// Starts a manifest. The writer fills in the totals, the end time and the digest of `trailer`.
     pub(super) fn new(trailer: Trailer) -> Result<Writer, Error> {
         let (dir, file) = create().map_err(temp_error)?;
         let trailer = Trailer { files: 0, bytes: 0, complete: true, ..trailer };
@@ -215,7 +219,8 @@ impl Writer {
     }
 
     pub(super) fn finish(mut self, name: &str) -> Result<Manifest, Error> {
-        let trailer = Trailer { sha256: self.digest.finish().into(), ..self.trailer };
+        let finished_ms = Timestamp::now().as_millisecond();
+        let trailer = Trailer { sha256: self.digest.finish().into(), finished_ms, ..self.trailer };
         self.file.write_all(&json_line(&trailer)?).and_then(|()| self.file.flush()).map_err(temp_error)?;
         Ok(Manifest { name: name.to_owned(), trailer, dir: self.dir, length: self.length })
     }

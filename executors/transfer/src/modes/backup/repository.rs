@@ -106,6 +106,8 @@ impl Repository {
         let unknown = || Trailer {
             time_ms: time.as_millisecond(),
             started_ns: i64::MAX,
+            finished_ms: time.as_millisecond(),
+            sequence: u64::MAX,
             run: name.clone(),
             ..Trailer::default()
         };
@@ -209,6 +211,11 @@ impl Directory {
     ) -> Result<WriteOutcome, Error> {
         let (size, version, modified) = (bytes.len() as u64, self.writer.clone(), Some(Timestamp::now()));
         self.ends.sink.put(&Entry { size, version, modified, ..Entry::at(path.into()) }, bytes, existing)
+    }
+
+    /// Writes a file without a time or a version, so that the store's own clock dates it.
+    pub(super) fn touch(&self, path: &str, existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
+        self.ends.sink.put(&Entry { size: 1, ..Entry::at(path.into()) }, b"\n", existing)
     }
 
     pub(super) fn remove(&self, file: &Entry) -> Result<(), Error> {

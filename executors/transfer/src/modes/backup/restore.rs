@@ -8,7 +8,7 @@ use std::sync::Arc;
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
-use super::generation::{Generation, Selector};
+use super::generation::Selector;
 use super::listing::Cursor;
 use super::manifest::{Manifest, Record, buffer_of};
 use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
@@ -37,10 +37,8 @@ impl Snapshot {
         let repository = Repository::open(spec, &spec.from)?;
         let generations = repository.generations()?;
         let generation = selector.select(&generations, &spec.from)?;
-        let newest = generations.iter().rfind(|other| selector.matches(other));
-        if let Some(Generation { name, .. }) = newest.filter(|newest| newest.name != generation.name) {
-            spec.report
-                .warn(format_args!("generation {name} is newer but incomplete; restore it by its name"));
+        for caveat in selector.caveats(&generations, generation) {
+            spec.report.warn(format_args!("{caveat}"));
         }
         progress::note(&format!("from generation {}", generation.name));
         Ok(Snapshot {

@@ -40,7 +40,7 @@ pub(super) fn select<'a>(
 ) -> Result<&'a Generation, Error> {
     let Some(data_version) = &spec.options.data_version else {
         let end = super::logical_date().and_then(|date| date.checked_add(1.millisecond()).ok());
-        return end.map_or(Selector::Latest, Selector::Before).select(generations, &spec.to);
+        return end.map_or(Selector::Latest, Selector::DatedBefore).select(generations, &spec.to);
     };
     generations.iter().rfind(|generation| generation.trailer.sha256.to_string() == *data_version).ok_or_else(
         || {
