@@ -6,7 +6,8 @@
 //! ```
 //! Every file is parsed here and never by a database, so it means the same at every destination.
 //! [`RecordReader`] reads the records of one file as they are. [`FileRows`] presents several files as one
-//! table. [`export`] writes a table as a file, and [`ObjectWriter`] writes one row as a JSON object.
+//! table. [`export`] writes a table as a file, and [`ExportedRows`] reads it back. [`ObjectWriter`] writes one
+//! row as a JSON object.
 
 use crate::modes::compression;
 
@@ -15,12 +16,14 @@ pub(crate) mod csv;
 pub(crate) mod edm;
 mod encoding;
 mod export;
+mod exported_rows;
 mod file_rows;
 pub(crate) mod json;
 mod records;
 
 pub(crate) use chunks::Chunks;
 pub(crate) use export::export;
+pub(crate) use exported_rows::ExportedRows;
 pub(crate) use file_rows::FileRows;
 pub(crate) use json::ObjectWriter;
 pub(crate) use records::{ReadOptions, Record, RecordReader};

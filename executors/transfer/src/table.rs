@@ -129,7 +129,7 @@ pub(crate) struct Watermark {
     pub(crate) value: String,
     /// The destination's [`SqlTable::incarnation`].
     pub(crate) incarnation: String,
-    /// Number of rows in the source when it was read.
+    /// Number of rows in the source when it was read, without those that were rejected.
     pub(crate) source_rows: u64,
     /// Number of rows in the destination after the load.
     pub(crate) destination_rows: u64,

@@ -57,17 +57,17 @@ pub(crate) fn export<'a>(
 }
 
 /// A column of the file.
-struct Field {
-    column: Column,
+pub(super) struct Field {
+    pub(super) column: Column,
     /// The index of the table's column.
-    index: usize,
+    pub(super) index: usize,
     /// The type of the values, if the file annotates them. The annotation is the next field.
-    annotation: Option<EdmType>,
-    is_annotation: bool,
+    pub(super) annotation: Option<EdmType>,
+    pub(super) is_annotation: bool,
 }
 
 /// Returns the fields for the `selected` columns, or for all columns if none is selected.
-fn fields(columns: &[Column], selected: &[String], format: Format) -> Result<Vec<Field>, Error> {
+pub(super) fn fields(columns: &[Column], selected: &[String], format: Format) -> Result<Vec<Field>, Error> {
     let find = |name: &String| {
         let missing =
             || Error::invalid(format!("cannot export `{name}` of `csv.columns`: there is no such column"));

@@ -177,7 +177,10 @@ impl Destination<'_> {
         let state = &mut current.state;
         if let Some((load_id, watermark)) = contents.watermark.clone() {
             state.watermarks.retain(|other, _| valid.contains_key(other));
-            state.watermarks.insert(load_id, watermark);
+            // The next load must read rejected rows again. An empty watermark makes it read all rows.
+            if load.summary().rejected_rows == 0 || watermark.is_empty() {
+                state.watermarks.insert(load_id, watermark);
+            }
             state.documents = if options.data_stream { 0 } else { self.search.count(self.name)? };
         }
         state.receipts.extend(self.receipt.clone());

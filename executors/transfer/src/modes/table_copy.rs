@@ -7,28 +7,26 @@
 //! ```
 //! Supporting a database only requires implementing [`Table`].
 
-use std::fs::File;
-use std::io::{self, BufWriter, Read, Write};
 use std::time::Duration;
 
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
-use crate::format::{self, Format};
+use crate::format::Format;
 use crate::modes::compression;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Options, Transforms};
 use crate::store::{Entry, Source};
 use crate::table::Table;
 use crate::table::column::Column;
 use crate::task::progress::{self, Counts};
 use crate::task::shutdown;
-use feed::{Feed, TableFeed};
+use feed::Feed;
 pub(crate) use file::reader;
 pub(crate) use verify::verify;
 
 pub(crate) mod feed;
+mod export;
 mod file;
 mod incremental;
 mod load;
@@ -71,7 +69,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             "tables can only be exported as CSV or JSON, so {to} must end in .csv, .tsv, .ndjson or .json"
         )));
     }
-    export_to_file(spec, to, |spec| super::files(spec, &Counts::default()))
+    export::to_file(spec, to, |spec| super::files(spec, &Counts::default()))
 }
 
 /// Returns `true` if the file name indicates a row format. A directory or a name without an extension means
@@ -109,44 +107,5 @@ pub(crate) fn each_file(
         }
         Ok(Summary { files, bytes, copied: files, ..Summary::default() })
     };
-    if location::is_table(&spec.from) { export_to_file(spec, ".ndjson", each) } else { each(spec) }
-}
-
-/// Exports the rows to a local temporary file first, so that copying it is resumable. The extension of `name`
-/// selects the format.
-fn export_to_file<T>(
-    spec: &TransferSpec,
-    name: &str,
-    next: impl FnOnce(&TransferSpec) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let mut feed = TableFeed::require(spec)?;
-    let format = Format::of(name).unwrap_or(Format::Csv);
-    let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
-    let failed = |error: io::Error| Error::from_disk("write rows to a temporary file", &error);
-    // The directory is private to this user.
-    let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
-    let path = dir.path().join(format!("{table}.{}", format.extension()));
-    let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
-    let columns = feed.columns().to_vec();
-    feed.with_text(|rows| {
-        let text = format::export(spec, format, &columns, rows)?;
-        copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
-    })?;
-    file.flush().map_err(failed)?;
-    feed.finish();
-    spec.report.ensure_exact()?;
-    let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
-    next(&TransferSpec { from: path.display().to_string(), options, ..spec.clone() })
-}
-
-/// Copies `from` to `to`, distinguishing read errors from write errors.
-fn copy_stream(mut from: impl Read, to: &mut dyn Write) -> Result<(), Error> {
-    let mut buffer = vec![0; 64 << 10];
-    loop {
-        let count = from.read(&mut buffer).map_err(Error::from_read)?;
-        if count == 0 {
-            return Ok(());
-        }
-        to.write_all(&buffer[..count]).map_err(|error| Error::from_disk("write the rows", &error))?;
-    }
+    if location::is_table(&spec.from) { export::to_file(spec, ".ndjson", each) } else { each(spec) }
 }

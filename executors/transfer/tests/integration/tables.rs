@@ -12,6 +12,7 @@ use crate::databases::servers::Databases;
 use crate::support::{Run, env_or_skip, stdout_of};
 
 mod conversions;
+mod exports;
 mod incremental;
 mod rows;
 

@@ -379,7 +379,7 @@ fn table_transfer_is_atomic() {
             check_output(&berth(&["cp", "pg://crm/orders", "pg://dwh/orders"])?, 0, &["20000 rows"])?;
             ensure!(sql("dwh", summary)? == expected, "the rows must be replaced, not appended");
         }
-        check_output(&berth(&["cp", "pg://crm/public.orders", "out/"])?, 0, &["complete: 1 file"])?;
+        check_output(&berth(&["cp", "pg://crm/public.orders", "out/"])?, 0, &["complete: 20000 rows"])?;
         check_output(&berth(&["cp", "out/orders.csv", "pg://dwh/orders", "--append"])?, 0, &["20000 rows"])?;
         ensure!(sql("dwh", "SELECT count(*), count(DISTINCT id) FROM orders")? == "40000|20000");
         let csv = fs::read_to_string(cluster.path().join("out/orders.csv"))?;
@@ -391,7 +391,7 @@ fn table_transfer_is_atomic() {
         )?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "the failed load changed the table");
         for file in ["orders.csv.gz", "orders.ndjson.zst"] {
-            check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 1 file"])?;
+            check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 20000 rows"])?;
             check_output(&berth(&["cp", file, "pg://dwh/orders"])?, 0, &["20000 rows"])?;
             let bytes = fs::read(cluster.path().join(file))?;
             fs::write(cluster.path().join(file), &bytes[..bytes.len() / 2])?;

@@ -1,7 +1,8 @@
 //! Incremental loads (`newer_by`): which rows to read, and how to detect that this missed some.
 //!
 //! The watermark is the newest value that a load has read and that was not in the future on the source's clock.
-//! The next load reads from there, minus the lookback.
+//! The next load reads from there, minus the lookback. A load that rejects rows does not advance the watermark, so
+//! every later load tries them again, and reports those that are still rejected.
 
 use berth_transfer_spec::cast::Excess;
 use jiff::Timestamp;
@@ -11,7 +12,7 @@ use super::transform::Mask;
 use crate::error::Error;
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
-use crate::table::column::{self, Column, Kind};
+use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
 use crate::table::value::time::{self, Moment};
@@ -122,20 +123,23 @@ pub(super) fn load_id(spec: &TransferSpec, columns: &[Column]) -> Result<String,
     let connection = Connection::read(&spec.dir, rest.split('/').next().unwrap_or_default(), scheme)?;
     let source = (&spec.from, connection.require("endpoint").ok(), query, newer_by, row_security);
     let key = Mask::load(spec)?.map(|mask| mask.hash(&spec.from));
+    // A wider type can hold what a cast has rounded or cut off.
+    let columns: Vec<_> = columns.iter().map(|column| (&column.name, &column.native_type)).collect();
     // The values of `add` are left out, because they often name the run.
-    let values =
-        (&transforms.lookups, &transforms.mask, key, &transforms.rename, casts, column::names(columns));
+    let values = (&transforms.lookups, &transforms.mask, key, &transforms.rename, casts, columns);
     Ok(blake3::hash(format!("{source:?} {values:?}").as_bytes()).to_hex()[..32].to_owned())
 }
 
 /// The watermark of one load into an SQL table, with the row counts that show whether it can be trusted.
 pub(super) struct Checkpoint {
-    /// The record to store, without its value and the destination's count.
+    /// The record to store, without its value and counts.
     next: Watermark,
     /// The previous record, unless this load reads all rows.
     previous: Option<Watermark>,
     /// Number of rows in the destination before the load. `None` with `verify: none`, which counts nothing.
     rows_before: Option<u64>,
+    /// Number of rows in the source, or 0 with `verify: none`.
+    source_rows: u64,
 }
 
 impl Checkpoint {
@@ -168,10 +172,10 @@ impl Checkpoint {
             source,
             value: String::new(),
             incarnation,
-            source_rows,
+            source_rows: 0,
             destination_rows: 0,
         };
-        Ok(Checkpoint { next, previous, rows_before })
+        Ok(Checkpoint { next, previous, rows_before, source_rows })
     }
 
     /// Returns `true` if the load did not read all rows.
@@ -186,13 +190,19 @@ impl Checkpoint {
         table: &mut dyn SqlTable,
         rejected: u64,
     ) -> Result<Option<&'static str>, Error> {
-        self.next.value = window.watermark();
+        self.next.value = if rejected == 0 {
+            window.watermark()
+        } else {
+            self.previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
+        };
+        // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
+        self.next.source_rows = self.source_rows.saturating_sub(rejected);
         self.next.destination_rows = if self.rows_before.is_some() { table.count()? } else { 0 };
         let Some(previous) = &self.previous else { return Ok(None) };
         let added = self.next.destination_rows.saturating_sub(self.rows_before.unwrap_or_default());
         Ok(if window.has_regressed() {
             Some("the source no longer has its newest rows")
-        } else if self.next.source_rows.saturating_sub(previous.source_rows) > added + rejected {
+        } else if self.source_rows.saturating_sub(previous.source_rows) > added + rejected {
             Some("the source has new rows that are older than the lookback")
         } else {
             None

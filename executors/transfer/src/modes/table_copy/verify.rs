@@ -1,4 +1,5 @@
-//! Compares the values of all rows of the source with those in a table, in any order and in bounded memory.
+//! Compares the values of all rows of the source with those in a table or an exported file, in any order and
+//! in bounded memory.
 //!
 //! Each row is reduced to the digest of its values in canonical form. The digests of both sides are partitioned
 //! into temporary files, and matched one file at a time.
@@ -6,12 +7,12 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
 
-use super::feed::{self, Feed};
+use super::feed::{self, Feed, TableFeed};
 use super::mapping::{self, Mapping};
 use super::{columns_of, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
-use crate::format::edm;
+use crate::format::{ExportedRows, edm};
 use crate::spec::options::{NewColumns, RowsMode};
 use crate::spec::{TransferSpec, location};
 use crate::table::column::Column;
@@ -135,6 +136,30 @@ pub(super) fn compare(
     })?;
     difference.missing += malformed;
     difference.data_version = read_digests(table, &columns, |digest| digests.add(digest, Side::Destination))?;
+    digests.count(&mut difference).map_err(spool_error)?;
+    Ok(difference)
+}
+
+/// Reads the source again, and compares it with the file that it was exported to.
+pub(super) fn compare_export(
+    feed: &mut TableFeed<'_>,
+    mut file: ExportedRows<'_>,
+) -> Result<Difference, Error> {
+    let (indexes, mut digests) = (file.indexes(), Digests::new()?);
+    let columns: Vec<Column> = indexes.iter().map(|index| feed.columns()[*index].clone()).collect();
+    feed.with_rows(|next| {
+        while let Some(row) = next()? {
+            digests
+                .add(&digest(&columns, indexes.iter().map(|index| row[*index].as_deref())), Side::Source)?;
+        }
+        Ok(())
+    })?;
+    let mut meter = stream::Meter::new(None, 0);
+    while let Some(row) = file.next()? {
+        meter.add(row.iter().flatten().map(String::len).sum())?;
+        digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Destination)?;
+    }
+    let mut difference = Difference::default();
     digests.count(&mut difference).map_err(spool_error)?;
     Ok(difference)
 }

@@ -124,5 +124,17 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     load("west")?.expect_output("rows", 1)?;
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);
+
+    // A rejected row is reported by every load, until it is stored.
+    database.sql(
+        "CREATE TABLE odd (id int PRIMARY KEY, at date, price numeric);
+         INSERT INTO odd VALUES (1, '2001-01-01', 'NaN'), (2, '2002-01-01', 1)",
+    )?;
+    let spec = "from pg://crm/odd\nto es://search/odd\nrows merge\nnewer_by at\nbad_rows 1\n";
+    for _ in 0..2 {
+        workspace.run(spec)?.expect_output("skipped", 1)?;
+    }
+    database.sql("UPDATE odd SET price = 1")?;
+    workspace.run(spec)?.expect_output("rows", 2)?;
     Ok(())
 }

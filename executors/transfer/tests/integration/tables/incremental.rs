@@ -13,6 +13,8 @@ fn incremental_loads_miss_no_rows() -> Result<()> {
         late_rows_are_found,
         each_source_has_its_own_watermark,
         changes_on_either_side_cause_a_full_load,
+        rejected_rows_are_reported_until_they_are_stored,
+        wider_column_causes_a_full_load,
     ])
 }
 
@@ -100,4 +102,43 @@ fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
         servers.expect(connection, "SELECT * FROM c ORDER BY id", "1|1|new;2|2|new")?;
     }
     Ok(())
+}
+
+fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result<()> {
+    for (connection, route) in [("b", "pg://a/r -> pg://b/r"), ("shop", "pg://a/r -> mysql://shop/r")] {
+        let options = format!("{INCREMENTAL}; lookback 0; bad_rows 5");
+        let load = |rows: u32| servers.copy(route, &options, 0, &format!("complete: {rows} rows"));
+        let table = "CREATE TABLE r (id int PRIMARY KEY, at int, n int";
+        servers.sql(connection, &format!("{table}, CONSTRAINT small CHECK (n < 9))"))?;
+        servers.sql(
+            "a",
+            &format!("DROP TABLE IF EXISTS r; {table}); INSERT INTO r VALUES (1, 10, 9), (2, 20, 0)"),
+        )?;
+        load(1)?.expect_output("skipped", 1)?;
+        load(1)?.expect_output("skipped", 1)?;
+        servers.sql("a", "UPDATE r SET n = 0")?;
+        load(2)?.expect_output("skipped", 0)?;
+        servers.sql("a", "INSERT INTO r VALUES (3, 30, 9), (4, 40, 0)")?;
+        load(2)?.expect_output("skipped", 1)?;
+        load(2)?.expect_output("skipped", 1)?;
+        // The rejected row does not hide a late one from the counts.
+        servers.sql("a", "INSERT INTO r VALUES (5, 5, 0)")?;
+        load(4)?.expect_output("skipped", 1)?;
+        servers.sql(connection, "ALTER TABLE r DROP CONSTRAINT small")?;
+        load(5)?.expect_output("skipped", 0)?;
+        load(1)?;
+        servers.expect(connection, "SELECT id FROM r ORDER BY id", "1;2;3;4;5")?;
+    }
+    Ok(())
+}
+
+fn wider_column_causes_a_full_load(servers: &Servers) -> Result<()> {
+    let table = "CREATE TABLE w (id int PRIMARY KEY, at int, note";
+    servers.sql("a", &format!("{table} text); INSERT INTO w VALUES (1, 10, 'abcd'), (2, 20, 'a')"))?;
+    servers.sql("b", &format!("{table} varchar(2))"))?;
+    let (route, options) = ("pg://a/w -> pg://b/w", format!("{INCREMENTAL}; lookback 0; cast note=truncate"));
+    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.sql("b", "ALTER TABLE w ALTER note TYPE varchar(4)")?;
+    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.expect("b", "SELECT note FROM w ORDER BY id", "abcd;a")
 }
