@@ -6,6 +6,7 @@
 //! paths and public system files, and nothing else. See capabilities(7) and proc_pid_mountinfo(5).
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use berth_shim::record::SandboxSpec;
@@ -39,7 +40,8 @@ fn source(launch: &Launch) -> Option<&str> {
 /// Restricts a transfer's sandbox to the granted `paths` and its binary, and lets it read all files there.
 ///
 /// # Errors
-/// Returns the reason if a path would expose the files of the agent or of other tasks.
+/// Returns the reason if a path would expose the files of the agent or of other tasks, or if a user could
+/// redirect it.
 pub(super) fn apply(
     sandbox: &mut SandboxSpec,
     paths: &[&Path],
@@ -55,9 +57,18 @@ pub(super) fn apply(
     let private =
         children.chain([data_dir.to_owned()]).chain(run_dir.and_then(Path::parent).map(PathBuf::from));
     let private: Vec<PathBuf> = private.filter_map(|path| path.canonicalize().ok()).collect();
-    for path in paths {
-        let Ok(resolved) = path.canonicalize() else { continue };
-        if let Some(exposed) = private.iter().find(|private| mounts.overlap(&resolved, private)) {
+    // A path that is missing now is not mounted, because it cannot be checked.
+    let paths: Vec<&Path> = paths.iter().copied().filter(|path| path.symlink_metadata().is_ok()).collect();
+    for path in &paths {
+        if let Some(component) = replaceable_component(path) {
+            return Err(format!(
+                "cannot use the read grant for {}: {} is a symlink, or a user other than root can replace it \
+                 with one; grant a path without symlinks whose parent directories only root can write to",
+                path.display(),
+                component.display()
+            ));
+        }
+        if let Some(exposed) = private.iter().find(|private| mounts.overlap(path, private)) {
             return Err(format!(
                 "the read grant for {} would expose {}, which holds the files of other tenants; grant \
                  narrower paths in the node's policy",
@@ -71,6 +82,20 @@ pub(super) fn apply(
     sandbox.read_only_paths = paths.iter().copied().chain([binary]).map(PathBuf::from).collect();
     sandbox.writable_paths.retain(|writable| paths.iter().any(|path| writable.starts_with(path)));
     Ok(())
+}
+
+/// Returns the first of `path` and its ancestors that is a symlink, or that a user other than root could replace
+/// with one between this check and the mount.
+fn replaceable_component(path: &Path) -> Option<&Path> {
+    const WRITABLE_BY_OTHERS: u32 = 0o022;
+    const STICKY: u32 = 0o1000;
+    path.ancestors().find(|component| {
+        let Some(parent) = component.parent() else { return false };
+        let (Ok(own), Ok(parent)) = (component.symlink_metadata(), parent.metadata()) else { return true };
+        let is_protected =
+            parent.mode() & WRITABLE_BY_OTHERS == 0 || (parent.mode() & STICKY != 0 && own.uid() == 0);
+        own.is_symlink() || component.ends_with("..") || parent.uid() != 0 || !is_protected
+    })
 }
 
 /// The mounts of this process's namespace, in the order of their creation.

@@ -117,6 +117,8 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
     }
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
+        // Without the sticky bit, any user could replace the granted directories.
+        fs::set_permissions(&secure.dir, Permissions::from_mode(0o1777))?;
         let homes = secure.dir.join("homes");
         let (ann, backup, private) =
             (homes.join("ann"), secure.dir.join("backup"), secure.dir.join("private"));
@@ -133,7 +135,9 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         let (homes, to, all) = (homes.display(), backup.display(), secure.dir.display());
         let grants = format!(
             "[{{ path = '{homes}', tenants = ['default'] }}, {{ path = '{to}', tenants = ['default'] }}, \
-             {{ path = '{all}', tenants = ['greedy'] }}]"
+             {{ path = '{all}', tenants = ['greedy'] }}, \
+             {{ path = '{homes}/to-private', tenants = ['linked'] }}, \
+             {{ path = '{homes}/ann/diary', tenants = ['replaceable'] }}]"
         );
         let writable = format!("{all},{to}");
         let policy =
@@ -143,11 +147,13 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
             let task = format!("transfer: {{ from: '{homes}/{from}', to: '{to}/{tenant}/' }}");
             submit(&secure, tenant, &task, &["--wait"])
         };
-        for tenant in ["other", "greedy"] {
+        for tenant in ["other", "greedy", "linked", "replaceable"] {
             check_output(&secure.local(&["tenant", "apply", tenant])?, 0, &[])?;
         }
         check_output(&copy("other", "ann/")?, 20, &["Permission denied"])?;
         check_output(&copy("greedy", "ann/")?, 20, &["would expose"])?;
+        check_output(&copy("linked", "to-private/")?, 20, &["is a symlink"])?;
+        check_output(&copy("replaceable", "ann/diary")?, 20, &["can replace it"])?;
         for escape in ["to-private/", "to-shadow", "../private/"] {
             check_output(&copy("default", escape)?, 20, &["exit 66"])?;
         }
