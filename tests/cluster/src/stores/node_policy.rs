@@ -155,7 +155,7 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         check_output(&copy("linked", "to-private/")?, 20, &["is a symlink"])?;
         check_output(&copy("replaceable", "ann/diary")?, 20, &["can replace it"])?;
         for escape in ["to-private/", "to-shadow", "../private/"] {
-            check_output(&copy("default", escape)?, 20, &["exit 66"])?;
+            check_output(&copy("default", escape)?, 20, &["exit code 66"])?;
         }
         let shell = format!("exec: {{ command: [cat, '{homes}/ann/diary'] }}");
         check_output(&submit(&secure, "default", &shell, &["--wait"])?, 20, &[])?;

@@ -511,7 +511,7 @@ fn killed_cp_leaves_no_process_or_credentials() {
         let mut command = programs::command("berth");
         command
             .args(["cp", &format!("http://{}/x.csv", unresponsive.local_addr()?), "out/"])
-            .current_dir(&work_dir);
+            .current_dir(cluster.directory("destination")?);
         let mut child = command.env("TMPDIR", &work_dir).spawn()?;
         let files = || Ok::<_, anyhow::Error>(fs::read_dir(&work_dir)?.count());
         let (_request, _) = unresponsive.accept()?;
