@@ -1,6 +1,7 @@
 //! `berth cp`: transfers without a server, using the same `berth-transfer` binary as the nodes.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -93,13 +94,15 @@ impl Cp {
                 dir.path().join("mask_key"),
             )?;
         }
-        // The transfer deletes its spec directory when it exits.
-        let outputs = tempfile::NamedTempFile::new()?;
+        // The transfer deletes its spec directory when it exits, so the outputs are read through a file that
+        // is already open.
+        let outputs_path = dir.path().join("outputs");
+        let outputs = File::create_new(&outputs_path)?;
         let address = dir.path().join("sock");
         let socket = UnixDatagram::bind(&address)?;
         socket.set_read_timeout(Some(REDRAW_INTERVAL))?;
         let mut command = transfer_command(&dir)?;
-        let mut child = command.env("BERTH_SOCK", &address).env("BERTH_OUTPUT", outputs.path()).spawn()?;
+        let mut child = command.env("BERTH_SOCK", &address).env("BERTH_OUTPUT", outputs_path).spawn()?;
         let (mut tracker, mut buffer) = (Tracker::default(), [0; MESSAGE_MAX]);
         let bar = if session.output.is_json() { None } else { Bar::new() };
         let status = loop {
@@ -115,7 +118,7 @@ impl Cp {
             }
         };
         let exit = map_exit_status(status)?;
-        let outputs = fs::read_to_string(outputs.path())?;
+        let outputs = io::read_to_string(outputs)?;
         session.output.data(String::new, || outputs_to_json(&outputs))?;
         Ok(exit)
     }
