@@ -10,6 +10,7 @@ mod file_formats;
 mod files;
 mod final_status;
 mod http_sources;
+mod round_trip_files;
 mod round_trip_tables;
 mod sftp;
 mod support;
