@@ -6,11 +6,7 @@ name: livy
 tasks:
   - name: orders
     remote:
-      submit: https://livy:8998/batches
-      body: '{ "name": "{key}", "file": "s3a://jobs/orders.py", "args": ["${run.date}"] }'
+      kind: livy
+      url: https://livy:8998
+      body: '{ "file": "s3a://jobs/orders.py", "args": ["${run.date}"] }'
       headers: "X-Password: ${secrets.livy}"
-      status: https://livy:8998/batches/{id}
-      succeeded: success
-      failed: [dead, killed, error]
-      find: https://livy:8998/batches
-      cancel: https://livy:8998/batches/{id}

@@ -88,7 +88,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Import(import::Import),
     /// Copy files between this host and data stores, without a server
-    Cp(cp::Cp),
+    Cp(Box<cp::Cp>),
     /// Preview and verify transfers, and list the files in a store
     #[command(subcommand)]
     Transfer(transfer::Transfer),
@@ -126,7 +126,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Operator(operator::Operator),
     /// Run a server
-    Server(server::Server),
+    Server(Box<server::Server>),
     /// Run an agent on this node
     Agent(agent::Agent),
     /// Show the server and agent configuration

@@ -12,6 +12,7 @@ use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
 pub(crate) use berth_executors::policy::Policy;
 use berth_scheduler::config::KEYS;
+use berth_transfer_spec::connection;
 use berth_types::job_spec::SecurityOptions;
 use berth_types::name::NameKind;
 use serde::{Deserialize, Serialize};
@@ -122,9 +123,13 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.pool", invalid.map(|_| format!("a pool name must have {}", NameKind::Object.rule())));
     report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
     report("agent.executors", unknown_executor(agent));
-    for (key, paths) in
-        [("policy.host_paths", &policy.host_paths), ("policy.writable_paths", &policy.writable_paths)]
-    {
+    report("policy.identities", invalid_identity(policy));
+    let granted = policy.read_grants.iter().map(|grant| grant.path.clone()).collect();
+    for (key, paths) in [
+        ("policy.host_paths", &policy.host_paths),
+        ("policy.writable_paths", &policy.writable_paths),
+        ("policy.read_grants", &granted),
+    ] {
         let relative = paths.iter().find(|path| path.is_relative());
         report(key, relative.map(|path| format!("{} must be an absolute path", path.display())));
         let has_root = paths.iter().any(|path| path.parent().is_none());
@@ -139,6 +144,22 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report(key, security.validation_error());
     report("log.filter", telemetry::check(log).err().map(|error| error.to_string()));
     problems
+}
+
+fn invalid_identity(policy: &Policy) -> Option<String> {
+    policy.identities.iter().enumerate().find_map(|(position, identity)| {
+        let settings = identity.connection();
+        let problem = if policy.identities[..position].iter().any(|earlier| earlier.name == identity.name) {
+            "the name is used twice".to_owned()
+        } else if let Err(error) = connection::check_identity(&identity.kind, &settings) {
+            error.message
+        } else if connection::needs_secret(&settings) {
+            "its provider needs a secret; store that in a tenant's connection instead".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("invalid identity `{}`: {problem}", identity.name))
+    })
 }
 
 fn invalid_node_name(agent: &Agent) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_types::job_spec::STORES;
+use berth_transfer_spec::Store;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -33,7 +33,7 @@ pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
 pub(crate) fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
     let addresses = locations.iter().filter_map(|location| location.split_once("://"));
     addresses
-        .filter(|(scheme, _)| STORES.contains(scheme))
+        .filter(|(scheme, _)| Store::from_scheme(scheme).is_some())
         .filter_map(|(scheme, rest)| Some((scheme, rest.split('/').next()?)))
         .filter(|(_, name)| !name.is_empty())
         .try_for_each(|(scheme, name)| link_connection(name, Some(scheme), dir))
@@ -47,6 +47,7 @@ fn connection_flags(scheme: Option<&str>) -> String {
         "sftp" => "--endpoint HOST:PORT --account USER --host-key FINGERPRINT",
         "pg" | "mysql" => "--endpoint HOST:PORT/DATABASE --account USER",
         "es" => "--endpoint URL --account USER",
+        "gs" => "< SERVICE_ACCOUNT.json",
         _ => "--account ACCOUNT",
     };
     format!("--kind {scheme} {settings}")

@@ -11,3 +11,4 @@ tasks:
       rows: merge
       newer_by: updated_at
       mask: [mail]
+      mask_key: mask-key

@@ -32,6 +32,7 @@ use crate::networks;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
+use identities::Identities;
 use idle_shims::IdleShims;
 use inspect::ExecInspector;
 use isolation::Isolation;
@@ -40,12 +41,14 @@ use request::{LaunchQueue, Request, WatcherHandle};
 use straggler::StuckCount;
 use watcher::Watcher;
 
+mod identities;
 mod idle_shims;
 mod images;
 mod inspect;
 mod isolation;
 mod launcher;
 mod lost;
+mod read_grants;
 mod recovery;
 mod request;
 mod straggler;
@@ -111,6 +114,7 @@ struct Host {
     /// The fork server, which spawns shims faster than this process can. `None` if it is unavailable.
     fork_server: Option<ForkServer>,
     idle_shims: IdleShims,
+    identities: Identities,
 }
 
 impl Host {
@@ -166,6 +170,7 @@ impl ExecExecutor {
             .ok();
         let launches: [Arc<LaunchQueue>; 2] = Default::default();
         let host = Arc::new(Host {
+            identities: Identities::new(&config.policy, config.transfer_program.clone()),
             config,
             isolation,
             boot_id: boot_id.unwrap_or_default(),
@@ -179,6 +184,10 @@ impl ExecExecutor {
             let (launcher, queue) =
                 (Launcher::new(Arc::clone(&host), handle.clone()), Arc::clone(&launches[number % 2]));
             spawn(&format!("exec-launch-{number}"), move || launcher.run(&queue));
+        }
+        if !host.config.policy.identities.is_empty() {
+            let host = Arc::downgrade(&host);
+            spawn("exec-tokens", move || identities::renew_tokens(&host));
         }
         let (orphans, queue) = sync_channel(ORPHAN_QUEUE_CAPACITY);
         let orphan_host = Arc::clone(&host);

@@ -30,6 +30,41 @@ pub struct Policy {
     pub disable_seccomp: bool,
     /// Allows privileged containers.
     pub privileged: bool,
+    /// Directories that the transfers of some tenants can read regardless of file permissions, for backups.
+    /// Each entry has a `path` and `tenants`.
+    pub read_grants: Vec<ReadGrant>,
+    /// Cloud identities of the node that the transfers of some tenants can use. Each entry has a `name`,
+    /// `tenants`, and the `kind`, `auth` and other settings of a connection.
+    pub identities: Vec<Identity>,
+}
+
+/// Lets transfers read a directory regardless of file permissions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadGrant {
+    pub path: PathBuf,
+    /// The tenants that get access. Their subtenants do not.
+    pub tenants: Vec<String>,
+}
+
+/// A cloud identity of the node, which connections with `auth=node` refer to by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub name: String,
+    /// The tenants that may use the identity. Their subtenants may not.
+    pub tenants: Vec<String>,
+    /// The kind of store, such as `az`.
+    pub kind: String,
+    /// The credential provider (`auth`) and its settings.
+    #[serde(flatten)]
+    pub settings: BTreeMap<String, String>,
+}
+
+impl Identity {
+    /// Returns the settings of a connection that authenticates as this identity.
+    pub fn connection(&self) -> BTreeMap<String, String> {
+        self.settings.clone().into_iter().chain([("kind".to_owned(), self.kind.clone())]).collect()
+    }
 }
 
 impl Policy {

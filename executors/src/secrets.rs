@@ -91,6 +91,15 @@ impl Secrets {
         dir.and_then(|dir| dir.values().ok()).unwrap_or_default()
     }
 
+    /// Returns the directories of all attempts of this kind.
+    pub(crate) fn dirs(&self, kind: Kind) -> Vec<SecretDir> {
+        let entries = self.0.existing_dir().and_then(|dir| fs::read_dir(dir).ok());
+        let prefix = file_name(kind, "");
+        let entries = entries.into_iter().flatten().flatten();
+        let of_kind = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+        of_kind.map(|entry| SecretDir(entry.path())).collect()
+    }
+
     /// Deletes the secrets of a finished attempt.
     pub(crate) fn remove(&self, kind: Kind, name: &str) {
         if let Some(dir) = self.0.existing_dir() {
@@ -100,13 +109,11 @@ impl Secrets {
 
     /// Deletes the secrets of all attempts of this kind except `names`.
     pub(crate) fn retain(&self, kind: Kind, names: &BTreeSet<&str>) {
-        let entries = self.0.existing_dir().and_then(|dir| fs::read_dir(dir).ok());
         let prefix = file_name(kind, "");
-        for entry in entries.into_iter().flatten().flatten() {
-            let file = entry.file_name();
-            let name = file.to_str().and_then(|name| name.strip_prefix(&prefix));
+        for SecretDir(dir) in self.dirs(kind) {
+            let name = dir.file_name().and_then(|name| name.to_str()?.strip_prefix(&prefix));
             if name.is_some_and(|name| !names.contains(name)) {
-                let _ = fs::remove_dir_all(entry.path());
+                let _ = fs::remove_dir_all(&dir);
             }
         }
     }

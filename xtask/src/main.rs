@@ -24,7 +24,7 @@ usage: cargo xtask COMMAND
       --step NAME            run only the steps whose name contains NAME
       --install              install missing system packages with sudo (implied when running as root)
       --long                 run much larger versions of the tests; this takes hours
-  setup [--install]          prepare for running `cargo test` directly, and leave a Docker engine running
+  setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest

@@ -1,10 +1,13 @@
 //! Installs and starts test prerequisites.
 //!
-//! System packages come from apt (see [`Host`]). npm and PyPI packages are installed under the target
+//! System packages come from apt (see [`Host`]). All other packages are installed under the target
 //! directory.
 
 mod docker;
 mod image;
+mod packages;
+mod remote;
+mod search;
 mod stores;
 mod venv;
 
@@ -29,8 +32,17 @@ pub(crate) enum Prerequisite {
     Postgres,
     MariaDb,
     Azurite,
-    Moto,
+    SeaweedFs,
+    FakeGcs,
+    Rclone,
     Sshd,
+    /// The programs that the store tests use to prepare inputs and to check results.
+    StoreTools,
+    Livy,
+    Spark,
+    Yarn,
+    Elasticsearch,
+    OpenSearch,
     Chromium,
     Python,
     GoAndNode,
@@ -41,7 +53,8 @@ pub(crate) enum Prerequisite {
 
 use Prerequisite::*;
 
-pub(crate) const STORES: &[Prerequisite] = &[Postgres, MariaDb, Azurite, Moto, Sshd];
+pub(crate) const STORES: &[Prerequisite] =
+    &[Postgres, MariaDb, Azurite, SeaweedFs, FakeGcs, Rclone, Sshd, StoreTools];
 
 /// The prerequisites that have been set up so far. Dropping it stops a private Docker engine.
 #[derive(Debug)]
@@ -74,6 +87,19 @@ impl Environment {
                     ("mkfs.btrfs", "btrfs-progs"),
                 ]);
             }
+            StoreTools => {
+                return host.require(&[
+                    ("bzip2", "bzip2"),
+                    ("curl", "curl"),
+                    ("mariadb", "mariadb-client-core"),
+                    ("openssl", "openssl"),
+                    ("python3", "python3"),
+                    ("setpriv", "util-linux"),
+                    ("unzip", "unzip"),
+                    ("xz", "xz-utils"),
+                    ("zip", "zip"),
+                ]);
+            }
             Docker => return self.provide_docker(),
             Python => return Venv::require(host).and_then(|()| host.require(&[("openssl", "openssl")])),
             GoAndNode => {
@@ -89,8 +115,15 @@ impl Environment {
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
-            Moto => ("BERTH_TEST_MOTO", stores::moto(host)?),
+            SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
+            FakeGcs => ("BERTH_TEST_GCS", stores::fake_gcs(host)?),
+            Rclone => ("BERTH_TEST_RCLONE", stores::rclone(host)?),
             Sshd => ("BERTH_TEST_SSHD", stores::sshd(host)?),
+            Livy => ("BERTH_TEST_LIVY", remote::livy(host)?),
+            Spark => ("BERTH_TEST_SPARK", remote::spark(host)?),
+            Yarn => ("BERTH_TEST_YARN", remote::yarn(host)?),
+            Elasticsearch => ("BERTH_TEST_ELASTICSEARCH", search::elasticsearch(host)?),
+            OpenSearch => ("BERTH_TEST_OPENSEARCH", search::opensearch(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
@@ -144,14 +177,17 @@ impl Environment {
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    let install = match arguments {
-        [] => false,
-        ["--install"] => true,
+    let (install, suites) = match arguments {
         ["--stop"] => return Engine::stop_detached(),
-        _ => bail!("usage: cargo xtask setup [--install | --stop]"),
+        ["--install", suites @ ..] => (true, suites),
+        suites => (false, suites),
+    };
+    let prerequisites = match suites {
+        [] => [&[SystemTools], STORES, &[Docker]].concat(),
+        _ => test::prerequisites(suites)?,
     };
     let mut environment = Environment::new(Host::detect(install), Lifetime::Detached);
-    environment.provide_available(&[&[SystemTools], STORES, &[Docker]].concat())?;
+    environment.provide_available(&prerequisites)?;
     println!("\nSet these variables before you run `cargo test`:");
     for (variable, value) in &environment.variables {
         println!("export {variable}={}", value.display());

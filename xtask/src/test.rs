@@ -23,6 +23,17 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
+/// Returns everything that the named suites need.
+pub(crate) fn prerequisites(names: &[&str]) -> Result<Vec<Prerequisite>> {
+    let mut needs = BTreeSet::new();
+    for name in names {
+        let suite = SUITES.iter().find(|suite| suite.name == *name);
+        let suite = suite.with_context(|| format!("unknown suite `{name}`"))?;
+        needs.extend(suite.steps.iter().flat_map(|step| step.needs));
+    }
+    Ok(needs.into_iter().collect())
+}
+
 #[derive(Debug, Default)]
 struct Options {
     suites: Vec<&'static Suite>,

@@ -162,6 +162,9 @@ impl Launcher {
             sandbox.groups.extend(devices.groups);
         }
         spec.secrets = self.host.config.secrets.prepare(launch)?;
+        if launch.params.program == executor::Program::Transfer {
+            self.host.identities.lend(&launch.params.labels.tenant, &mut spec).map_err(Error::Refused)?;
+        }
         let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
         let array = launch.array().filter(|_| has_memory);
         if let Some(cgroups) = self.host.cgroups() {

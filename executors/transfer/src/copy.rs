@@ -1,33 +1,41 @@
 //! Incremental file transfer: copies only what the destination lacks.
 //!
 //! ```text
-//! source ──list──┐
-//!                ├─ compare ──> what is missing ──> workers: read, digest, write
-//! sink ────list──┘
+//! source ──list──sort──┐
+//!                      ├─ compare ──> what is missing ──> workers: read, digest, write
+//! sink ────list──sort──┘
 //! ```
 //! A transfer stores no state of its own. After a crash, the next attempt compares both sides again to find
 //! what is already done. The comparison also runs after the last file: a transfer is complete when a pass
 //! finds nothing to do.
+//!
+//! An entry that cannot be copied does not stop the others. One that the destination cannot hold, such as a
+//! symlink in an object store, is reported as skipped. Any other fails the transfer at its end.
 
-use std::iter::Peekable;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Rejections};
+use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::{Options, Verify};
-use crate::store::{Entries, Entry, ensure_sorted};
+use crate::store::{Entry, Source};
 use crate::task::progress::Counts;
-use crate::task::shutdown;
+use compare::{Confirmed, Findings};
 pub use plan::Plan;
-use queue::{Job, WorkQueue};
+use queue::{Tally, WorkQueue};
 pub(crate) use rate_limit::RateLimiter;
 use shard::OtherShards;
 pub use verify::Verification;
 
+mod compare;
+mod failures;
+mod listing;
+mod mirror;
 mod multipart;
+mod ordered_md5;
 mod rate_limit;
 mod plan;
 mod verify;
@@ -41,9 +49,9 @@ mod tests;
 /// Maximum number of compare-and-copy passes. The transfer fails if files are still changing after that.
 const MAX_PASSES: u32 = 5;
 /// Part size for large files. Files up to this size are copied whole.
-const PART_SIZE: u64 = 8 << 20;
-/// Memory reserved for the process itself, in addition to its buffers.
-const BASE_MEMORY: u64 = 64 << 20;
+pub(crate) const PART_SIZE: u64 = 8 << 20;
+/// Memory reserved for the process itself and for sorting listings, in addition to the workers' buffers.
+const BASE_MEMORY: u64 = 96 << 20;
 
 /// The result of a transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -52,6 +60,7 @@ pub struct Summary {
     pub bytes: u64,
     /// Number of files copied by this attempt.
     pub copied: u64,
+    /// Number of files that mirroring deleted, or of generations that a backup's retention deleted.
     pub deleted: u64,
     /// For table transfers, the number of rows written.
     pub rows: Option<u64>,
@@ -63,93 +72,181 @@ pub struct Summary {
     /// content.
     pub is_verified: bool,
     pub data_version: Option<String>,
+    /// The backup generation that was written or restored.
+    pub generation: Option<String>,
 }
 
-/// Copies the files that a spec selects.
+/// Copies the files that a spec selects, and reads them back if it says so.
 pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
-    Transfer::new(&location::open(spec)?, &spec.options, counts)?.run()
+    with_transfer(location::open(spec)?, spec, counts, |transfer| {
+        let mut summary = transfer.run()?;
+        if spec.options.verify == Verify::ReadBack {
+            // The same transfer measures ages from the same instant, and has the same body of a URL.
+            let verification = transfer.verify(&*location::open_destination(spec)?, true)?;
+            (summary.is_verified, summary.data_version) = (true, verification.data_version());
+        }
+        Ok(summary)
+    })
 }
 
-/// A callback that receives a source file that needs copying and the destination entry that it replaces. It
-/// returns `false` to stop the comparison.
-type Enqueue<'g> = &'g mut dyn FnMut(Entry, Option<Entry>) -> bool;
+/// Like [`files`], but the entries of `source` take the place of those in the spec's source directory.
+pub(crate) fn files_from(
+    source: Box<dyn Source>,
+    spec: &TransferSpec,
+    counts: &Counts,
+) -> Result<Summary, Error> {
+    with_transfer(Endpoints { source, ..location::open(spec)? }, spec, counts, |transfer| transfer.run())
+}
+
+/// Reports what [`files`] would do.
+pub(crate) fn plan(spec: &TransferSpec) -> Result<Plan, Error> {
+    with_transfer(location::open(spec)?, spec, &Counts::default(), |transfer| transfer.plan())
+}
+
+fn with_transfer<T>(
+    endpoints: Endpoints,
+    spec: &TransferSpec,
+    counts: &Counts,
+    operation: impl FnOnce(&Transfer<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    if spec.options.mirror.is_some() && location::name_of(&spec.from).is_some() {
+        let cause = "it is not a directory; end its name with `/`, or remove `mirror`";
+        return Err(Error::invalid(format!("cannot mirror {}: {cause}", spec.from)));
+    }
+    let destination = (!spec.options.replace).then(|| location::open_destination(spec)).transpose()?;
+    let transfer =
+        Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };
+    location::ensure_separate(spec, &transfer.filter.prune())?;
+    operation(&transfer)
+}
 
 #[derive(Debug)]
 pub struct Transfer<'a> {
     endpoints: &'a Endpoints,
+    /// Reads the destination, to find out whether a file that must not be overwritten differs.
+    destination: Option<&'a dyn Source>,
+    spec: &'a TransferSpec,
     options: &'a Options,
+    report: &'a Report,
     filter: Filter,
     counts: &'a Counts,
     part_size: u64,
     rate_limiter: RateLimiter,
     other_shards: OtherShards,
+    confirmed: Confirmed,
 }
 
-/// The result of one pass that compares the source with the destination and copies the differences.
-#[derive(Debug, Default)]
-struct Pass {
-    copied: u64,
-    changed: u64,
-    pending_parts: u64,
-    files: u64,
-    bytes: u64,
-    /// Files that exist only at the destination, which mirroring deletes.
-    surplus: Vec<Entry>,
-    /// Total number of files at the destination.
-    total: u64,
+/// One comparison of both sides, with the work that results from it.
+#[derive(Debug)]
+struct Pass<'a> {
+    /// Only the first pass reports progress for the files that are already present.
+    is_first: bool,
+    work: WorkQueue<'a>,
+    /// In a dry run, collects the files instead of copying them.
+    dry_run: Option<&'a plan::Planned>,
 }
 
 impl<'a> Transfer<'a> {
-    /// Creates a transfer between `endpoints`.
+    /// Creates a transfer between `endpoints`, with the options and the report of `spec`.
     ///
     /// # Errors
     /// Returns an error if an include or exclude pattern is invalid.
     pub fn new(
         endpoints: &'a Endpoints,
-        options: &'a Options,
+        spec: &'a TransferSpec,
         counts: &'a Counts,
     ) -> Result<Transfer<'a>, Error> {
-        let (rate_limiter, other_shards) = (RateLimiter::new(options.shard_rate()), OtherShards::default());
+        let TransferSpec { options, report, .. } = spec;
         Ok(Transfer {
             endpoints,
+            destination: None,
+            spec,
             options,
+            report,
             filter: Filter::new(options)?,
             counts,
             part_size: PART_SIZE,
-            rate_limiter,
-            other_shards,
+            rate_limiter: RateLimiter::new(options.shard_rate()),
+            other_shards: OtherShards::default(),
+            confirmed: Confirmed::default(),
         })
     }
 
     /// Copies until nothing is left to do.
+    ///
+    /// # Errors
+    /// Returns an error that names the entries that could not be copied, or that keep changing.
     pub fn run(&self) -> Result<Summary, Error> {
         let mut summary = Summary::default();
         let (mut passes, mut is_first) = (0, true);
-        while passes < MAX_PASSES {
-            let found = self.run_pass(std::mem::take(&mut is_first))?;
-            summary.copied += found.copied;
+        loop {
+            let (mut found, tally) = self.run_pass(std::mem::take(&mut is_first), None)?;
+            summary.copied += tally.copied;
             (summary.files, summary.bytes) = (found.files, found.bytes);
-            if found.pending_parts > 0 && self.options.shard.is_some_and(|share| share.index == 0) {
-                self.other_shards.wait(found.pending_parts)?;
+            if tally.pending_parts > 0 && self.options.shard.is_some_and(|share| share.index == 0) {
+                self.other_shards.wait(tally.pending_parts)?;
                 continue;
             }
             passes += 1;
-            if found.changed == 0 && (found.copied == 0 || self.options.verify == Verify::None) {
+            let is_last = passes == MAX_PASSES || found.is_blind;
+            if !tally.failures.is_empty() {
+                let obstacles = self.remove_obstacles(&mut found, &tally.failures)?;
+                summary.deleted += obstacles.files;
+                if is_last || (!obstacles.any && tally.changed == 0) {
+                    self.finish(found)?;
+                    return Err(self.failure(&tally));
+                }
+            } else if tally.changed == 0
+                && (tally.unsettled.is_empty() || self.options.verify == Verify::None)
+            {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
-                summary.deleted = self.mirror(&found)?;
-                self.endpoints.sink.sync()?;
+                summary.deleted += self.mirror(&mut found)?;
+                self.finish(found)?;
                 return Ok(summary);
+            } else if is_last {
+                let error = unsettled_error(&tally.unsettled, found.is_blind);
+                self.finish(found)?;
+                return Err(error);
             }
         }
-        Err(Error::new(
-            Kind::Conflict,
-            format!(
-                "the destination still differs from the source after {MAX_PASSES} passes: one of them is \
-            being modified continuously"
-            ),
-        ))
+    }
+
+    /// Compares the source with the destination and copies what is missing.
+    fn run_pass(&self, is_first: bool, dry_run: Option<&plan::Planned>) -> Result<(Findings, Tally), Error> {
+        let pass = Pass { is_first, work: WorkQueue::new(self.memory_max()), dry_run };
+        let mut found = Findings::default();
+        thread::scope(|scope| {
+            for _ in 0..self.workers() {
+                scope.spawn(|| self.work(&pass));
+            }
+            pass.work.close(self.compare(&pass, &mut found));
+        });
+        Ok((found, pass.work.into_tally()?))
+    }
+
+    /// Gives directories their attributes, and makes everything durable.
+    fn finish(&self, found: Findings) -> Result<(), Error> {
+        let sink = &self.endpoints.sink;
+        for dir in found.directories.finish()? {
+            let dir = dir?;
+            match sink.finish_directory(&dir) {
+                Err(error) if failures::concerns_one_entry(&error) => {
+                    self.report.altered(&dir.path, format_args!("its mode or time was not kept: {error}"));
+                }
+                finished => finished?,
+            }
+        }
+        sink.sync()
+    }
+
+    fn failure(&self, tally: &Tally) -> Error {
+        let mut error = tally.failures.to_error(self.counts.done_files.load(Relaxed) > 0);
+        if self.options.mirror.is_some() {
+            error.message.push_str("\nmirroring was not completed because of this");
+        }
+        error
     }
 
     /// Total buffer memory for all workers, in bytes.
@@ -162,145 +259,12 @@ impl<'a> Transfer<'a> {
         self.options.concurrency.min(usize::try_from(buffers).unwrap_or(usize::MAX))
     }
 
-    /// Compares the source with the destination and copies what is missing.
-    fn run_pass(&self, is_first: bool) -> Result<Pass, Error> {
-        let work = WorkQueue { memory_max: self.memory_max(), ..WorkQueue::default() };
-        let mut found = Pass::default();
-        thread::scope(|scope| {
-            for _ in 0..self.workers() {
-                scope.spawn(|| self.work(&work));
-            }
-            let mut enqueue = |source, existing| work.add(Job::Whole { source, existing });
-            let compared = self.compare(is_first, &mut found, &mut enqueue);
-            let mut queue = work.queue();
-            queue.is_listed = true;
-            if let Err(error) = compared {
-                queue.error.get_or_insert(error);
-            }
-            if is_first {
-                self.counts.is_listed.store(true, Relaxed);
-            }
-            work.changed.notify_all();
-        });
-        let queue = std::mem::take(&mut *work.queue());
-        if let Some(error) = queue.error {
-            return Err(error);
+    /// Returns a source entry with the path that it gets at the destination.
+    fn at_destination(&self, mut source: Entry) -> Entry {
+        if let Some(name) = &self.endpoints.renamed {
+            (source.path, source.raw_path) = (name.clone(), None);
         }
-        if !queue.rejected.is_empty() {
-            let (count, named) = (queue.rejected.count(), queue.rejected.examples());
-            let text = match count.as_str() {
-                "1" => named,
-                _ => format!("cannot copy {count} files (all others were copied):\n  {named}"),
-            };
-            return Err(Error::new(Kind::Rejected, text));
-        }
-        (found.copied, found.changed, found.pending_parts) =
-            (queue.copied, queue.changed, queue.pending_parts);
-        Ok(found)
-    }
-
-    /// Merges the two sorted listings and passes each file that differs to `enqueue`.
-    fn compare(&self, is_first: bool, found: &mut Pass, enqueue: Enqueue<'_>) -> Result<(), Error> {
-        let Endpoints { source, sink, renamed } = self.endpoints;
-        let mut destination = ensure_sorted(sink.list(), "the destination").peekable();
-        for entry in ensure_sorted(source.list(), "the source") {
-            let mut entry = entry?;
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
-            if !self.filter.matches_path(&entry.path) {
-                continue;
-            }
-            let path = renamed.clone().unwrap_or_else(|| entry.path.clone());
-            let existing = self.advance(&mut destination, &path, found)?;
-            let (has_file, share) = self.shard_of(&entry);
-            // Skip files that are outside the size or age limits, or that belong to another task. Any
-            // existing copy is left in place.
-            if !self.filter.matches_limits(&entry) || (!has_file && share.is_none()) {
-                continue;
-            }
-            let (file, bytes) = (u64::from(has_file), self.shard_bytes(&entry));
-            (found.files, found.bytes) = (found.files + file, found.bytes + bytes);
-            if is_first {
-                self.counts.files.fetch_add(file, Relaxed);
-                self.counts.bytes.fetch_add(bytes, Relaxed);
-            }
-            let is_done = existing
-                .as_ref()
-                .is_some_and(|there| !self.options.replace || sink.is_up_to_date(there, &entry));
-            // Include new files in the destination's total, so that a dry run and every pass compute the same
-            // percentage of files to delete.
-            found.total += u64::from(has_file && existing.is_none());
-            if !is_done {
-                entry.copied_from.clear();
-                if !enqueue(entry, existing) {
-                    return Ok(());
-                }
-            } else if is_first {
-                self.counts.skipped_files.fetch_add(file, Relaxed);
-                self.add_progress(bytes);
-                self.counts.done_files.fetch_add(file, Relaxed);
-            }
-        }
-        for rest in destination {
-            self.record_surplus(rest?, found);
-        }
-        Ok(())
-    }
-
-    /// Advances the destination listing to `path` and returns the entry for it, if any. Entries that sort
-    /// before `path` do not exist in the source.
-    fn advance(
-        &self,
-        destination: &mut Peekable<Entries<'_>>,
-        path: &str,
-        found: &mut Pass,
-    ) -> Result<Option<Entry>, Error> {
-        while let Some(next) = destination.next_if(|next| !next.as_ref().is_ok_and(|next| *next.path > *path))
-        {
-            let next = next?;
-            if next.path == path {
-                found.total += u64::from(self.options.shard.is_none_or(|share| share.has_file(path)));
-                return Ok(Some(next));
-            }
-            self.record_surplus(next, found);
-        }
-        Ok(None)
-    }
-
-    fn record_surplus(&self, entry: Entry, found: &mut Pass) {
-        if self.options.shard.is_some_and(|share| !share.has_file(&entry.path)) {
-            return;
-        }
-        found.total += 1;
-        if self.options.mirror.is_some() && self.filter.matches_path(&entry.path) {
-            found.surplus.push(entry);
-        }
-    }
-
-    /// Deletes the destination files that are not in the source.
-    fn mirror(&self, found: &Pass) -> Result<u64, Error> {
-        if let Some(reason) = self.deletion_limit_error(found) {
-            return Err(Error::new(Kind::Conflict, format!("{reason}; nothing was deleted")));
-        }
-        found.surplus.iter().try_for_each(|entry| self.endpoints.sink.remove(entry))?;
-        Ok(found.surplus.len() as u64)
-    }
-
-    /// Returns an error message if mirroring would delete a larger percentage of the files than the `mirror`
-    /// option allows.
-    fn deletion_limit_error(&self, found: &Pass) -> Option<String> {
-        let (surplus, total, percent) = (found.surplus.len() as u64, found.total, self.options.mirror?);
-        (surplus * 100 > total * percent).then(|| {
-            format!(
-                "{surplus} of the {total} files at the destination are not in the source, which is more \
-             than {percent}%"
-            )
-        })
-    }
-
-    fn destination_name(&self, source: &Entry) -> String {
-        self.endpoints.renamed.clone().unwrap_or_else(|| source.path.clone())
+        source
     }
 
     /// Adds `bytes` to the reported progress. The progress is capped at the total, because a file may be
@@ -312,4 +276,16 @@ impl<'a> Transfer<'a> {
             .done_bytes
             .fetch_update(Relaxed, Relaxed, |done| Some((done + bytes).min(total.max(done))));
     }
+}
+
+/// Returns the error for entries that still differed in the last pass.
+fn unsettled_error(paths: &Rejections, is_blind: bool) -> Error {
+    let cause = if is_blind {
+        "exist already or have changed, and the destination cannot be listed; allow listing it, or use other names"
+    } else {
+        "keep changing at the source or the destination; exclude them by name or with `older_than`, or back \
+            them up with `generations`"
+    };
+    let (count, paths) = (paths.count(), paths.examples());
+    Error::new(Kind::Conflict, format!("cannot copy {count} of the files, because they {cause}:\n  {paths}"))
 }

@@ -21,6 +21,8 @@ pub(crate) struct Rejections {
 impl Rejections {
     /// Records a reason, ignoring duplicates.
     pub(crate) fn add(&mut self, reason: String) {
+        // Names come from outside, and must not add lines or terminal escape sequences to a message.
+        let reason = reason.replace(char::is_control, "\u{fffd}");
         match self.reasons.len() < MAX_STORED {
             _ if self.reasons.contains(&reason) => {}
             true => self.reasons.push(reason),
@@ -30,6 +32,11 @@ impl Rejections {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.reasons.is_empty()
+    }
+
+    /// Returns `true` if there are more reasons than are stored.
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.overflowed
     }
 
     /// Formats the count: `3`, or `more than 1000`.
@@ -75,6 +82,12 @@ pub enum Kind {
 pub struct Error {
     pub kind: Kind,
     pub message: String,
+}
+
+impl From<berth_transfer_spec::Error> for Error {
+    fn from(error: berth_transfer_spec::Error) -> Error {
+        Error::invalid(error)
+    }
 }
 
 impl Error {

@@ -1,18 +1,21 @@
 //! HTTP client for stores. Transient failures are retried with backoff, honoring `Retry-After`.
 
 pub(crate) mod limiter;
+pub(crate) mod one_shot;
 
 use std::io::{self, Read};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use rustls::crypto::ring;
+use berth_transfer_spec::Store;
 use ureq::http::{HeaderMap, Method, Request};
-use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 use ureq::{Agent, Body};
 
+use crate::access::Access;
+use crate::access::tls::{self, Tls};
 use crate::error::{Error, Kind};
 use crate::http::limiter::AdaptiveLimiter;
+use crate::spec::Connection;
 use crate::spec::options::Options;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +30,8 @@ const MAX_BODY_SIZE: u64 = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct Service {
     agent: Agent,
+    /// Authorizes every attempt, if the service is reached through a connection.
+    access: Option<Access>,
     limiter: AdaptiveLimiter,
     /// The service's name, as shown in messages.
     pub(crate) name: String,
@@ -34,12 +39,12 @@ pub(crate) struct Service {
 
 pub(crate) type Headers = Vec<(&'static str, String)>;
 
-/// A request, ready to be sent.
+/// A request, complete except for its authorization.
 #[derive(Debug)]
 pub(crate) struct PreparedRequest<'a> {
     pub(crate) method: Method,
     pub(crate) url: String,
-    pub(crate) headers: Headers,
+    pub(crate) headers: Vec<(&'a str, String)>,
     pub(crate) body: &'a [u8],
 }
 
@@ -62,23 +67,51 @@ impl Response {
 }
 
 impl Service {
-    /// Creates a client with the concurrency and retry timeout from `options`.
+    /// Creates a client without credentials, with the concurrency and retry timeout from `options`.
     pub(crate) fn new(name: &str, options: &Options) -> Service {
+        Service::build(name, None, options)
+    }
+
+    /// Creates a client that uses a connection's TLS settings and authorizes every request.
+    ///
+    /// # Errors
+    /// Returns an error if the connection's secret or certificates cannot be used.
+    pub(crate) fn connect(
+        name: &str,
+        store: Store,
+        connection: &Connection,
+        options: &Options,
+    ) -> Result<Service, Error> {
+        Ok(Service::with_access(name, Access::new(store, connection)?, options))
+    }
+
+    /// Like [`Service::connect`], for a caller that also needs the credentials itself.
+    pub(crate) fn with_access(name: &str, access: Access, options: &Options) -> Service {
+        Service::build(name, Some(access), options)
+    }
+
+    fn build(name: &str, access: Option<Access>, options: &Options) -> Service {
         let Options { concurrency, retry_timeout, .. } = *options;
         Service {
-            agent: agent(concurrency),
+            agent: agent(concurrency, access.as_ref().map(|access| &access.tls)),
+            access,
             limiter: AdaptiveLimiter::new(concurrency, retry_timeout),
             name: name.to_owned(),
         }
     }
 
-    /// Sends a request, retrying transient failures. `build` is called for each attempt, because a signed
-    /// request includes the time.
+    /// Sends a request, retrying transient failures. Each attempt is built and authorized anew, because
+    /// signatures include the time and tokens expire.
     ///
     /// # Errors
     /// Returns an error if the service was unavailable for too long, or shutdown was requested.
     pub(crate) fn request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
-        self.send(build, |_| None)
+        self.send(build, is_transient, |_| None)
+    }
+
+    /// Like [`Service::request`], but returns an internal server error at once, for a caller that has another way.
+    pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
+        self.send(build, |status| status != 500 && is_transient(status), |_| None)
     }
 
     /// Like [`Service::request`], but fills `buffer` from the body of a successful response.
@@ -87,12 +120,26 @@ impl Service {
         build: impl Fn() -> PreparedRequest<'a>,
         buffer: &mut [u8],
     ) -> Result<Response, Error> {
-        self.send(build, |body| Some(body.as_reader().read_exact(buffer)))
+        self.send(build, is_transient, |body| Some(body.as_reader().read_exact(buffer)))
+    }
+
+    /// Like [`Service::request`], but leaves the body of a successful response for the caller to read.
+    pub(crate) fn stream<'a>(
+        &self,
+        build: impl Fn() -> PreparedRequest<'a>,
+    ) -> Result<(Response, Body), Error> {
+        let mut unread = Body::builder().data([]);
+        let response = self.send(build, is_transient, |body| {
+            std::mem::swap(body, &mut unread);
+            Some(Ok(()))
+        })?;
+        Ok((response, unread))
     }
 
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
+        should_retry: fn(u16) -> bool,
         mut read_body: impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, Error> {
         loop {
@@ -100,7 +147,7 @@ impl Service {
             let response = self.try_once(build(), &mut read_body);
             drop(permit);
             let (retry_after, cause) = match response {
-                Ok(response) if !is_transient(response.status) => {
+                Ok(response) if !should_retry(response.status) => {
                     self.limiter.record_success();
                     return Ok(response);
                 }
@@ -111,7 +158,8 @@ impl Service {
                         format!("{} returned HTTP {}", self.name, response.status),
                     )
                 }
-                Err(error) => (None, format!("cannot reach {}: {error}", self.name)),
+                Err(error) if error.kind == Kind::Unavailable => (None, error.message),
+                Err(error) => return Err(error),
             };
             self.limiter.record_failure(retry_after, &cause)?;
         }
@@ -121,12 +169,37 @@ impl Service {
         &self,
         call: PreparedRequest<'_>,
         read_body: &mut impl FnMut(&mut Body) -> Option<io::Result<()>>,
-    ) -> Result<Response, ureq::Error> {
+    ) -> Result<Response, Error> {
+        let request = self.authorized(call)?;
+        self.exchange(request, read_body).map_err(|error| self.transport_error(&error))
+    }
+
+    /// Converts a request for the HTTP client, and authorizes it.
+    fn authorized<'a>(&self, call: PreparedRequest<'a>) -> Result<Request<&'a [u8]>, Error> {
         let mut request = Request::builder().method(call.method).uri(call.url);
         for (name, value) in call.headers {
             request = request.header(name, value);
         }
-        let response = self.agent.run(request.body(call.body)?)?;
+        let invalid = |error| Error::invalid(format!("cannot build a request for {}: {error}", self.name));
+        let mut request = request.body(call.body).map_err(invalid)?;
+        if let Some(access) = &self.access {
+            access.authorize(&mut request)?;
+        }
+        Ok(request)
+    }
+
+    /// Explains why there was no response. The kind is [`Kind::Unavailable`] if a retry can help.
+    fn transport_error(&self, error: &ureq::Error) -> Error {
+        tls::http_error(&self.name, error)
+            .unwrap_or_else(|| Error::new(Kind::Unavailable, format!("cannot reach {}: {error}", self.name)))
+    }
+
+    fn exchange(
+        &self,
+        request: Request<&[u8]>,
+        read_body: &mut impl FnMut(&mut Body) -> Option<io::Result<()>>,
+    ) -> Result<Response, ureq::Error> {
+        let response = self.agent.run(request)?;
         let (head, mut body) = response.into_parts();
         let status = head.status.as_u16();
         let read = if head.status.is_success() { read_body(&mut body) } else { None };
@@ -139,30 +212,11 @@ impl Service {
 }
 
 /// The `ureq` HTTP client for requests that are not retried.
-static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1));
+static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1, None));
 
 /// Sends a single GET request and returns its status code.
 pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
     Ok(ONE_SHOT_AGENT.get(url).call()?.status().as_u16())
-}
-
-/// Sends a request without retries. An error explains why there was no response; the request may still have
-/// been received.
-pub(crate) fn send_once(
-    method: &Method,
-    url: &str,
-    headers: &[(String, String)],
-    body: &str,
-) -> Result<Response, String> {
-    let mut request = Request::builder().method(method).uri(url);
-    for (name, value) in headers {
-        request = request.header(name, value);
-    }
-    let request = request.body(body).map_err(|error| error.to_string())?;
-    let response = ONE_SHOT_AGENT.run(request).map_err(|error| error.to_string())?;
-    let (head, mut body) = response.into_parts();
-    let text = body.with_config().limit(MAX_BODY_SIZE).read_to_vec().map_err(|error| error.to_string())?;
-    Ok(Response { status: head.status.as_u16(), headers: head.headers, body: text })
 }
 
 /// Returns `true` if the status code indicates a transient failure.
@@ -170,21 +224,14 @@ pub(crate) fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
 }
 
-fn agent(concurrency: usize) -> Agent {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    let roots: Vec<_> = roots.iter().map(|one| Certificate::from_der(one).to_owned()).collect();
-    #[expect(
-        deprecated,
-        reason = "the other crypto providers offer a newer key exchange, but take minutes to build"
-    )]
-    let provider = ring::default_provider();
-    let tls = TlsConfig::builder()
-        .provider(TlsProvider::Rustls)
-        .unversioned_rustls_crypto_provider(Arc::new(provider))
-        .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .build();
-    let config = Agent::config_builder()
-        .tls_config(tls)
+/// Creates an HTTP client. `tls` is set for a client whose requests carry credentials.
+fn agent(concurrency: usize, tls: Option<&Tls>) -> Agent {
+    let config = match tls {
+        // A redirect could carry credentials to another host, or leave TLS.
+        Some(tls) => Agent::config_builder().tls_config(tls.http_config()).max_redirects(0),
+        None => Agent::config_builder().tls_config(Tls::default().http_config()),
+    };
+    let config = config
         .http_status_as_error(false)
         .max_idle_connections(concurrency)
         .max_idle_connections_per_host(concurrency)

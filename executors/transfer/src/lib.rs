@@ -8,11 +8,14 @@
 //! file affects only that task. [`copy`] describes the algorithm, and [`store`] the store interface. The same
 //! binary also waits for conditions ([`wait`]) and runs jobs in other systems ([`remote_job`]).
 
+pub mod access;
 pub mod copy;
 pub mod error;
+mod format;
 mod http;
 pub mod modes;
 pub mod remote_job;
+pub mod report;
 pub mod spec;
 pub mod store;
 mod table;

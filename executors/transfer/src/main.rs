@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
+use berth_transfer::modes::backup::{Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
-use berth_transfer::remote_job::{REMOTE_DIR, RemoteJob};
+use berth_transfer::remote_job::{Finished, REMOTE_DIR, RemoteJob};
+use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
-use berth_transfer::store::Entry;
+use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{progress, shutdown};
 use berth_transfer::wait::{WAIT_FILE, Wait};
 use serde_json::json;
@@ -23,8 +25,12 @@ const OUTPUT: &str = "BERTH_OUTPUT";
 /// Tells this process to delete the spec directory when it exits. `berth cp` passes it after the directory
 /// argument. It is a flag because tasks and their commands would inherit an environment variable.
 const DELETE_SPEC_FLAG: &str = "--delete-spec";
+/// Makes this process obtain a token for a node identity. The agent passes it instead of a directory.
+const FETCH_TOKEN_FLAG: &str = "--fetch-token";
 /// The message that explains why repeating a `rows: append` transfer adds no rows.
 const ALREADY_APPENDED: &str = "this run already appended its rows (berth_receipts)";
+/// Number of warnings that the `warnings` output quotes. The log has more.
+const WARNINGS_IN_OUTPUT: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time allowed for an interactive transfer (`berth cp`) to stop after shutdown is requested.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,6 +50,9 @@ fn main() -> ExitCode {
         log("usage: berth-transfer DIR, where DIR contains a transfer spec; `berth cp FROM TO` creates one");
         return ExitCode::from(64);
     };
+    if dir == FETCH_TOKEN_FLAG {
+        return fetch_token();
+    }
     let dir = Path::new(&dir);
     // `berth cp` created the directory for this process only. Clean it up even if `berth cp` is killed.
     let temp_dir = std::env::args_os().nth(2).filter(|flag| flag == DELETE_SPEC_FLAG).map(|_| {
@@ -94,6 +103,23 @@ fn main() -> ExitCode {
     code
 }
 
+/// Reads an identity's settings from stdin, and prints a token for it as one line of JSON.
+fn fetch_token() -> ExitCode {
+    let printed = io::read_to_string(io::stdin())
+        .map_err(|error| Error::from_disk("read the identity", &error))
+        .and_then(|text| berth_transfer::access::fetch_token(&text))
+        .and_then(|token| {
+            writeln!(io::stdout(), "{token}").map_err(|error| Error::from_disk("print the token", &error))
+        });
+    match printed {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log(&error.message);
+            ExitCode::from(error.kind as u8)
+        }
+    }
+}
+
 /// Waits until the conditions specified in `dir` are met. Like the other modes, returns a one-line summary
 /// for the user.
 fn wait(dir: &Path) -> Result<String, Error> {
@@ -111,7 +137,7 @@ fn wait(dir: &Path) -> Result<String, Error> {
 
 /// Runs a remote job and waits for it.
 fn run_remote_job(dir: &Path) -> Result<String, Error> {
-    let (id, state) = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
+    let Finished { id, state } = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
     let result = format!("job {id} finished: {state}");
     log(&result);
     // A line break in the service's response would add further outputs.
@@ -145,9 +171,13 @@ fn visibility_hint() -> Option<&'static str> {
 
 /// Runs a transfer and reports the result.
 fn copy(dir: &Path) -> Result<String, Error> {
-    let message = match run(&TransferSpec::read(dir)?)? {
+    let spec = TransferSpec::read(dir)?;
+    let outcome = run(&spec);
+    let totals = spec.report.totals();
+    publish_warnings(&totals);
+    let message = match outcome? {
         Outcome::Copied(summary) => {
-            log(&full_summary(&summary));
+            log(&(full_summary(&summary) + &totals.counts()));
             let Summary { files, bytes, copied, deleted, rows, rejected_rows: bad, data_version, .. } =
                 &summary;
             let rows = rows.map(|rows| format!("rows={rows}\nbad={bad}\n")).unwrap_or_default();
@@ -158,27 +188,36 @@ fn copy(dir: &Path) -> Result<String, Error> {
             write_outputs(&format!(
                 "files={files}\nbytes={bytes}\ncopied={copied}\ndeleted={deleted}\n{rows}{data_version}"
             ));
-            return Ok(short_summary(&summary));
+            if let Some(name) = &summary.generation {
+                write_outputs(&format!("generation={name}\n"));
+            }
+            let first = totals.messages.first().map(|first| format!(" ({first})")).unwrap_or_default();
+            return Ok(short_summary(&summary) + &totals.counts() + &first);
         }
         Outcome::Planned(plan) => describe_plan(&plan)?,
         Outcome::PlannedRows(rows) => format!("{rows} rows would be read"),
-        Outcome::Listed(files) => {
-            list(&files).map_err(|error| Error::from_disk("write the listing", &error))?;
-            return Ok(file_count(files.len() as u64));
+        Outcome::Listed(files) => return list(files).map(file_count),
+        Outcome::Generations(generations) => {
+            list_generations(&generations).map_err(|error| Error::from_disk("write the listing", &error))?;
+            return Ok(format!("{} generations", generations.len()));
         }
-        Outcome::VerifiedRows(rows, true) => format!("verified: {rows} rows"),
-        Outcome::VerifiedRows(rows, false) => {
-            format!(
-                "both tables have {rows} rows; their column types differ, so the values were not compared"
-            )
-        }
+        Outcome::VerifiedRows(rows) => format!("verified: {rows} rows"),
         Outcome::Verified(verification) => {
             write_outputs(&format!("files={}\nbytes={}\n", verification.files, verification.bytes));
             format!("verified: {}, {} bytes", file_count(verification.files), verification.bytes)
         }
     };
+    let message = message + &totals.counts();
     log(&message);
     Ok(message)
+}
+
+/// Writes what was skipped or altered to the log and the outputs, whether or not the transfer succeeded.
+fn publish_warnings(totals: &Totals) {
+    totals.first_messages(usize::MAX).iter().for_each(|message| log(&format!("warning: {message}")));
+    let Totals { skipped, altered, .. } = totals;
+    let warnings = totals.first_messages(WARNINGS_IN_OUTPUT).join(" | ");
+    write_outputs(&format!("skipped={skipped}\naltered={altered}\nwarnings={warnings}\n"));
 }
 
 /// Prints the files that would be copied and deleted, and returns a summary.
@@ -204,14 +243,30 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
     })
 }
 
-/// Prints one JSON line per file.
-fn list(files: &[Entry]) -> io::Result<()> {
-    let mut out = BufWriter::new(io::stdout().lock());
-    for Entry { path, size, modified_ns, .. } in files {
-        let modified_ms = (*modified_ns > 0).then_some(modified_ns / 1_000_000);
-        writeln!(out, "{}", json!({ "path": path, "size": size, "modified_ms": modified_ms }))?;
+/// Prints one JSON line per file, and returns the number of files.
+fn list(files: Entries<'_>) -> Result<u64, Error> {
+    let failed = |error| Error::from_disk("write the listing", &error);
+    let (mut out, mut count) = (BufWriter::new(io::stdout().lock()), 0);
+    for file in files {
+        let Entry { path, size, modified, .. } = file?;
+        let modified_ms = modified.map(jiff::Timestamp::as_millisecond);
+        writeln!(out, "{}", json!({ "path": path, "size": size, "modified_ms": modified_ms }))
+            .map_err(failed)?;
+        count += 1;
     }
-    out.flush()
+    out.flush().map_err(failed)?;
+    Ok(count)
+}
+
+/// Prints one JSON line per backup generation.
+fn list_generations(generations: &[Generation]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    generations.iter().try_for_each(|Generation { name, trailer, .. }| {
+        let Trailer { time_ms, files, bytes, complete, .. } = trailer;
+        let line =
+            json!({ "name": name, "time_ms": time_ms, "files": files, "bytes": bytes, "complete": complete });
+        writeln!(out, "{line}")
+    })
 }
 
 /// Formats the full summary of a transfer for its log.
@@ -222,7 +277,7 @@ fn full_summary(summary: &Summary) -> String {
         Some(rows) => format!("complete: {rows} rows written, {bytes} bytes read"),
         None => format!("complete: {}, {bytes} bytes, {copied} copied by this attempt", file_count(*files)),
     };
-    message + &removal_counts(summary) + if *is_verified { ", and read back" } else { "" }
+    message + &summary_suffix(summary) + if *is_verified { ", and read back" } else { "" }
 }
 
 /// Formats the short summary that is shown with the task's result.
@@ -236,13 +291,14 @@ fn short_summary(summary: &Summary) -> String {
         None if copied < files => format!("{copied} of {files} files were new"),
         None => file_count(files),
     };
-    message + &removal_counts(summary)
+    message + &summary_suffix(summary)
 }
 
-fn removal_counts(summary: &Summary) -> String {
-    let counts = [(summary.deleted, "deleted"), (summary.rejected_rows, "skipped: see bad-rows.csv")];
-    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    counts.map(|(count, what)| format!(", {count} {what}")).collect()
+/// Names the backup generation, and counts the deleted files or generations.
+fn summary_suffix(summary: &Summary) -> String {
+    let generation = summary.generation.as_ref().map(|name| format!(", generation {name}"));
+    let deleted = (summary.deleted > 0).then(|| format!(", {} deleted", summary.deleted));
+    [generation, deleted].into_iter().flatten().collect()
 }
 
 fn file_count(files: u64) -> String {

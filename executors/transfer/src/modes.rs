@@ -2,8 +2,8 @@
 //! other mode is a submodule.
 
 pub mod archive;
+pub mod backup;
 pub mod search_index;
-pub(crate) mod backup;
 pub(crate) mod compression;
 pub(crate) mod pipe;
 pub(crate) mod table_copy;
@@ -11,18 +11,20 @@ pub(crate) mod table_copy;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, Thread};
 
+use berth_transfer_spec::rules;
+
 use crate::copy::{self, Plan, Summary, Transfer, Verification};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Archive, Mode, Options, RowsMode, Verify};
-use crate::store::Entry;
+use crate::spec::options::{Archive, Mode, Options};
+use crate::store::Entries;
+use crate::task;
 use crate::task::progress::Counts;
-use crate::task::{self, progress};
 
 /// The result of running a transfer spec.
-#[derive(Debug)]
+#[expect(missing_debug_implementations, reason = "a listing is read lazily")]
 pub enum Outcome {
     Copied(Summary),
     /// A dry run of a file transfer.
@@ -32,36 +34,31 @@ pub enum Outcome {
     /// The destination was read back and verified.
     Verified(Verification),
     /// A listing of the source's files.
-    Listed(Vec<Entry>),
-    /// The destination's row count, and whether the values were also compared.
-    VerifiedRows(u64, bool),
+    Listed(Entries<'static>),
+    /// The generations of a backup, from the oldest to the newest.
+    Generations(Vec<backup::Generation>),
+    /// The destination has the values of this many rows of the source.
+    VerifiedRows(u64),
 }
 
-/// Runs a transfer spec.
+/// Checks and runs a transfer spec.
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
+    rules::check(&spec.from, &spec.to, &spec.options)?;
+    let outcome = dispatch(spec)?;
+    spec.report.ensure_exact()?;
+    Ok(outcome)
+}
+
+/// Selects the mode. A mode that stages its data on disk comes back here with a rewritten spec.
+fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
     let options = &spec.options;
-    if let Some(until) = &options.restore {
-        let from = backup::restore_dir(spec, until)?;
-        progress::note(&format!("from {from}"));
-        let mut spec = TransferSpec { from, ..spec.clone() };
-        spec.options.restore = None;
-        return run(&spec);
+    if let Some(selector) = &options.restore {
+        return restore(spec, selector);
     }
     let command = pipe::command(&spec.from).or(pipe::command(&spec.to));
     let is_file_transfer =
         !search_index::applies_to(spec) && !table_copy::applies_to(spec) && command.is_none();
-    let is_plain = is_file_transfer && options.archive.is_none();
     let has_rows = table_copy::applies_to(spec) && command.is_none();
-    let transforms_rows =
-        !options.transforms.is_empty() || options.query.is_some() || options.newer_by.is_some();
-    if (transforms_rows || options.bad_rows > 0 || options.rows != RowsMode::Replace)
-        && !table_copy::applies_to(spec)
-    {
-        return Err(Error::invalid(
-            "`rows`, `query`, `newer_by`, `bad_rows`, `lookup`, `mask`, `drop`, `rename` and `add` \
-             require a table as the source or destination; nothing was copied",
-        ));
-    }
     if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
         let why = "is in the task's private /tmp, which is deleted when the task ends; write to ${run.dir}, a \
             volume, or a writable path in the node's policy";
@@ -71,25 +68,15 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         Mode::Copy => {}
         Mode::List => return list(spec).map(Outcome::Listed),
         Mode::Plan if has_rows => return table_copy::plan(spec).map(Outcome::PlannedRows),
-        Mode::Verify if has_rows => {
-            return table_copy::verify(spec).map(|(rows, by_value)| Outcome::VerifiedRows(rows, by_value));
-        }
-        _ if !is_plain => {
-            let modes = "archives, commands and search indexes";
-            return Err(Error::invalid(format!(
-                "dry runs and verification are not supported for {modes}; nothing was done"
-            )));
-        }
+        Mode::Verify if has_rows => return table_copy::verify(spec).map(Outcome::VerifiedRows),
+        Mode::Generations => return backup::generations(spec).map(Outcome::Generations),
         Mode::Plan => {
-            let ends = location::open(&resolve_generation(spec)?)?;
-            return Transfer::new(&ends, options, &Counts::default())?.plan().map(Outcome::Planned);
+            let plan =
+                options.generations.map_or_else(|| copy::plan(spec), |retain| backup::plan(spec, retain));
+            return plan.map(Outcome::Planned);
         }
-        Mode::Verify => return verify(&resolve_generation(spec)?).map(Outcome::Verified),
-    }
-    if options.verify == Verify::ReadBack && !is_plain && !table_copy::applies_to(spec) {
-        return Err(Error::invalid(
-            "archives, commands and search indexes cannot be read back; remove `verify`",
-        ));
+        Mode::Verify if options.generations.is_some() => return backup::verify(spec).map(Outcome::Verified),
+        Mode::Verify => return verify(spec).map(Outcome::Verified),
     }
     if let Some(shard) = options.shard {
         let is_sharded =
@@ -100,12 +87,12 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         if !is_sharded {
             // This mode cannot be split across the tasks of an array, so the first task does all the work.
             let options = Options { shard: None, ..options.clone() };
-            return run(&TransferSpec { options, ..spec.clone() });
+            return dispatch(&TransferSpec { options, ..spec.clone() });
         }
     }
     let counts = Counts::default();
     let summary = if let Some(command) = pipe::command(&spec.from) {
-        return pipe::from(spec, command, run);
+        return pipe::from(spec, command, dispatch);
     } else if let Some(command) = pipe::command(&spec.to) {
         pipe::to(spec, command)?
     } else if search_index::applies_to(spec) {
@@ -114,7 +101,7 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         table_copy::copy(spec)?
     } else {
         with_progress(&counts, || match options.generations {
-            Some(keep) => backup::run(spec, keep, |spec| files(spec, &counts)),
+            Some(retain) => backup::run(spec, retain, &counts),
             None => files(spec, &counts),
         })?
     };
@@ -122,31 +109,31 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
 }
 
 /// Lists the files of the source.
-fn list(spec: &TransferSpec) -> Result<Vec<Entry>, Error> {
+fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
     if location::is_table(&spec.from) || pipe::command(&spec.from).is_some() {
         return Err(Error::invalid(format!("cannot list {}: it has no files", spec.from)));
     }
-    Filter::new(&spec.options)?.list(&*location::source(spec)?).collect()
+    Ok(Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report))
 }
 
-/// Returns the spec with its destination changed to the directory of the current backup generation, if the
-/// spec uses generations.
-fn resolve_generation(spec: &TransferSpec) -> Result<TransferSpec, Error> {
-    let to = if spec.options.generations.is_some() { backup::generation_dir(spec)? } else { spec.to.clone() };
-    Ok(TransferSpec { to, ..spec.clone() })
+/// Runs the transfer with a backup generation as its source.
+fn restore(spec: &TransferSpec, selector: &str) -> Result<Outcome, Error> {
+    let snapshot = backup::Snapshot::open(spec, selector)?;
+    let spec = snapshot.as_source_of(spec);
+    let mut outcome = dispatch(&spec)?;
+    if let Outcome::Copied(summary) = &mut outcome {
+        snapshot.report_lost_attributes(&spec)?;
+        summary.generation = Some(snapshot.name().to_owned());
+    }
+    Ok(outcome)
 }
 
 fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     match spec.options.archive {
-        Some(Archive::Unpack) => return archive::unpack(spec, counts),
-        Some(Archive::Pack) => return archive::pack(spec, counts),
-        None => {}
+        Some(Archive::Unpack) => archive::unpack(spec, counts),
+        Some(Archive::Pack) => archive::pack(spec, counts),
+        None => copy::files(spec, counts),
     }
-    let mut summary = copy::files(spec, counts)?;
-    if spec.options.verify == Verify::ReadBack {
-        (summary.is_verified, summary.data_version) = (true, verify(spec)?.data_version());
-    }
-    Ok(summary)
 }
 
 /// Verifies the destination by reading it back. If the spec has the data version (content digest) from an
@@ -155,7 +142,7 @@ fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let ends = location::open(spec)?;
     let data_version = spec.options.data_version.as_ref();
     let counts = Counts::default();
-    let verification = Transfer::new(&ends, &spec.options, &counts)?
+    let verification = Transfer::new(&ends, spec, &counts)?
         .verify(&*location::open_destination(spec)?, data_version.is_none())?;
     if data_version.is_some() && data_version != verification.data_version().as_ref() {
         let why = "at least one file was changed, renamed, added or deleted";

@@ -8,41 +8,37 @@
 //!                                            the secret
 //! ```
 
+mod connection;
 pub mod filter;
 pub mod location;
-pub mod options;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+
+pub use berth_transfer_spec::options;
+pub use connection::Connection;
 
 use crate::error::Error;
-use crate::spec::options::{Archive, Lookup, Mode, Options, RowsMode, Shard, Verify};
+use crate::modes::backup::Snapshot;
+use crate::report::Report;
+use crate::spec::options::Options;
 
 /// File name of the spec within its directory.
 pub const SPEC_FILE: &str = "order";
 
-const VERIFY: [(&str, Verify); 3] =
-    [("none", Verify::None), ("listed", Verify::Listed), ("read_back", Verify::ReadBack)];
-const ONLY: [(&str, Mode); 3] = [("plan", Mode::Plan), ("verify", Mode::Verify), ("list", Mode::List)];
-const ROWS: [(&str, RowsMode); 3] =
-    [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
-
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct TransferSpec {
     pub from: String,
     pub to: String,
     pub options: Options,
     /// Directory of the connection files.
     pub dir: PathBuf,
-}
-
-/// Parses `NAME=VALUE`.
-fn pair(name: &str, value: &str) -> Result<(String, String), Error> {
-    let (one, two) =
-        value.split_once('=').ok_or_else(|| Error::invalid(format!("`{name}` requires NAME=VALUE")))?;
-    Ok((one.to_owned(), two.to_owned()))
+    /// True if `from` is a temporary file or directory that each attempt creates anew.
+    pub is_staged: bool,
+    /// The backup generation that `restore` has selected. It is opened in place of its location.
+    pub snapshot: Option<Snapshot>,
+    /// Collects what the transfer skips or alters.
+    pub report: Report,
 }
 
 impl TransferSpec {
@@ -60,58 +56,23 @@ impl TransferSpec {
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {
         let (mut from, mut to, mut options) = (None, None, Options::default());
         for line in SpecLine::all(text) {
-            let SpecLine { name, .. } = line;
-            match name {
+            match line.name {
                 "from" => from = Some(line.value),
                 "to" => to = Some(line.value),
-                "include" => options.include.push(line.value),
-                "exclude" => options.exclude.push(line.value),
-                "min_size" => options.limits.min_size = line.number()?,
-                "max_size" => options.limits.max_size = Some(line.number()?),
-                "newer_than" => options.limits.newer_than = Some(Duration::from_millis(line.number()?)),
-                "older_than" => options.limits.older_than = Some(Duration::from_millis(line.number()?)),
-                "overwrite" => options.replace = line.value != "never",
-                "verify" => options.verify = line.choice(&VERIFY)?,
-                "mirror" => options.mirror = Some(line.number()?),
-                "only" => options.mode = line.choice(&ONLY)?,
-                "data_version" => options.data_version = Some(line.value),
-                "generations" => options.generations = Some(line.number()?.max(1)),
-                "restore" => options.restore = Some(line.value),
-                "id" => options.id = Some(line.value),
-                "archive" => {
-                    options.archive = Some(if line.value == "pack" { Archive::Pack } else { Archive::Unpack })
-                }
-                "rows" => options.rows = line.choice(&ROWS)?,
-                "query" => options.query = Some(line.value),
-                "newer_by" => options.newer_by = Some(line.value),
-                "bad_rows" => options.bad_rows = line.number()?,
-                "mask" => options.transforms.mask.push(line.value),
-                "drop" => options.transforms.drop.push(line.value),
-                "rename" => options.transforms.rename.push(pair(name, &line.value)?),
-                "add" => options.transforms.add.push(pair(name, &line.value)?),
-                "lookup" => {
-                    options.transforms.lookups.push(Lookup { location: line.value, ..Lookup::default() })
-                }
-                "by" | "take" => {
-                    let last = options.transforms.lookups.last_mut();
-                    let last =
-                        last.ok_or_else(|| Error::invalid(format!("`{name}` must follow a `lookup`")))?;
-                    if name == "by" { last.by = line.value } else { last.take.push(line.value) }
-                }
-                "at_once" => options.concurrency = usize::try_from(line.number()?).unwrap_or(1).clamp(1, 256),
-                "max_rate" => options.rate = line.number()?,
-                "share" => {
-                    let invalid =
-                        || Error::invalid(format!("invalid `share {}`; use a form such as 0/4", line.value));
-                    options.shard = Some(Shard::parse(&line.value).ok_or_else(invalid)?);
-                }
-                "memory" => options.memory = line.number()?,
-                _ => return Err(line.unknown()),
+                name => options.set(name, &line.value)?,
             }
         }
         let missing = |name| Error::invalid(format!("the transfer spec has no `{name}`"));
         let (from, to) = (from.ok_or_else(|| missing("from"))?, to.ok_or_else(|| missing("to"))?);
-        Ok(TransferSpec { from, to, options, dir: dir.to_owned() })
+        Ok(TransferSpec {
+            from,
+            to,
+            is_staged: false,
+            snapshot: None,
+            report: Report::new(options.exact),
+            options,
+            dir: dir.to_owned(),
+        })
     }
 }
 
@@ -132,12 +93,6 @@ impl<'a> SpecLine<'a> {
 
     pub(crate) fn number(&self) -> Result<u64, Error> {
         self.value.parse().map_err(|_| Error::invalid(format!("`{}` requires a number", self.name)))
-    }
-
-    fn choice<T: Copy>(&self, words: &[(&str, T); 3]) -> Result<T, Error> {
-        let (SpecLine { name, value }, [a, b, c]) = (self, words.map(|(word, _)| word));
-        let found = words.iter().find(|(word, _)| word == value).map(|(_, meaning)| *meaning);
-        found.ok_or_else(|| Error::invalid(format!("invalid `{name} {value}`; use {a}, {b} or {c}")))
     }
 
     /// Returns the error for an unknown name.
@@ -166,78 +121,6 @@ fn unescape(value: &str) -> String {
     text
 }
 
-/// The settings and credentials of a store. In a connection file, an empty line separates the settings from
-/// the secret.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Connection {
-    settings: BTreeMap<String, String>,
-    pub secret: String,
-}
-
-impl std::fmt::Debug for Connection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("settings", &self.settings).finish_non_exhaustive()
-    }
-}
-
-impl Connection {
-    /// Reads the connection `name` from a spec's directory. `kind` is the URL scheme of its store.
-    ///
-    /// # Errors
-    /// Returns an error if the connection does not exist, or is for another kind of store.
-    pub fn read(dir: &Path, name: &str, kind: &str) -> Result<Connection, Error> {
-        let connection = Connection::read_any(dir, name)?;
-        match connection.get("kind") {
-            Some(other) if other != kind => {
-                Err(Error::invalid(format!("connection `{name}` is for {other}://, not for {kind}://")))
-            }
-            _ => Ok(connection),
-        }
-    }
-
-    /// Like [`Connection::read`], but accepts any kind.
-    pub(crate) fn read_any(dir: &Path, name: &str) -> Result<Connection, Error> {
-        let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
-            Error::invalid(format!(
-                "connection `{name}` not found; create it with `berth connection set {name}`"
-            ))
-        })?;
-        Ok(Connection::parse(&text))
-    }
-
-    pub fn parse(text: &str) -> Connection {
-        let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
-        let settings = head.lines().filter_map(|line| line.split_once('='));
-        Connection {
-            settings: settings
-                .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
-                .collect(),
-            secret: secret.trim().to_owned(),
-        }
-    }
-
-    pub fn get(&self, name: &str) -> Option<&str> {
-        self.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
-    }
-
-    /// Parses a database endpoint into host, port and database name.
-    pub(crate) fn database(endpoint: &str, default_port: u16) -> Result<(&str, u16, &str), Error> {
-        let none =
-            || Error::invalid("the connection's endpoint has no database name; use HOST:PORT/DATABASE");
-        let (authority, name) =
-            endpoint.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(none)?;
-        let Some((host, port)) = authority.rsplit_once(':') else {
-            return Ok((authority, default_port, name));
-        };
-        Ok((host, port.parse().map_err(|_| Error::invalid(format!("invalid port `{port}`")))?, name))
-    }
-
-    /// Returns a required setting.
-    pub fn require(&self, name: &str) -> Result<&str, Error> {
-        self.get(name).ok_or_else(|| Error::invalid(format!("the connection has no `{name}` setting")))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -255,22 +138,5 @@ mod tests {
                 .contains("colour")
         );
         assert!(TransferSpec::parse("from /a\n", Path::new("/")).is_err());
-    }
-
-    #[test]
-    fn rejects_connection_of_wrong_kind() {
-        let home = tempfile::tempdir().unwrap();
-        fs::write(home.path().join("lake.connection"), "kind=az\naccount=acme\n\nkey\n").unwrap();
-        assert_eq!(Connection::read(home.path(), "lake", "az").unwrap().secret, "key");
-        let error = Connection::read(home.path(), "lake", "es").unwrap_err();
-        assert!(error.message.contains("is for az://, not for es://"), "{error}");
-    }
-
-    #[test]
-    fn parses_connection_and_hides_secret_in_debug() {
-        let connection = Connection::parse("kind=az\nendpoint=http://h:1/a=b\n\nk==\n");
-        assert_eq!((connection.get("endpoint"), connection.secret.as_str()), (Some("http://h:1/a=b"), "k=="));
-        assert!(!format!("{connection:?}").contains("k=="));
-        assert_eq!(Connection::parse("kind=az\n").secret, "");
     }
 }

@@ -1,122 +1,216 @@
 //! The store interface. A transfer has no checkpoint of its own; its progress is derived from the
 //! destination.
+//!
+//! A listing may be in any order, and hides nothing: whatever is not a regular file is an entry of another
+//! [`EntryKind`]. The engine sorts listings, and decides what to copy and what to report. A store for a single
+//! file lists only that file, and needs no permission to list its directory.
+//!
+//! An error that concerns one entry, such as an invalid name, has the kind [`Kind::Rejected`]. The engine
+//! then continues with the other entries.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::SystemTime;
 
 use blake3::hazmat::ChainingValue;
 
 use crate::error::{Error, Kind};
+pub use crate::spec::filter::Prune;
 use checksum::Checksum;
+pub use entry::{Entry, EntryKind, Owner};
+pub use properties::{BlobType, Properties};
+pub(crate) use walk::is_partial_file;
 
 pub(crate) mod aztable;
 pub mod azure;
 pub mod checksum;
+mod entry;
 pub mod files;
+pub(crate) mod gcs;
 pub(crate) mod mysql;
 mod objects;
 pub(crate) mod postgres;
+mod properties;
 pub mod s3;
 pub(crate) mod search;
 pub mod sftp;
+pub(crate) mod sort;
 mod walk;
 pub mod web;
 
-/// A file or object, identified by its path relative to the transferred directory.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Entry {
-    pub path: String,
-    pub size: u64,
-    /// An opaque value that changes whenever the content does.
-    pub version: String,
-    /// Modification time in nanoseconds since the Unix epoch, or 0 if unknown.
-    pub modified_ns: u64,
-    /// The fingerprint of the source file that this entry was copied from. Empty if the entry was not written
-    /// by a transfer.
-    pub copied_from: String,
-    /// Permission bits, for local files.
-    pub mode: Option<u32>,
-}
-
-impl Entry {
-    /// Returns a short hash of the size and version. Destinations store it to record which version of the
-    /// source file they hold.
-    pub fn fingerprint(&self) -> String {
-        let of = format!("{} {}", self.size, self.version);
-        blake3::hash(of.as_bytes()).to_hex()[..16].to_owned()
-    }
-}
-
-/// Returns the current time in the unit of [`Entry::modified_ns`].
-pub(crate) fn now_ns() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// Entries sorted bytewise by path.
+/// The entries of a listing, in any order. An error means that the listing is incomplete.
 pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Error>> + Send + 'a>;
 
-/// Passes entries through, failing if they are out of order. Comparing unsorted listings would report
-/// existing files as missing.
-pub(crate) fn ensure_sorted<'a>(entries: Entries<'a>, side: &'static str) -> Entries<'a> {
-    let mut last: Option<String> = None;
-    Box::new(entries.map(move |entry| {
-        let entry = entry?;
-        if let Some(last) = last.as_ref().filter(|last| **last >= entry.path) {
-            let why = format!(
-                "{side} lists `{}` after `{last}`; cannot compare listings because the service does not \
-            return them in sorted order",
-                entry.path
-            );
-            return Err(Error::invalid(why));
-        }
-        last = Some(entry.path.clone());
-        Ok(entry)
-    }))
-}
-
 /// Treats a nonexistent destination as empty.
-fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
+pub(crate) fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
     let mut entries = entries.peekable();
     entries.next_if(|first| matches!(first, Err(Error { kind: Kind::NotFound, .. })));
     Box::new(entries)
 }
 
+/// Omits an object store's marker for the listed directory itself.
+pub(crate) fn without_root(entries: Entries<'_>) -> Entries<'_> {
+    Box::new(
+        entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.is_dir() && entry.path.is_empty())),
+    )
+}
+
 pub trait Source: fmt::Debug + Send + Sync {
-    fn list(&self) -> Entries<'_>;
+    /// Lists all entries. A store that has directories does not read those that `prune` skips.
+    fn list(&self, prune: Prune) -> Entries<'_>;
 
     /// Fills `buffer` with the file's content, starting at `offset`. Returns `None` if the file has changed
     /// or been deleted.
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error>;
 
+    /// Returns all properties of a file, including those that the listing omits. Returns `None` if the file
+    /// has changed or been deleted.
+    fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
+        Ok(Some(entry.properties.clone()))
+    }
+
+    /// Combines [`Source::read`] of a whole file with [`Source::properties`], for stores that can do both in
+    /// one request.
+    fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
+        if self.read(entry, 0, buffer)?.is_none() { Ok(None) } else { self.properties(entry) }
+    }
+
+    /// Reads a file that has changed since it was listed, up to its end or that of `buffer`. Returns `None` if
+    /// it has been deleted, or the store reads only listed versions.
+    fn read_current(
+        &self,
+        _: &Entry,
+        _offset: u64,
+        _buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        Ok(None)
+    }
+
     /// Returns the checksum of a large file whose parts [`Source::read`] cannot verify individually.
     fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
         Ok(None)
     }
+
+    /// Returns `true` if the parts of a file must be read one after another, in ascending order, to be read
+    /// efficiently.
+    fn is_sequential(&self) -> bool {
+        false
+    }
+
+    /// Returns `true` if reading a file a second time causes no network traffic.
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    /// Returns a reference with which another service can read the file, for [`Sink::copy_from`].
+    fn reference(&self, _: &Entry) -> Result<Option<Reference>, Error> {
+        Ok(None)
+    }
+}
+
+/// The result of [`Source::read_current`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CurrentRead {
+    /// Number of bytes that were read.
+    pub length: u64,
+    /// The size of the file in bytes.
+    pub size: u64,
+    /// True if another file is known to have taken the place of the listed one.
+    pub is_replaced: bool,
+}
+
+/// The location of an object, for a server-side copy.
+#[derive(Clone, Default)]
+pub struct Reference {
+    /// The scheme of the source store, such as `az`.
+    pub scheme: &'static str,
+    /// The URL of the source service.
+    pub endpoint: String,
+    /// The container or bucket and the object's name, separated by a slash and not percent-encoded.
+    pub path: String,
+    /// The URL of the object. It may contain a signature.
+    pub url: String,
+    /// The signature in `url` is the connection's own secret, rather than one for this object alone.
+    pub is_secret: bool,
+}
+
+impl fmt::Debug for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reference").field("path", &self.path).finish_non_exhaustive()
+    }
 }
 
 /// The outcome of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOutcome {
-    Done,
+    /// The entry was written. `version` is the [`Entry::version`] that listings will show for it, if known.
+    /// It saves a call of [`Sink::inspect`] when the transfer is verified.
+    Done { version: Option<String> },
     /// The destination has changed since it was listed, either through another transfer or through an earlier
     /// request whose response was lost. The transfer's next pass compares the file again.
     Changed,
 }
 
+impl WriteOutcome {
+    /// A successful write whose version is not known.
+    pub const DONE: WriteOutcome = WriteOutcome::Done { version: None };
+}
+
+/// Whether a destination file is a copy of the current version of its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Comparison {
+    Same,
+    Different,
+    /// The listing does not tell, so a worker calls [`Sink::inspect`].
+    Unknown,
+}
+
+impl From<bool> for Comparison {
+    fn from(is_same: bool) -> Comparison {
+        if is_same { Comparison::Same } else { Comparison::Different }
+    }
+}
+
+/// What a sink supports besides regular files with UTF-8 names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Capabilities {
+    /// Paths that are not valid UTF-8.
+    pub raw_paths: bool,
+    /// [`Sink::create`] for symlinks.
+    pub symlinks: bool,
+    /// [`Sink::create`] for directories.
+    pub directories: bool,
+    /// Several processes can write parts of the same file.
+    pub shared_upload: bool,
+    /// [`Sink::copy_from`].
+    pub server_side_copy: bool,
+}
+
+/// A destination. In all writes, `source` is the source's entry with the destination's path and with all its
+/// properties, and `existing` is the listed entry that it replaces.
 pub trait Sink: fmt::Debug + Send + Sync {
-    fn list(&self) -> Entries<'_>;
+    /// Like [`Source::list`], but a destination that does not exist is empty.
+    fn list(&self, prune: Prune) -> Entries<'_>;
 
-    /// Returns `true` if `existing` is a complete copy of the current source.
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool;
-
-    /// Returns `true` if several processes can write parts of the same file.
-    fn supports_shared_upload(&self) -> bool {
-        false
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
     }
 
-    /// Writes a whole file. `existing` is the entry that it replaces.
+    /// Compares two files of the same size without any I/O.
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        Comparison::from(existing.copied_from == source.fingerprint())
+    }
+
+    /// Asks the store whether `existing` is a copy of `source`, after [`Sink::compare`] could not tell.
+    fn inspect(&self, _existing: &Entry, _source: &Entry) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    /// Names what this sink cannot keep of a file, such as `tags`. The engine reports the loss.
+    fn losses(&self, source: &Entry) -> Vec<String> {
+        source.properties.names(&source.path)
+    }
+
+    /// Writes a whole file.
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error>;
 
     /// Starts or resumes a multipart write with parts of `part` bytes.
@@ -127,7 +221,30 @@ pub trait Sink: fmt::Debug + Send + Sync {
         existing: Option<&Entry>,
     ) -> Result<Box<dyn Parts + '_>, Error>;
 
-    /// Deletes a destination file that is not in the source.
+    /// Makes the service copy a file of any size itself. Returns `None` if it cannot, in which case the
+    /// engine copies the data.
+    fn copy_from(
+        &self,
+        _reference: &Reference,
+        _source: &Entry,
+        _existing: Option<&Entry>,
+    ) -> Result<Option<WriteOutcome>, Error> {
+        Ok(None)
+    }
+
+    /// Creates a directory, or creates or replaces a symlink, if [`Sink::capabilities`] includes that kind.
+    fn create(&self, source: &Entry) -> Result<(), Error> {
+        let reason = format!("cannot create {}: the destination supports only files", source.path);
+        Err(Error::new(Kind::Rejected, reason))
+    }
+
+    /// Gives a directory the mode, owner and time of `source`, if it exists. It is called after the last
+    /// change to the directory's contents.
+    fn finish_directory(&self, _source: &Entry) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Deletes an entry. A directory that is not empty is left in place.
     fn remove(&self, existing: &Entry) -> Result<(), Error>;
 
     /// Makes all writes durable against power loss.
@@ -147,6 +264,14 @@ pub trait Parts: fmt::Debug + Send + Sync {
     fn read(&self, _number: u32, _buffer: &mut [u8]) -> bool {
         false
     }
+
+    /// Returns `true` if the store keeps an MD5 of the whole file that it cannot compute itself.
+    fn needs_md5(&self) -> bool {
+        false
+    }
+
+    /// Supplies the MD5 of the whole file before [`Parts::finish`], if it is needed and known.
+    fn set_md5(&self, _md5: [u8; 16]) {}
 
     /// Assembles the parts into the final file.
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<WriteOutcome, Error>;

@@ -2,7 +2,10 @@
 
 use std::io::{Read, Write};
 
-use crate::error::Error;
+use jiff::Timestamp;
+
+use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::options::RowsMode;
 use column::Column;
 use rejected::RejectedRows;
@@ -10,17 +13,20 @@ use rejected::RejectedRows;
 pub(crate) mod rejected;
 pub(crate) mod column;
 pub(crate) mod rows;
+pub(crate) mod value;
 
 /// Buffer size for streaming rows.
 pub(crate) const BUFFER_SIZE: usize = 256 << 10;
 /// The table that records which runs have appended their rows.
 pub(crate) const RECEIPTS_TABLE: &str = "berth_receipts";
+/// The table that records how far each incremental load has come.
+pub(crate) const WATERMARKS_TABLE: &str = "berth_watermarks";
 /// The temporary staging table for merges.
 pub(crate) const STAGING_TABLE: &str = "berth_arrived";
 
 /// A database table with a dedicated connection.
 pub(crate) trait Table: Send {
-    /// Returns the columns in order, excluding generated ones, or `None` if the table does not exist.
+    /// Returns the columns in order, including generated ones, or `None` if the table does not exist.
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error>;
 
     /// Like [`Table::columns`], but for a table that is being imported into. A schemaless store can override
@@ -30,20 +36,17 @@ pub(crate) trait Table: Send {
     }
 
     /// Creates the table with these columns and their primary key.
-    ///
-    /// # Errors
-    /// Returns an error if the database has no type that can represent all values of a column.
     fn create(&mut self, columns: &[Column]) -> Result<(), Error>;
 
     /// Writes all rows to `to` in the common row format (see [`rows`]).
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error>;
 
-    /// Atomically imports rows in the common row format (see [`rows`]), and returns the number of rows.
+    /// Imports rows in the common row format (see [`rows`]), and returns the number of rows that were stored.
+    /// An [`SqlTable`] leaves its transaction open, so that the caller can check the result before it commits.
     fn import(&mut self, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error>;
 
-    /// Returns the name of the database's binary row format, if it can export and import one. Binary
-    /// transfers are faster than text.
-    fn binary_format(&self) -> Option<&'static str> {
+    /// Returns `None` unless the database has a binary row format for the columns that it last described.
+    fn as_binary(&mut self) -> Option<&mut dyn BinaryTable> {
         None
     }
 
@@ -53,37 +56,104 @@ pub(crate) trait Table: Send {
         Ok(true)
     }
 
-    /// Returns the maximum value of a column.
-    fn max_value(&mut self, column: &str) -> Result<Option<String>, Error>;
-
     fn count(&mut self) -> Result<u64, Error>;
+
+    /// Reads only the rows that a row-level security policy shows. By default, such a policy is an error.
+    fn accept_row_security(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Makes all later reads see the same rows, if the store can. Returns the time on the store's clock.
+    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
+        Ok(Timestamp::now())
+    }
+
+    /// Returns `None` for a store without a schema or transactions. Such a store accepts any columns, and takes
+    /// their types from [`Import::columns`].
+    fn as_sql(&mut self) -> Option<&mut dyn SqlTable> {
+        None
+    }
 }
 
-/// Options that select the rows to export and their format.
+/// A table whose rows can go unparsed to a table with the same column types, which is faster than text.
+pub(crate) trait BinaryTable: Send {
+    /// Writes these columns of all rows in the database's binary format, and returns the number of rows.
+    fn export_binary(&mut self, columns: &[Column], to: &mut dyn Write) -> Result<u64, Error>;
+}
+
+/// A table with a schema and transactions. Closing its connection rolls back an open transaction.
+pub(crate) trait SqlTable: Table {
+    /// Returns `true` if column names are case-insensitive.
+    fn ignores_case(&self) -> bool {
+        false
+    }
+
+    /// Counts the rows that an export with these options would write.
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error>;
+
+    /// Describes a column that is declared with `sql_type`.
+    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error>;
+
+    /// Adds a column, which is NULL in the existing rows.
+    fn add_column(&mut self, column: &Column) -> Result<(), Error>;
+
+    fn drop_table(&mut self) -> Result<(), Error>;
+
+    /// Returns a text that changes when the table is created again.
+    fn incarnation(&mut self) -> Result<String, Error>;
+
+    /// Returns the watermarks of all loads into this table. Must be called outside a transaction, because it
+    /// may create [`WATERMARKS_TABLE`].
+    fn watermarks(&mut self) -> Result<Vec<Watermark>, Error>;
+
+    /// Stores a watermark in the open transaction.
+    fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error>;
+
+    /// Deletes the watermarks of all loads into this table.
+    fn forget_watermarks(&mut self) -> Result<(), Error>;
+
+    /// Advances the table's sequences past the imported values, and commits the import.
+    fn commit(&mut self) -> Result<(), Error>;
+
+    fn rollback(&mut self) -> Result<(), Error>;
+}
+
+/// How far an incremental load has come.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Watermark {
+    /// A hash of everything that determines which rows and columns the load reads.
+    pub(crate) load_id: String,
+    /// The location of the source, for people who read the table.
+    pub(crate) source: String,
+    /// The newest value of the `newer_by` column, in the common row format. Empty if there was none.
+    pub(crate) value: String,
+    /// The destination's [`SqlTable::incarnation`].
+    pub(crate) incarnation: String,
+    /// Number of rows in the source when it was read, without those that were rejected.
+    pub(crate) source_rows: u64,
+    /// Number of rows in the destination after the load.
+    pub(crate) destination_rows: u64,
+}
+
+impl Watermark {
+    /// The columns of [`WATERMARKS_TABLE`] that hold the fields, in order.
+    pub(crate) const COLUMNS: &str = "load_id, source, watermark, incarnation, source_rows, destination_rows";
+}
+
+/// Options that select the rows to export.
 #[derive(Debug, Default)]
 pub(crate) struct Export<'a> {
-    /// For an incremental export, the watermark column and the minimum value to export. Slightly older rows
-    /// are included too, because a row can become visible some time after its value was assigned.
+    /// For an incremental export, the watermark column and the minimum value to export. Rows in which the
+    /// column is NULL are exported too.
     pub(crate) since: Option<(&'a str, &'a str)>,
-    /// Write values of database-specific types as JSON.
-    pub(crate) json: bool,
-    /// Use the database's binary format.
-    pub(crate) binary: bool,
 }
-
-/// An incremental export starts this many minutes before the latest timestamp already copied, to catch rows
-/// that became visible late.
-pub(crate) const OVERLAP_MINUTES: u32 = 10;
-
-/// An incremental export starts this many IDs below the highest ID already copied. A row gets its ID on
-/// insert but becomes visible only on commit, so lower IDs can appear late.
-pub(crate) const OVERLAP_IDS: u32 = 10_000;
 
 /// Options and results of an import.
 #[derive(Debug)]
 pub(crate) struct Import {
     pub(crate) rows: RowsMode,
-    /// The known column types: the source table's, or the destination's if the source is a file.
+    /// For an [`SqlTable`], the columns of the rows, with its names and the source's types. For other stores, the
+    /// known column types: the source table's, or the destination's if the source is a file.
     pub(crate) columns: Vec<Column>,
     /// Whether the rows are in the database's binary format, with the types in `columns`.
     pub(crate) binary: bool,
@@ -92,4 +162,45 @@ pub(crate) struct Import {
     /// Set if the import was skipped because this run had already appended its rows.
     pub(crate) is_repeated: bool,
     pub(crate) rejected: RejectedRows,
+    pub(crate) report: Report,
+}
+
+impl Import {
+    /// Returns the destination's column for each column of the rows.
+    ///
+    /// # Errors
+    /// Returns an error if a column is missing, or if a merge lacks the table's primary key.
+    pub(crate) fn destination_columns(&self, all: &[Column], location: &str) -> Result<Vec<Column>, Error> {
+        let key = column::primary_key(all);
+        let unmergeable =
+            |why: &str| Error::new(Kind::Rejected, format!("cannot merge into {location}: {why}"));
+        if self.rows == RowsMode::Merge {
+            if key.is_empty() {
+                return Err(unmergeable("it has no primary key"));
+            }
+            if let Some(name) =
+                key.iter().find(|name| self.columns.iter().all(|column| column.name != **name))
+            {
+                return Err(unmergeable(&format!("the rows lack its primary key column `{name}`")));
+            }
+        }
+        let find = |Column { name, .. }: &Column| {
+            let missing =
+                || Error::new(Kind::Conflict, format!("column `{name}` was removed from {location}"));
+            all.iter().find(|column| column.name == *name).cloned().ok_or_else(missing)
+        };
+        self.columns.iter().map(find).collect()
+    }
+}
+
+/// Returns the error for two rows that a table cannot hold side by side.
+pub(crate) fn key_collision(location: &str, one: &str, other: &str) -> Error {
+    let cause = if one == other {
+        format!("the key `{one}` is a duplicate; remove one of the rows, or skip it with `bad_rows`")
+    } else {
+        format!(
+            "the keys `{one}` and `{other}` collide; give the key a binary collation, or correct one of the rows"
+        )
+    };
+    Error::new(Kind::Rejected, format!("cannot write to {location}: {cause}"))
 }

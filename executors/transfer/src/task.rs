@@ -10,6 +10,13 @@ use std::path::Path;
 /// Path of the progress socket inside a sandbox.
 const SOCKET_IN_SANDBOX: &str = "/berth/sock";
 
+/// Returns a key that all attempts of this task in this run share, or `None` outside a run.
+pub(crate) fn run_key() -> Option<String> {
+    let variable = |name: &str| std::env::var(name).ok();
+    let (task, index) = (variable("BERTH_TASK"), variable("BERTH_TASK_INDEX"));
+    Some(format!("{}/{}/{}", variable("BERTH_RUN_ID")?, task.unwrap_or_default(), index.unwrap_or_default()))
+}
+
 /// Returns the sandbox mount point that contains a local path. Returns `None` if the process is not in a
 /// sandbox or the location is a store URL. The `/` and `/tmp` mounts are private to the task and expose none
 /// of the node's files.

@@ -19,6 +19,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use self::listing::Listing;
+use jiff::Timestamp;
+
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
 use crate::http;
@@ -26,7 +28,7 @@ use crate::spec::filter::Filter;
 use crate::spec::location;
 use crate::spec::options::Options;
 use crate::spec::{SpecLine, TransferSpec};
-use crate::store::{Entry, now_ns};
+use crate::store::Entry;
 use crate::task::{self, shell, shutdown};
 
 /// Name of the file that lists the conditions.
@@ -77,7 +79,7 @@ enum Subject {
 struct Observation {
     count: u64,
     bytes: u64,
-    newest_ns: u64,
+    newest_ms: u64,
     /// A digest of the files at the location. It changes whenever any file changes.
     digest: DigestSum,
 }
@@ -160,8 +162,7 @@ impl Wait {
             }
             let Some(missing) = missing else { return Ok(None) };
             report(&missing);
-            let left =
-                self.until_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ns() / 1_000_000)));
+            let left = self.until_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms())));
             if left.is_some_and(|left| left.is_zero()) {
                 if self.runs_anyway {
                     return Ok(Some(missing));
@@ -231,7 +232,7 @@ impl Condition {
     }
 
     fn unmet_constraint(&self, location: &str, now: Observation, unchanged: Duration) -> Option<String> {
-        let age = Duration::from_nanos(now_ns().saturating_sub(now.newest_ns));
+        let age = Duration::from_millis(now_ms().saturating_sub(now.newest_ms));
         let is_old = self.newer_than.is_some_and(|duration| age > duration);
         match now.count {
             0 => Some(format!("{location} does not exist yet")),
@@ -249,6 +250,14 @@ impl Condition {
             _ => None,
         }
     }
+}
+
+fn unix_ms(time: Timestamp) -> u64 {
+    u64::try_from(time.as_millisecond()).unwrap_or(0)
+}
+
+fn now_ms() -> u64 {
+    unix_ms(Timestamp::now())
 }
 
 /// Runs a command. Returns `None` if it succeeds within `timeout`, otherwise the reason.
@@ -278,7 +287,7 @@ fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
     each_file(dir, location, |_, entry| {
         seen.count += 1;
         seen.bytes += entry.size;
-        seen.newest_ns = seen.newest_ns.max(entry.modified_ns);
+        seen.newest_ms = seen.newest_ms.max(entry.modified.map_or(0, unix_ms));
         seen.digest.add(&blake3::hash(format!("{} {}", entry.path, entry.fingerprint()).as_bytes()));
         Ok(())
     })?;
@@ -300,9 +309,15 @@ fn each_file(
         None => (location, Vec::new()),
     };
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, ..Options::default() };
-    let spec = TransferSpec { from: from.to_owned(), to: String::new(), options, dir: dir.to_owned() };
+    let spec = TransferSpec {
+        from: from.to_owned(),
+        to: String::new(),
+        options,
+        dir: dir.to_owned(),
+        ..TransferSpec::default()
+    };
     let source = location::source(&spec)?;
-    Filter::new(&spec.options)?.list(&*source).try_for_each(|entry| visit(from, entry?))
+    Filter::new(&spec.options)?.list(&*source, &spec.report).try_for_each(|entry| visit(from, entry?))
 }
 
 #[cfg(test)]

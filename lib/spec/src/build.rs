@@ -17,7 +17,6 @@ use crate::fields::{
     DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields, TaskFields,
 };
 use crate::reader::Slot;
-use crate::shape::builtin::transfer;
 use crate::shape::job::TaskList;
 use crate::shape::program::Command;
 use crate::shape::task::{Causes, CountShape};
@@ -199,8 +198,8 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
             command: docker.command.value().map(command).unwrap_or_default(),
         });
     }
-    if let Some(fields) = fields.transfer.value() {
-        return transfer(fields).map(ProgramSpec::Transfer);
+    if let Some(transfer) = fields.transfer.value() {
+        return Some(ProgramSpec::Transfer(transfer.0.clone()));
     }
     if let Some(wait) = fields.wait.value() {
         return Some(ProgramSpec::Wait(wait.0.clone()));

@@ -27,7 +27,7 @@ pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, Right
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
 };
-pub(crate) use transfer::{ConditionFields, RemoteFields, TransferFields, WaitFields};
+pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, TransferFields, WaitFields};
 
 const SECOND: u64 = 1000;
 const HOUR: u64 = 3600 * SECOND;
@@ -239,7 +239,7 @@ object! {
 }
 
 /// Returns all object layouts, outermost first.
-pub(crate) fn layouts() -> [Layout; 28] {
+pub(crate) fn layouts() -> [Layout; 29] {
     [
         JobFields::LAYOUT,
         ParamFields::LAYOUT,
@@ -261,6 +261,7 @@ pub(crate) fn layouts() -> [Layout; 28] {
         ConditionFields::LAYOUT,
         RemoteFields::LAYOUT,
         TransferFields::LAYOUT,
+        CsvFields::LAYOUT,
         FakeFields::LAYOUT,
         FileFields::LAYOUT,
         SecretFields::LAYOUT,

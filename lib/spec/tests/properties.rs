@@ -311,6 +311,17 @@ fn random_program(rng: &mut Rng) -> ProgramSpec {
     let command = |rng: &mut Rng, min: u64| (0..min + rng.below(3)).map(|_| rng.template()).collect();
     match rng.below(6) {
         0 => ProgramSpec::Exec { command: command(rng, 1), image: rng.maybe(|_| "python".to_owned()) },
+        5 if rng.below(2) == 0 => {
+            let all = [
+                ("kind", "livy"),
+                ("url", "https://spark"),
+                ("body", "{\"file\": \"a.py\"}"),
+                ("ca", "${secrets.spark}"),
+                ("every", "15000"),
+            ];
+            let settings = all.map(|(name, value)| (name.to_owned(), Template::parse(value).unwrap()));
+            ProgramSpec::Remote(Remote { settings: settings.into() })
+        }
         5 => {
             let all = [
                 ("submit", "https://spark/batches"),
@@ -344,45 +355,7 @@ fn random_program(rng: &mut Rng) -> ProgramSpec {
                 skips: rng.below(2) == 0,
             })
         }
-        3 => {
-            let template = |text: &str| Template::parse(text).unwrap();
-            let mut options = Vec::new();
-            for (name, value) in [
-                ("include", "*.gz"),
-                ("include", "b/*"),
-                ("exclude", "x"),
-                ("mask", "mail"),
-                ("mask", "phone"),
-                ("drop", "note"),
-                ("max_size", "1048576"),
-                ("newer_than", "3600000"),
-                ("overwrite", "never"),
-                ("rows", "merge"),
-                ("verify", "read_back"),
-                ("query", "SELECT \"a\", 'b'"),
-                ("newer_by", "at"),
-                ("restore", "latest"),
-                ("rename", "old=new"),
-                ("rename", "a b=c"),
-                ("add", "day=${run.date}"),
-                ("mirror", "10"),
-                ("bad_rows", "10"),
-                ("generations", "7"),
-                ("max_rate", "1048576"),
-            ] {
-                options.extend((rng.below(2) == 0).then(|| (name.to_owned(), template(value))));
-            }
-            if rng.below(2) == 0 {
-                let lookup =
-                    [("lookup", "pg://crm/regions"), ("by", "id"), ("take", "name"), ("take", "land")];
-                options.extend(lookup.map(|(name, value)| (name.to_owned(), template(value))));
-            }
-            ProgramSpec::Transfer(Transfer {
-                from: template("${run.dir}/out/"),
-                to: template("az://lake/raw/${run.date}/"),
-                options,
-            })
-        }
+        3 => ProgramSpec::Transfer(transfer(rng)),
         1 => ProgramSpec::Docker { image: rng.template(), command: command(rng, 0) },
         _ => ProgramSpec::Fake(FakeProgram {
             runs_for: rng.millis(0, 86_400_000),
@@ -647,4 +620,50 @@ fn multiline_files_round_trip() {
         let job = parse(spec.as_bytes(), "first").unwrap().job;
         assert_eq!(parse(to_yaml(&job).as_bytes(), "written").unwrap().job, job);
     }
+}
+
+/// Generates a transfer. Each group of options is valid on its own, and is in the parser's order.
+fn transfer(rng: &mut Rng) -> Transfer {
+    type Group = &'static [(&'static str, &'static str)];
+    const FILES: &[Group] = &[
+        &[("include", "*.gz"), ("include", "b/*")],
+        &[("exclude", "x")],
+        &[("max_size", "1048576")],
+        &[("newer_than", "3600000")],
+        &[("overwrite", "never")],
+        &[("verify", "read_back")],
+        &[("exact", "true"), ("allow_empty", "true"), ("take_over", "true")],
+        &[("mirror", "10")],
+        &[("max_rate", "1048576")],
+    ];
+    const BACKUP: &[Group] = &[&[("exclude", "x")], &[("generations", "7")]];
+    const TABLES: &[Group] = &[
+        &[("drop", "note")],
+        &[
+            ("rows", "merge"),
+            ("new_columns", "add"),
+            ("query", "SELECT \"a\", 'b'"),
+            ("newer_by", "at"),
+            ("lookback", "3d"),
+        ],
+        &[("rename", "old=new"), ("rename", "a b=c")],
+        &[("add", "day=${run.date}")],
+        &[("cast", "rate=round"), ("types", "rate=numeric(8,2)")],
+        &[("bad_rows", "10")],
+        &[("lookup", "pg://crm/regions"), ("by", "id"), ("take", "name"), ("take", "land")],
+    ];
+    const LOAD: &[Group] = &[
+        &[("mask", "mail"), ("mask", "phone"), ("mask_key", "pepper")],
+        &[("csv.delimiter", "\t"), ("csv.header", "false"), ("csv.null", "NULL"), ("csv.columns", "a")],
+    ];
+    let (from, to, groups) = [
+        ("${run.dir}/out/", "az://lake/raw/${run.date}/", FILES),
+        ("/data/", "s3://lake/backup/", BACKUP),
+        ("pg://crm/orders", "pg://dwh/orders", TABLES),
+        ("/data/orders.csv", "pg://dwh/orders", LOAD),
+    ][rng.index(4)];
+    let template = |text: &str| Template::parse(text).unwrap();
+    let chosen = groups.iter().filter(|_| rng.below(2) == 0).flat_map(|group| group.iter());
+    let options = chosen.map(|(name, value)| ((*name).to_owned(), template(value))).collect();
+    Transfer { from: template(from), to: template(to), options }
 }

@@ -7,6 +7,7 @@ mod dependency;
 mod notify;
 mod params;
 mod placement;
+mod remote;
 mod retry;
 mod runtime;
 mod schedule;
@@ -20,9 +21,7 @@ use crate::reason::EndReason;
 use crate::resources::NamedResources;
 use crate::time::Millis;
 
-pub use builtin::{
-    CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Remote, STORES, Transfer, Wait,
-};
+pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
 pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
@@ -33,6 +32,7 @@ pub use placement::{
     CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT,
     PlacementOptions, SHARES_MAX, Spread,
 };
+pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
 pub use runtime::{
     Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Network, OnDisconnect, PORTS_MAX, Port,
@@ -363,7 +363,11 @@ impl TaskSpec {
             | ProgramSpec::Fake(_)
             | ProgramSpec::Remote(_) => Vec::new(),
         };
-        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}")))
+        let mask_key = match &self.program {
+            ProgramSpec::Transfer(transfer) => transfer.mask_key(),
+            _ => None,
+        };
+        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"))).chain(mask_key)
     }
 
     /// Returns an error message if the task uses a secret where it could leak.

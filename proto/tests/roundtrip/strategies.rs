@@ -93,8 +93,9 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
         }),
         ("[a-z]{1,9}", template()).prop_map(|(name, value)| {
             let location = |text: &str| Template::parse(text).expect("no variables");
-            let (from, to) = (location(&format!("/data/{name}/")), location(&format!("az://{name}/raw/x/")));
-            ProgramSpec::Transfer(Transfer { from, to, options: vec![("include".to_owned(), value)] })
+            let (from, to) =
+                (location(&format!("pg://crm/{name}")), location(&format!("az://{name}/raw/x/")));
+            ProgramSpec::Transfer(Transfer { from, to, options: vec![("query".to_owned(), value)] })
         }),
     ]
 }

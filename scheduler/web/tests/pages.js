@@ -244,6 +244,15 @@ describe("a cluster with three nodes", () => {
     await waitForText(page.getByRole("row", { name: "chat" }), /^delivered/);
   });
 
+  it("shows what a transfer skipped or altered", async () => {
+    const outputs = "skipped=2\\naltered=0\\nwarnings=skipped a: it is a FIFO | skipped b: it is a socket\\n";
+    const tasks = [shell("copy", `printf '${outputs}' > "$BERTH_OUTPUT"`)];
+    const page = await suite.visit(`runs/${await cluster.submit("billing/copy", { tasks })}?task=copy`);
+    await waitForText(page.locator(".warnings strong"), "2 skipped, 0 altered");
+    await waitForText(page.locator(".warnings li").last(), "skipped b: it is a socket");
+    await checkPage(page, "warnings", COLOR_SCHEMES);
+  });
+
   it("escapes untrusted text", async () => {
     const name = "w".repeat(63);
     const params = { constructor: { description: XSS_PAYLOAD, default: "x" } };

@@ -1,4 +1,5 @@
 //! Transfers between real stores, run as jobs.
 
 mod examples;
+mod node_policy;
 pub(crate) mod transfers;

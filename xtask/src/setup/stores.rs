@@ -5,15 +5,18 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use super::Venv;
+use super::packages;
 use crate::command::{command, find, quiet};
 use crate::host::Host;
-use crate::workspace;
 
 /// The Azure Storage emulator.
 const AZURITE: &str = "azurite@3.35.0";
-/// An S3 emulator.
-const MOTO: &str = "moto[server]==5.2.7";
+/// An S3-compatible object store.
+const SEAWEEDFS: &str = "seaweedfs=4.18";
+/// The Google Cloud Storage emulator, as a Go module.
+const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
+/// The independent client with which tests inspect object stores.
+const RCLONE: &str = "rclone=1.73.3";
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -47,19 +50,27 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
     find("mariadbd").context("cannot find mariadbd")
 }
 
-pub(super) fn moto(host: &Host) -> Result<PathBuf> {
-    Venv::require(host)?;
-    let venv = Venv::named("moto")?;
-    let program = venv.bin_dir().join("moto_server");
-    if !program.exists() {
-        println!("installing {MOTO}");
-        venv.install(&[MOTO])?;
-    }
-    Ok(program)
+pub(super) fn seaweedfs(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[SEAWEEDFS])?.join("bin/weed"))
+}
+
+pub(super) fn fake_gcs(host: &Host) -> Result<PathBuf> {
+    let dir = packages::cached("fake-gcs-server", FAKE_GCS, |dir| {
+        host.require(&[("go", "golang-go")])?;
+        // It has many dependencies, which compile faster without optimizations and debug information.
+        let mut go =
+            command("go", &["install", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w", FAKE_GCS]);
+        quiet(go.env("GOBIN", dir).env("CGO_ENABLED", "0")).map(drop)
+    })?;
+    Ok(dir.join("fake-gcs-server"))
+}
+
+pub(super) fn rclone(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[RCLONE])?.join("bin/rclone"))
 }
 
 pub(super) fn azurite(host: &Host) -> Result<PathBuf> {
-    let dir = workspace::target().join("stores");
+    let dir = packages::cache().join("azurite");
     let program = dir.join("node_modules/.bin/azurite-blob");
     if !program.exists() {
         host.require(&[("npm", "npm")])?;

@@ -94,8 +94,31 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "remote",
+        about: "remote jobs against Livy with Spark, YARN and scripted HTTP services",
+        steps: &[tests("remote", &[Livy, Spark, Yarn], "integration", &["remote::"])],
+    },
+    Suite {
+        name: "search",
+        about: "transfers into Elasticsearch and OpenSearch",
+        steps: &[
+            tests(
+                "search: berth-transfer",
+                &[Elasticsearch, OpenSearch, Postgres],
+                "integration",
+                &["search::"],
+            ),
+            tests(
+                "search: through a cluster",
+                &[OpenSearch, Postgres, Azurite],
+                "cluster",
+                &["search_example"],
+            ),
+        ],
+    },
+    Suite {
         name: "stores",
-        about: "transfers against PostgreSQL, MariaDB, Azurite, an S3 emulator and OpenSSH",
+        about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[
             tests("stores: berth-transfer", STORES, "integration", &[]),
             tests("stores: through a cluster", STORES, "cluster", &["stores::"]),

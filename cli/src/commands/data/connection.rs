@@ -3,6 +3,7 @@
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
 use crate::args::completion;
-use crate::commands::access::secret::read_secret;
 use crate::commands::data::one_off_job;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -27,8 +27,10 @@ use crate::transfer_program;
 use crate::transfer_program::{link_connection, local_dir};
 
 use info::ConnectionInfo;
+use settings::SettingFlags;
 
 mod info;
+mod settings;
 
 /// How long `connection test` waits for a node to run the check.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,19 +51,11 @@ pub(crate) enum Connection {
         /// Type of store [default: az]
         #[arg(long, value_enum)]
         kind: Option<Kind>,
-        /// Azure storage account, S3 access key ID, or user name for databases and SFTP
-        #[arg(long)]
-        account: Option<String>,
-        /// S3 region [default: us-east-1]
-        #[arg(long)]
-        region: Option<String>,
-        /// SFTP host key fingerprint, as printed by `ssh-keygen -lf` (SHA256:...)
-        #[arg(long, value_name = "FINGERPRINT")]
-        host_key: Option<String>,
-        /// Endpoint, if it cannot be derived from the account; HOST:PORT/DATABASE for databases, HOST:PORT
-        /// for SFTP
-        #[arg(long, value_name = "URL")]
-        endpoint: Option<String>,
+        #[command(flatten)]
+        settings: SettingFlags,
+        /// Private key of the client certificate, as PEM
+        #[arg(long, value_name = "FILE")]
+        client_key: Option<PathBuf>,
         #[command(flatten)]
         owner: Owner,
     },
@@ -99,6 +93,8 @@ pub(crate) enum Kind {
     Az,
     /// Amazon S3: s3://
     S3,
+    /// Google Cloud Storage: gs://
+    Gs,
     /// SFTP: sftp://
     Sftp,
     /// PostgreSQL: pg://
@@ -125,34 +121,12 @@ pub(crate) struct Owner {
 impl Connection {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
-            Connection::Set { name, kind, account, region, host_key, endpoint, owner } => {
+            Connection::Set { name, kind, settings: flags, client_key, owner } => {
                 let connections = info::list(session, &owner).await?;
                 let existing = connections.into_iter().find(|connection| connection.name == name);
-                let mut settings = existing.map(|existing| existing.settings).unwrap_or_default();
+                let existing = existing.map(|existing| existing.settings).unwrap_or_default();
                 let kind = kind.and_then(|kind| Some(kind.to_possible_value()?.get_name().to_owned()));
-                if kind
-                    .as_ref()
-                    .is_some_and(|kind| settings.get("kind").is_some_and(|existing| existing != kind))
-                {
-                    // Settings for another kind of store do not carry over.
-                    settings.clear();
-                }
-                let given = [
-                    ("kind", kind),
-                    ("account", account),
-                    ("region", region),
-                    ("host_key", host_key),
-                    ("endpoint", endpoint),
-                ];
-                settings
-                    .extend(given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
-                settings.entry("kind".to_owned()).or_insert_with(|| "az".to_owned());
-                if !settings.contains_key("account") && !settings.contains_key("endpoint") {
-                    return Err(Failure::usage("either --account NAME or --endpoint URL is required"));
-                }
-                let settings = settings.iter().map(|(name, value)| format!("{name}={value}\n"));
-                // Put the key on its own line, so that it is masked wherever it appears in task logs.
-                let text = format!("{}\n{}\n", settings.collect::<String>(), read_secret("key: ")?.trim());
+                let text = settings::connection_text(&flags.apply(existing, kind)?, client_key.as_deref())?;
                 let owner_name = if owner.local {
                     let dir = local_dir()?;
                     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;

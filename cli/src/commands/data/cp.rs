@@ -1,5 +1,7 @@
 //! `berth cp`: transfers without a server, using the same `berth-transfer` binary as the nodes.
 
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -19,6 +21,10 @@ use crate::output::live_display::Bar;
 use crate::session::Session;
 use crate::transfer_program;
 
+use flags::{CsvFlags, FileFlags, RowFlags, SpecText};
+
+mod flags;
+
 /// Redraw interval of the progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const MESSAGE_MAX: usize = 8 << 10;
@@ -34,47 +40,18 @@ pub(crate) struct Cp {
     from: String,
     /// Destination path or URI
     to: String,
-    /// Only copy files that match this pattern (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    include: Vec<String>,
-    /// Skip files that match this pattern (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    exclude: Vec<String>,
-    /// Skip files that already exist at the destination
+    #[command(flatten)]
+    files: FileFlags,
+    #[command(flatten)]
+    rows: RowFlags,
+    #[command(flatten)]
+    csv: CsvFlags,
+    /// Fail if anything is skipped or altered, instead of reporting it
     #[arg(long)]
-    no_overwrite: bool,
-    /// Delete files that exist only at the destination, as long as they make up at most this percentage of
-    /// the destination's files
-    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
-    mirror: Option<u8>,
-    /// Treat FROM as an archive and extract it
-    #[arg(long, conflicts_with = "pack")]
-    unpack: bool,
-    /// Archive a directory to TO; the extension selects the format (.zip, .tar, .tar.gz or .tar.zst)
+    exact: bool,
+    /// Accept a source without files or rows, even if that empties the destination
     #[arg(long)]
-    pack: bool,
-    /// Field that holds the document ID, for search indexes
-    #[arg(long, value_name = "FIELD")]
-    id: Option<String>,
-    /// Append rows to the table instead of replacing its contents
-    #[arg(long, conflicts_with = "merge")]
-    append: bool,
-    /// Upsert rows by primary key
-    #[arg(long)]
-    merge: bool,
-    /// Copy the result of this query instead of a table
-    #[arg(long, value_name = "SQL")]
-    query: Option<String>,
-    /// Skip up to N invalid rows and write them to bad-rows.csv
-    #[arg(long, value_name = "N")]
-    bad_rows: Option<u64>,
-    /// Copy into a new subdirectory of TO each time, and retain the latest N
-    #[arg(long, value_name = "N")]
-    generations: Option<u64>,
-    /// Restore a backup made with --generations: the latest one, or the one for the given time (e.g.
-    /// 2026-01-31)
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "latest")]
-    restore: Option<String>,
+    allow_empty: bool,
     /// Bandwidth limit in bytes per second (e.g. 10Mi)
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     max_rate: Option<u64>,
@@ -94,36 +71,38 @@ pub(crate) struct Cp {
 
 impl Cp {
     fn transfer_spec(&self) -> String {
-        let word = |is_set: bool, word: &str| is_set.then(|| word.to_owned());
-        let number = |number: Option<u64>| number.map(|number| number.to_string());
-        let settings = [
-            ("overwrite", word(self.no_overwrite, "never")),
-            ("verify", word(self.no_verify, "none").or(word(self.read_back, "read_back"))),
-            ("archive", word(self.unpack, "unpack").or(word(self.pack, "pack"))),
-            ("rows", word(self.append, "append").or(word(self.merge, "merge"))),
-            ("only", word(self.dry_run, "plan").or(word(self.verify, "verify"))),
-            ("id", self.id.clone()),
-            ("query", self.query.clone()),
-            ("restore", self.restore.clone()),
-            ("bad_rows", number(self.bad_rows)),
-            ("generations", number(self.generations)),
-            ("max_rate", number(self.max_rate)),
-            ("mirror", number(self.mirror.map(u64::from))),
-        ];
-        let mut transfer_spec = format_setting("from", &self.from) + &format_setting("to", &self.to);
-        transfer_spec.extend(self.include.iter().map(|pattern| format_setting("include", pattern)));
-        transfer_spec.extend(self.exclude.iter().map(|pattern| format_setting("exclude", pattern)));
-        transfer_spec
-            .extend(settings.into_iter().filter_map(|(name, value)| Some(format_setting(name, &value?))));
-        transfer_spec
+        let mut spec = SpecText::default();
+        spec.add("from", [&self.from]);
+        spec.add("to", [&self.to]);
+        self.files.write(&mut spec);
+        self.rows.write(&mut spec);
+        self.csv.write(&mut spec);
+        spec.add("exact", self.exact.then_some(true));
+        spec.add("allow_empty", self.allow_empty.then_some(true));
+        spec.add("max_rate", self.max_rate);
+        spec.add("verify", self.no_verify.then_some("none").or(self.read_back.then_some("read_back")));
+        spec.add("only", self.dry_run.then_some("plan").or(self.verify.then_some("verify")));
+        spec.0
     }
 
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
         let dir = create_spec_dir(&self.transfer_spec(), &[&self.from, &self.to])?;
+        if let Some(path) = &self.rows.mask_key_file {
+            let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
+            std::os::unix::fs::symlink(
+                fs::canonicalize(path).map_err(unreadable)?,
+                dir.path().join("mask_key"),
+            )?;
+        }
+        // The transfer deletes its spec directory when it exits, so the outputs are read through a file that
+        // is already open.
+        let outputs_path = dir.path().join("outputs");
+        let outputs = File::create_new(&outputs_path)?;
         let address = dir.path().join("sock");
         let socket = UnixDatagram::bind(&address)?;
         socket.set_read_timeout(Some(REDRAW_INTERVAL))?;
-        let mut child = transfer_command(&dir)?.env("BERTH_SOCK", &address).spawn()?;
+        let mut command = transfer_command(&dir)?;
+        let mut child = command.env("BERTH_SOCK", &address).env("BERTH_OUTPUT", outputs_path).spawn()?;
         let (mut tracker, mut buffer) = (Tracker::default(), [0; MESSAGE_MAX]);
         let bar = if session.output.is_json() { None } else { Bar::new() };
         let status = loop {
@@ -138,8 +117,20 @@ impl Cp {
                 bar.draw(&progress(&tracker));
             }
         };
-        map_exit_status(status)
+        let exit = map_exit_status(status)?;
+        let outputs = io::read_to_string(outputs)?;
+        session.output.data(String::new, || outputs_to_json(&outputs))?;
+        Ok(exit)
     }
+}
+
+/// Converts the `name=value` lines of a transfer's outputs to a JSON object, with counts as numbers.
+fn outputs_to_json(outputs: &str) -> Value {
+    let field = |(name, value): (&str, &str)| {
+        let count = value.parse::<u64>().ok().filter(|_| name != "data_version");
+        (name.to_owned(), count.map_or_else(|| Value::from(value), Value::from))
+    };
+    Value::Object(outputs.lines().filter_map(|line| line.split_once('=')).map(field).collect())
 }
 
 /// Maps the exit status of `berth-transfer` to ours. It has already printed its own error message.
@@ -171,16 +162,16 @@ fn create_spec_dir(transfer_spec: &str, locations: &[&str]) -> Result<TempDir, F
 fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
     let mut command = Command::new(transfer_program::require()?);
     command.arg(dir.path()).arg("--delete-spec").env_remove("BERTH_OUTPUT");
-    // Remove the run ID that `berth cp` inherits when it runs inside a task. It would make separate transfers
-    // look like the same one.
-    command.env_remove("BERTH_RUN_ID");
+    // Remove the run ID and the logical date that `berth cp` inherits when it runs inside a task. They would
+    // make separate transfers look like the same one.
+    command.env_remove("BERTH_RUN_ID").env_remove("BERTH_LOGICAL_DATE");
     Ok(command)
 }
 
-/// Lists the files at a location, as one JSON object per file.
-pub(crate) fn list(location: &str) -> Result<Vec<Value>, Failure> {
+/// Lists a location, as one JSON object per item. `mode` is `list` for files, or `generations`.
+pub(crate) fn list(location: &str, mode: &str) -> Result<Vec<Value>, Failure> {
     let transfer_spec =
-        format_setting("from", location) + &format_setting("to", "") + &format_setting("only", "list");
+        format_setting("from", location) + &format_setting("to", "") + &format_setting("only", mode);
     let dir = create_spec_dir(&transfer_spec, &[location])?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
     map_exit_status(output.status)?;

@@ -1,4 +1,4 @@
-//! `berth transfer plan | verify | ls`: read-only inspection of a job's transfers and of stores.
+//! `berth transfer plan | verify | ls | generations`: read-only inspection of a job's transfers and of stores.
 
 use berth_client::api::TaskView;
 use berth_client::{Client, JobSpec, TaskFilter};
@@ -39,12 +39,18 @@ pub(crate) enum Transfer {
         /// Path or URI (e.g. az://CONNECTION/CONTAINER/PATH); a trailing slash lists a directory recursively
         location: String,
     },
+    /// List the generations of a backup, without a server
+    Generations {
+        /// The backup's location: the destination of a transfer with `generations`
+        location: String,
+    },
 }
 
 impl Transfer {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         match self {
             Transfer::Ls { location } => list(session, &location),
+            Transfer::Generations { location } => generations(session, &location),
             Transfer::Plan { what } => {
                 let client = session.client()?;
                 let spec = if spec_file::is_file(&what.target) {
@@ -56,7 +62,7 @@ impl Transfer {
                     let (tenant, name) = split_qualified(&what.target, tenant);
                     fetch_spec(&client, tenant, name).await?
                 };
-                let spec = read_only_transfers(spec, "plan", |_| None)?;
+                let spec = read_only_transfers(session, spec, "plan", |_| None)?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await
             }
             Transfer::Verify { run } => {
@@ -74,7 +80,7 @@ impl Transfer {
                     // The run has been compacted and no longer has its spec, so use the job's current spec.
                     None => fetch_spec(&client, &run.tenant, &run.job).await?,
                 };
-                let spec = read_only_transfers(spec, "verify", data_version)?;
+                let spec = read_only_transfers(session, spec, "verify", data_version)?;
                 let configure = |mut submit: berth_client::Submit| {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);
@@ -89,7 +95,7 @@ impl Transfer {
 
 /// Lists a store, using the local user's connections.
 fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let files = cp::list(location)?;
+    let files = cp::list(location, "list")?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
     let table = || {
@@ -104,6 +110,26 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
     session.output.data(table, || json!({ "files": files, "bytes": bytes }))
 }
 
+/// Lists the generations of a backup, using the local user's connections.
+fn generations(session: &Session, location: &str) -> Result<Exit, Failure> {
+    let generations = cp::list(location, "generations")?;
+    let table = || {
+        let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
+        for generation in &generations {
+            let number = |name: &str| generation[name].as_u64().unwrap_or_default();
+            table.row([
+                generation["name"].as_str().unwrap_or_default().to_owned(),
+                units::timestamp(number("time_ms")),
+                number("files").to_string(),
+                units::bytes(number("bytes")),
+                if generation["complete"] == true { "complete" } else { "incomplete" }.to_owned(),
+            ]);
+        }
+        table.render()
+    };
+    session.output.data(table, || json!({ "generations": generations }))
+}
+
 async fn fetch_spec(client: &Client, tenant: &str, name: &str) -> Result<JobSpec, Failure> {
     let job = client.job(tenant, name, 1).await?;
     let gone = || Failure::new(Exit::NotFound, None, format!("job {tenant}/{name} no longer has a spec"));
@@ -113,6 +139,7 @@ async fn fetch_spec(client: &Client, tenant: &str, name: &str) -> Result<JobSpec
 /// Returns a copy of the job with only its transfer tasks, switched to the read-only `mode`. `data_version`
 /// looks up the data version that a task reported in an earlier run.
 fn read_only_transfers(
+    session: &Session,
     spec: JobSpec,
     mode: &str,
     data_version: impl Fn(&str) -> Option<String>,
@@ -130,13 +157,17 @@ fn read_only_transfers(
         if let Some(data_version) = data_version(&task.name) {
             transfer.options.push(("data_version".to_owned(), Template::literal(data_version)));
         }
+        if let Err(error) = transfer.check_options() {
+            session.output.warn(&format!("skipping task `{}`: {error}", task.name));
+            continue;
+        }
         tasks.push(TaskSpec { after: Vec::new(), trigger: Trigger::default(), ..task });
     }
     if tasks.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,
             None,
-            format!("job {}/{} has no transfer tasks", spec.tenant, spec.name),
+            format!("job {}/{} has no transfer tasks to {mode}", spec.tenant, spec.name),
         ));
     }
     let name = format!("{}-{mode}", &spec.name[..spec.name.len().min(NAME_MAX - mode.len() - 1)]);

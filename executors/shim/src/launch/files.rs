@@ -26,7 +26,7 @@ pub fn write_inline(
         Some((user, group)) => fchown(file, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))),
         None => Ok(()),
     };
-    for file in files {
+    for (number, file) in files.iter().enumerate() {
         // For a file with secrets, this is the text before the first one.
         let text = match &file.source {
             FileSource::Text(text) => text.as_str(),
@@ -45,7 +45,7 @@ pub fn write_inline(
         let executable = file.executable || text.starts_with("#!");
         if let FileSource::SecretText(parts) = &file.source {
             let secrets = secrets.ok_or_else(|| io::Error::other("the task's secrets were not fetched"))?;
-            secrets.write_file(&path, parts, executable, owner)?;
+            secrets.write_file(number, &path, parts, executable, owner)?;
             continue;
         }
         let mut written = OpenOptions::new().write(true).create_new(true).open(&path)?;

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //! values    all values; readable only by the agent's user
-//! files/    the task's inline files that contain secrets; owned by the task's user
+//! files/    the task's inline files that contain secrets; owned by the task's user, and mounted read-only
 //! ```
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::launch::run_dir::chown_to;
@@ -88,7 +88,40 @@ impl SecretDir {
     pub fn create(&self, values: &SecretValues) -> io::Result<()> {
         DirBuilder::new().mode(0o711).create(&self.0)?;
         DirBuilder::new().mode(0o700).create(self.files())?;
-        write(&self.0.join(VALUES), &values.encode(), 0o600)
+        self.set_values(values)
+    }
+
+    /// Replaces the secret values. The task must not have started.
+    ///
+    /// # Errors
+    /// Returns an error if the directory cannot be written.
+    pub fn set_values(&self, values: &SecretValues) -> io::Result<()> {
+        self.write_private(VALUES, &values.encode())
+    }
+
+    /// Writes a file that only the agent's user can read.
+    ///
+    /// # Errors
+    /// Returns an error if the directory cannot be written.
+    pub fn write_private(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        write(&self.0.join(name), bytes, 0o600)
+    }
+
+    /// Atomically replaces the content of an inline file of a running task, if it differs. `number` is the
+    /// file's position in the launch spec.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the file has not been written yet, or the attempt has finished.
+    pub fn replace_file(&self, number: usize, bytes: &[u8]) -> io::Result<()> {
+        let file = self.files().join(number.to_string());
+        if fs::read(&file)? == bytes {
+            return Ok(());
+        }
+        let new = self.0.join("new");
+        write(&new, bytes, 0o600)?;
+        let owner = fs::metadata(self.files())?;
+        chown(&new, Some(owner.uid()), Some(owner.gid()))?;
+        fs::rename(new, file)
     }
 
     /// Reads the secret values from the directory.
@@ -104,9 +137,11 @@ impl SecretDir {
         self.0.join(FILES)
     }
 
-    /// Writes an inline file with its secrets substituted, and creates a symlink to it at `at`.
+    /// Writes an inline file with its secrets substituted, and creates a symlink to it at `at`. `number` is
+    /// its position in the launch spec.
     pub(crate) fn write_file(
         &self,
+        number: usize,
         at: &Path,
         parts: &[Part],
         executable: bool,
@@ -114,7 +149,6 @@ impl SecretDir {
     ) -> io::Result<()> {
         let user = owner.map(|(user, _)| user);
         chown_to(&self.files(), user)?;
-        let number = fs::read_dir(self.files())?.count();
         let file = self.files().join(number.to_string());
         write(&file, self.values()?.substitute(parts)?.as_bytes(), if executable { 0o500 } else { 0o400 })?;
         chown_to(&file, user)?;
@@ -123,7 +157,7 @@ impl SecretDir {
 }
 
 fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?.write_all(bytes)
+    OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?.write_all(bytes)
 }
 
 #[cfg(test)]
@@ -149,8 +183,11 @@ mod tests {
         secrets.create(&SecretValues(vec![("k".into(), "v".into())])).unwrap();
         let path = home.path().join("key.pem");
         let parts = [Part::Text("-".into()), Part::Secret("k".into()), Part::Text("-".into())];
-        secrets.write_file(&path, &parts, false, None).unwrap();
+        secrets.write_file(0, &path, &parts, false, None).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "-v-");
         assert!(fs::read_link(&path).unwrap().starts_with(secrets.files()));
+        secrets.replace_file(0, b"renewed").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "renewed");
+        assert_eq!(secrets.replace_file(1, b"").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

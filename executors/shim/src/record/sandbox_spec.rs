@@ -11,6 +11,9 @@ pub struct SandboxSpec {
     pub root: PathBuf,
     /// A root file system to use instead of the host's system directories.
     pub image: Option<PathBuf>,
+    /// If true, only shared libraries and the files needed for DNS and TLS are mounted from the host's system
+    /// directories. For a task that can bypass file permissions.
+    pub minimal_root: bool,
     /// Additional host files and directories to mount read-only.
     pub read_only_paths: Vec<PathBuf>,
     /// Host directories to mount writable, subject to their permissions.
@@ -57,6 +60,7 @@ impl SandboxSpec {
     pub(super) fn write_fields(&self, fields: &mut Fields) {
         fields.put("root", self.root.display());
         fields.put_optional("image", self.image.as_ref().map(|path| path.display()));
+        fields.put("minimal_root", self.minimal_root);
         for path in &self.read_only_paths {
             fields.put("shows", path.display());
         }
@@ -100,6 +104,7 @@ impl SandboxSpec {
         Ok(Some(SandboxSpec {
             root,
             image: fields.get("image")?,
+            minimal_root: fields.get("minimal_root")?.unwrap_or_default(),
             read_only_paths: paths("shows"),
             writable_paths: paths("shares"),
             writable_paths_owner: fields.get("shares_owner")?,

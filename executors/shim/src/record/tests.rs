@@ -18,6 +18,7 @@ fn sample_spec() -> LaunchSpec {
         namespaces: true,
         sandbox: Some(SandboxSpec {
             root: "/data/root".into(),
+            minimal_root: true,
             read_only_paths: vec!["/srv/a b".into()],
             writable_paths: vec!["/data/in".into(), "/data/out".into()],
             writable_paths_owner: Some(90_000),

@@ -34,6 +34,25 @@ pub const TMP_DIR: &str = "task/tmp";
 /// certificates and time zones.
 const HOST_SYSTEM_PATHS: [&str; 9] =
     ["/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
+/// The part of the host's system directories that a dynamically linked network client needs. All of it is
+/// public.
+const MINIMAL_SYSTEM_PATHS: [&str; 15] = [
+    "/usr/lib",
+    "/usr/lib64",
+    "/lib",
+    "/lib64",
+    "/usr/share/ca-certificates",
+    "/usr/local/share/ca-certificates",
+    "/usr/share/zoneinfo",
+    "/etc/ssl/certs",
+    "/etc/pki/tls/certs",
+    "/etc/pki/ca-trust/extracted",
+    "/etc/hosts",
+    "/etc/ld.so.cache",
+    "/etc/nsswitch.conf",
+    "/etc/passwd",
+    "/etc/group",
+];
 /// Mount point of the files that were uploaded with the job spec.
 const UPLOAD_DIR: &str = "/berth/files";
 /// Mount point of the task's cgroup. Runtimes such as the JVM read their limits from it.
@@ -95,6 +114,8 @@ enum MountOp {
         root: CString,
         at: CString,
     },
+    /// Makes a mount read-only.
+    Seal(CString),
     /// Mounts a new file system.
     Mount {
         kind: &'static CStr,
@@ -120,6 +141,10 @@ impl Rootfs {
         plan.private_file_systems(&dir.join(TMP_DIR))?;
         match &sandbox.image {
             Some(image) => plan.overlay_image(image)?,
+            None if sandbox.minimal_root => {
+                plan.mask_root_only_proc_files()?;
+                MINIMAL_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
+            }
             None => HOST_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?,
         }
         sandbox.read_only_paths.iter().try_for_each(|path| plan.bind_read_only(path))?;
@@ -157,6 +182,11 @@ impl Rootfs {
         for path in [&task_dir].into_iter().chain(&spec.run_dir).chain(&secrets) {
             plan.dir(path)?;
             plan.bind_per_task(path, path, Phase::Writable)?;
+        }
+        if let Some(secrets) = &secrets {
+            // All tasks share the tmpfs, and the agent replaces tokens in this directory.
+            let seal = MountOp::Seal(plan.staged_path(secrets)?);
+            plan.phase(Phase::Writable).push(seal);
         }
         for volume in &sandbox.volumes {
             let result = plan.volume(volume, sandbox.user);
@@ -254,6 +284,9 @@ impl MountOp {
                 let inside = how.resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS);
                 fchdir(openat2(openat2(AT_FDCWD, root.as_c_str(), how)?, at.as_c_str(), inside)?)?;
                 detached.attach(c".")
+            }
+            MountOp::Seal(at) => {
+                sys::change_mount(at, MountAttributes::READ_ONLY, MountAttributes::NONE, false)
             }
             MountOp::Mount { kind, at, flags, options } => {
                 mount(Some(*kind), at.as_c_str(), Some(*kind), *flags, Some(*options))

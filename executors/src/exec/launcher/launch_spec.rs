@@ -10,6 +10,7 @@ use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
 
 use super::{Error, Launcher};
+use crate::exec::read_grants;
 use crate::executor::{self, Launch};
 use crate::networks::Networks;
 use crate::staging;
@@ -61,7 +62,8 @@ impl Launcher {
         let upload = upload.transpose().map_err(Error::Upload)?;
         let transfer_binary =
             transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
-        let sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
+        let mut sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
+            minimal_root: false,
             no_network,
             upload,
             resolv_conf: network
@@ -89,6 +91,18 @@ impl Launcher {
             devices: launch.params.security.devices.iter().map(PathBuf::from).collect(),
             disable_seccomp: launch.params.security.disable_seccomp,
         });
+        if let Some((paths, binary)) =
+            read_grants::granted_paths(&config.policy, launch).zip(transfer.as_ref())
+        {
+            let sandbox = sandbox.as_mut().filter(|_| has_users);
+            let sandbox = sandbox.ok_or_else(|| Error::no_sandbox("read grants require a root agent and"))?;
+            if !launch.params.security.is_default() {
+                let reason = "a transfer that uses a read grant cannot have `security` settings; remove them";
+                return Err(Error::Refused(reason.to_owned()));
+            }
+            let run_dir = launch.params.run_dir.as_ref().map(Path::new);
+            read_grants::apply(sandbox, &paths, binary, run_dir).map_err(Error::Refused)?;
+        }
         let environment = environment(launch, dir, sandbox.is_some(), image);
         let secret_env = launch.params.secret_env.iter();
         Ok(LaunchSpec {

@@ -34,6 +34,7 @@ fn test_host() -> Host {
     };
     let isolation = Isolation::probe(&config);
     Host {
+        identities: crate::exec::Identities::new(&config.policy, None),
         config,
         isolation,
         boot_id: boot_id().unwrap(),

@@ -1,16 +1,19 @@
 //! Multipart transfer of a large file by several concurrent workers.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
+use super::ordered_md5::OrderedMd5;
+use super::queue::FileJob;
 use super::rate_limit::RateLimiter;
+use super::worker::resize;
 use crate::copy::digest;
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::spec::options::Shard;
-use crate::store::checksum::{Checksum, md5_of};
+use crate::store::checksum::{Checksum, PartChecksum};
 use crate::store::{Entry, Parts, Sink, Source, WriteOutcome};
 use crate::task::shutdown;
 
@@ -52,9 +55,7 @@ impl PartLayout {
 
 #[derive(Debug)]
 pub(super) struct MultipartFile<'a> {
-    pub(super) source: Entry,
-    /// The existing entry at the destination.
-    pub(super) existing: Option<Entry>,
+    pub(super) job: FileJob,
     parts: Box<dyn Parts + 'a>,
     layout: PartLayout,
     /// If set, this process copies only the parts that belong to this shard.
@@ -62,48 +63,57 @@ pub(super) struct MultipartFile<'a> {
     values: Mutex<BTreeMap<u32, ChainingValue>>,
     /// The source's checksum of the whole file, if it provides one.
     checksum: Option<Checksum>,
-    /// The MD5 of each part that this process has read, if `checksum` is a multipart checksum.
-    sums: Mutex<BTreeMap<u32, [u8; 16]>>,
+    /// The checksum of each part that this process has read, if `checksum` can be computed from them.
+    sums: Mutex<BTreeMap<u32, PartChecksum>>,
+    /// The MD5 of the whole file, if the destination needs it.
+    md5: OrderedMd5,
     /// Number of parts that are queued or in flight.
-    remaining: AtomicU32,
-    /// True if the source file has changed since it was listed.
-    has_changed: AtomicBool,
+    remaining: AtomicUsize,
+    /// The parts that no worker has taken yet, in ascending order.
+    unread: Mutex<VecDeque<u32>>,
+    /// True if a part has failed, or the source file has changed since it was listed.
+    is_abandoned: AtomicBool,
 }
 
 impl<'a> MultipartFile<'a> {
+    /// Starts or resumes the upload of a file. `named` is its source entry with the destination's path.
     pub(super) fn begin(
         sink: &'a dyn Sink,
-        source: Entry,
+        job: FileJob,
+        named: &Entry,
         checksum: Option<Checksum>,
-        name: &str,
-        existing: Option<Entry>,
         min_part_size: u64,
         shard: Option<Shard>,
     ) -> Result<MultipartFile<'a>, Error> {
-        let layout = PartLayout::new(source.size, min_part_size);
-        let named = Entry { path: name.to_owned(), ..source.clone() };
-        let parts = sink.begin(&named, layout.part, existing.as_ref())?;
+        let layout = PartLayout::new(named.size, min_part_size);
+        let parts = sink.begin(named, layout.part, job.existing.as_ref())?;
         let mut completed = parts.completed();
         completed.retain(|number, _| *number < layout.count);
-        let (values, has_changed) = (Mutex::new(completed), AtomicBool::new(false));
-        let (remaining, sums) = (AtomicU32::new(0), Mutex::default());
-        let file = MultipartFile {
-            source,
-            existing,
+        let is_missing = |number: &u32| {
+            shard.is_none_or(|shard| shard.has_part(*number)) && !completed.contains_key(number)
+        };
+        let unread: VecDeque<u32> = (0..layout.count).filter(is_missing).collect();
+        let md5 = OrderedMd5::default();
+        if parts.needs_md5() && unread.len() == layout.count as usize {
+            md5.start();
+        }
+        Ok(MultipartFile {
+            md5,
+            job,
             parts,
             layout,
             shard,
-            values,
+            values: Mutex::new(completed),
             checksum,
-            sums,
-            remaining,
-            has_changed,
-        };
-        file.remaining.store(
-            u32::try_from(file.missing().len()).expect("the part count fits in u32"),
-            Ordering::Relaxed,
-        );
-        Ok(file)
+            sums: Mutex::default(),
+            remaining: AtomicUsize::new(unread.len()),
+            unread: Mutex::new(unread),
+            is_abandoned: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn part_size(&self) -> u64 {
+        self.layout.part
     }
 
     fn values(&self) -> MutexGuard<'_, BTreeMap<u32, ChainingValue>> {
@@ -111,7 +121,7 @@ impl<'a> MultipartFile<'a> {
     }
 
     /// Returns a part's offset and length.
-    pub(super) fn range(&self, number: u32) -> (u64, usize) {
+    fn range(&self, number: u32) -> (u64, usize) {
         self.layout.range(number)
     }
 
@@ -119,12 +129,32 @@ impl<'a> MultipartFile<'a> {
         self.shard.is_none_or(|shard| shard.has_part(number))
     }
 
-    /// Returns the parts that this process still has to copy.
-    pub(super) fn missing(&self) -> Vec<u32> {
-        let values = self.values();
-        (0..self.layout.count)
-            .filter(|number| self.is_in_shard(*number) && !values.contains_key(number))
-            .collect()
+    /// Returns the number of parts that no worker has taken yet.
+    pub(super) fn unread(&self) -> usize {
+        self.unread.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    /// Reads the next part into `buffer` and returns its number, or `None` if the file has been abandoned.
+    pub(super) fn read_next(
+        &self,
+        from: &dyn Source,
+        rate_limiter: &RateLimiter,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Option<u32>, Error> {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(number) = unread.pop_front().filter(|_| !self.is_abandoned()) else { return Ok(None) };
+        // Holding the lock keeps the reads of a stream in order, while the writes still overlap.
+        let _turn = from.is_sequential().then_some(unread);
+        let (offset, length) = self.range(number);
+        resize(buffer, length);
+        let read =
+            rate_limiter.acquire(length as u64).and_then(|()| from.read(&self.job.source, offset, buffer));
+        if read == Ok(Some(())) {
+            self.md5.add(number, buffer);
+        } else {
+            self.abandon();
+        }
+        Ok(read?.map(|()| number))
     }
 
     /// Returns the number of parts that no shard is known to have copied.
@@ -142,12 +172,11 @@ impl<'a> MultipartFile<'a> {
             .sum()
     }
 
-    pub(super) fn put(&self, number: u32, offset: u64, bytes: &[u8]) -> Result<(), Error> {
-        let value = digest::part(offset, bytes);
+    pub(super) fn put(&self, number: u32, bytes: &[u8]) -> Result<(), Error> {
+        let value = digest::part(self.range(number).0, bytes);
         self.parts.put(number, bytes, value)?;
         self.values().insert(number, value);
-        if self.checksum.is_some_and(|sum| sum.part == Some(self.layout.part)) {
-            let sum = md5_of(bytes);
+        if let Some(sum) = self.checksum.and_then(|sum| sum.of_part(self.layout.part, bytes)) {
             self.sums.lock().unwrap_or_else(PoisonError::into_inner).insert(number, sum);
         }
         Ok(())
@@ -161,42 +190,67 @@ impl<'a> MultipartFile<'a> {
         rate_limiter: &RateLimiter,
         buffer: &mut Vec<u8>,
     ) -> Result<Option<()>, Error> {
-        let sums: Vec<u8> =
-            self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().copied().collect();
-        let Some(sum) = self.checksum.filter(|sum| sum.md5 != md5_of(&sums)) else { return Ok(Some(())) };
+        let sums: Vec<_> =
+            self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect();
+        let Some(sum) = self.checksum.filter(|sum| !sum.is_sum_of(sums)) else { return Ok(Some(())) };
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let (mut verifier, mut agrees) = (sum.verifier(), round > 1);
+            if self.parts.needs_md5() {
+                self.md5.start();
+            }
             for number in 0..self.layout.count {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
                 }
                 let (offset, length) = self.range(number);
-                buffer.resize(length, 0);
+                resize(buffer, length);
                 // The first round checks the data that is already at the destination. Later rounds read the
                 // source again.
                 if round > 1 {
                     rate_limiter.acquire(length as u64)?;
-                    let read = |at, into: &mut [u8]| from.read(&self.source, offset + at, into);
+                    let read = |at, into: &mut [u8]| from.read(&self.job.source, offset + at, into);
                     let Some(()) = sum.read_again(round, buffer, read)? else { return Ok(None) };
                 } else if !self.parts.read(number, buffer) {
                     continue 'readings;
                 }
                 if self.values().get(&number) != Some(&digest::part(offset, buffer)) {
                     agrees = false;
-                    self.put(number, offset, buffer)?;
+                    self.put(number, buffer)?;
                 }
                 verifier = verifier.update(buffer);
+                self.md5.add(number, buffer);
             }
-            if verifier.matches() || (sum.is_etag && agrees) {
+            if verifier.matches() || (sum.is_etag() && agrees) {
                 return Ok(Some(()));
             }
         }
-        Err(Error::checksum_mismatch(&self.source.path))
+        Err(Error::checksum_mismatch(&self.job.source.path))
     }
 
-    /// Marks the source as changed. The next pass starts over with the new version.
-    pub(super) fn mark_changed(&self) {
-        self.has_changed.store(true, Ordering::Relaxed);
+    /// Returns the MD5 of the whole file. If other attempts or shards have copied some of its parts, only a
+    /// local file is worth reading again for that.
+    fn whole_md5(&self, from: &dyn Source, buffer: &mut Vec<u8>) -> Result<Option<[u8; 16]>, Error> {
+        let known = self.md5.finish(self.layout.count);
+        if known.is_some() || !self.parts.needs_md5() || !from.is_local() {
+            return Ok(known);
+        }
+        self.md5.start();
+        for number in 0..self.layout.count {
+            if shutdown::is_requested() {
+                return Err(Error::stopped());
+            }
+            let (offset, length) = self.range(number);
+            resize(buffer, length);
+            let Some(()) = from.read(&self.job.source, offset, buffer)? else { return Ok(None) };
+            self.md5.add(number, buffer);
+        }
+        Ok(self.md5.finish(self.layout.count))
+    }
+
+    /// Skips the remaining parts. If the source has changed, the next pass starts over with the new version.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        self.md5.stop();
     }
 
     /// Counts a part as done. Returns `true` for the worker that finished the last one.
@@ -204,8 +258,8 @@ impl<'a> MultipartFile<'a> {
         self.remaining.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
-    pub(super) fn has_changed(&self) -> bool {
-        self.has_changed.load(Ordering::Relaxed)
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
     }
 
     /// Verifies the parts and assembles them into the final file.
@@ -216,7 +270,10 @@ impl<'a> MultipartFile<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<WriteOutcome, Error> {
         let Some(()) = self.verify(from, rate_limiter, buffer)? else { return Ok(WriteOutcome::Changed) };
+        if let Some(md5) = self.whole_md5(from, buffer)? {
+            self.parts.set_md5(md5);
+        }
         let values: Vec<ChainingValue> = self.values().values().copied().collect();
-        self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.source.size))
+        self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.job.source.size))
     }
 }

@@ -1,10 +1,13 @@
 //! Dry runs: report what a transfer would do and estimate its duration.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Pass, Transfer};
+use super::Transfer;
+use super::shard::Share;
 use crate::error::Error;
 use crate::store::Entry;
 
@@ -40,40 +43,68 @@ pub struct Plan {
     pub rate: Option<u64>,
 }
 
+/// The files that the workers of a dry run would have copied.
+#[derive(Debug, Default)]
+pub(super) struct Planned(Mutex<PlannedFiles>);
+
+#[derive(Debug, Default)]
+struct PlannedFiles {
+    /// This shard's part of the work.
+    share: Share,
+    /// Number of files, including those of which this shard copies only some parts.
+    count: u64,
+    first_paths: BTreeSet<String>,
+    largest: Vec<Entry>,
+}
+
+impl Planned {
+    pub(super) fn add(&self, source: &Entry, share: Share) {
+        let mut planned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        planned.share.files += share.files;
+        planned.share.bytes += share.bytes;
+        planned.count += 1;
+        planned.first_paths.insert(source.path.clone());
+        if planned.first_paths.len() > MAX_LISTED {
+            planned.first_paths.pop_last();
+        }
+        let index = planned.largest.partition_point(|other| other.size >= source.size);
+        if index < MAX_SAMPLE_FILES {
+            planned.largest.insert(index, source.clone());
+            planned.largest.truncate(MAX_SAMPLE_FILES);
+        }
+    }
+}
+
 impl Transfer<'_> {
     /// Compares the source with the destination and reports what a transfer would do.
+    ///
+    /// # Errors
+    /// Returns an error if the listings show an entry that the transfer would fail for.
     pub fn plan(&self) -> Result<Plan, Error> {
-        let (mut found, mut missing, mut bytes) = (Pass::default(), 0, 0);
-        let (mut lines, mut queued) = (Vec::new(), 0);
-        let mut largest: Vec<Entry> = Vec::new();
-        let mut enqueue = |source: Entry, _| {
-            let counts = self.shard_of(&source).0;
-            (missing, bytes) = (missing + u64::from(counts), bytes + self.shard_bytes(&source));
-            queued += 1;
-            if lines.len() < MAX_LISTED {
-                lines.push(format!("{COPY}{}", source.path));
-            }
-            let index = largest.partition_point(|other| other.size >= source.size);
-            if index < MAX_SAMPLE_FILES {
-                largest.insert(index, source);
-                largest.truncate(MAX_SAMPLE_FILES);
-            }
-            true
-        };
-        self.compare(true, &mut found, &mut enqueue)?;
-        let surplus = found.surplus.len() as u64;
+        let planned = Planned::default();
+        let (found, tally) = self.run_pass(true, Some(&planned))?;
+        if !tally.failures.is_empty() {
+            return Err(tally.failures.to_error(false));
+        }
+        let planned = planned.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let (rejection, surplus) =
+            (self.deletion_error(&found).map(|error| error.message), found.surplus.files);
         let others = |prefix: &str, count: u64| {
             let more = count.saturating_sub(MAX_LISTED as u64);
             (more > 0).then(|| format!("{prefix}{more} more"))
         };
         // List deletions first, because they cannot be undone.
-        let deleted = found.surplus.iter().take(MAX_LISTED).map(|entry| format!("{DELETE}{}", entry.path));
-        let lines = deleted.chain(others(DELETE, surplus)).chain(lines).chain(others(COPY, queued)).collect();
-        let (files, rejection, rate) =
-            (found.files, self.deletion_limit_error(&found), self.sample_throughput(&largest)?);
+        let deleted =
+            found.surplus.entries.finish()?.filter(|entry| !entry.as_ref().is_ok_and(Entry::is_dir));
+        let deleted = deleted.take(MAX_LISTED).map(|entry| Ok(format!("{DELETE}{}", entry?.path)));
+        let mut lines = deleted.collect::<Result<Vec<String>, Error>>()?;
+        lines.extend(others(DELETE, surplus));
+        lines.extend(planned.first_paths.iter().map(|path| format!("{COPY}{path}")));
+        lines.extend(others(COPY, planned.count));
         let limit = Some(self.options.shard_rate()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-        let rate = rate.map(|rate| rate.min(limit));
-        Ok(Plan { files, missing, bytes, surplus, rejection, lines, rate })
+        let rate = self.sample_throughput(&planned.largest)?.map(|rate| rate.min(limit));
+        let Share { files: missing, bytes } = planned.share;
+        Ok(Plan { files: found.files, missing, bytes, surplus, rejection, lines, rate })
     }
 
     /// Reads files briefly, as a transfer would, and returns the throughput in bytes per second.

@@ -1,31 +1,47 @@
-//! The work queue of a transfer, bounded by length and by buffer memory.
+//! The work queue of a pass, bounded by length and by buffer memory, and the tally of its results.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::PART_SIZE;
+use super::compare::is_unreadable;
+use super::failures::{Failures, concerns_one_entry};
 use super::multipart::MultipartFile;
-use crate::error::{Error, Kind, Rejections};
+use crate::error::{Error, Rejections};
 use crate::store::Entry;
 use crate::task::shutdown;
 
-/// Maximum number of queued files.
-const MAX_QUEUED_JOBS: usize = 50_000;
+/// Maximum number of queued files. When the queue is full, the comparison waits until it is half empty.
+const MAX_QUEUED_JOBS: usize = 4096;
 
-/// A unit of work: a whole file, or one part of a large file.
+/// A source entry, and the destination entry that it would replace.
+#[derive(Debug, Clone)]
+pub(super) struct FileJob {
+    pub(super) source: Entry,
+    pub(super) existing: Option<Entry>,
+}
+
+/// A unit of work: a whole file, or the next part of a large file.
 #[derive(Debug)]
 pub(super) enum Job<'a> {
-    Whole { source: Entry, existing: Option<Entry> },
-    Part(Arc<MultipartFile<'a>>, u32),
+    Whole(Box<FileJob>),
+    Part(Arc<MultipartFile<'a>>),
 }
 
 impl Job<'_> {
+    pub(super) fn source(&self) -> &Entry {
+        match self {
+            Job::Whole(job) => &job.source,
+            Job::Part(file) => &file.job.source,
+        }
+    }
+
     /// Returns the buffer memory that the job needs, in bytes.
-    pub(super) fn size(&self) -> u64 {
+    fn size(&self) -> u64 {
         match self {
             // A large file is only ever buffered in parts.
-            Job::Whole { source, .. } => source.size.min(PART_SIZE),
-            Job::Part(file, number) => file.range(*number).1 as u64,
+            Job::Whole(job) => job.source.size.min(PART_SIZE),
+            Job::Part(file) => file.part_size(),
         }
     }
 }
@@ -33,113 +49,179 @@ impl Job<'_> {
 /// The outcome of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JobOutcome {
-    /// Part of a file was copied.
-    Part,
-    /// A file was completed.
+    /// Nothing was completed: the file needs no copying, or has more parts.
+    Nothing,
+    /// A file or symlink was completed.
     File,
+    Directory,
     /// This shard's parts are done. Contains the number of parts that other shards have yet to copy.
     ShardDone(u64),
     /// The source or destination changed, so the work was discarded.
     Changed,
 }
 
+/// The results of the jobs of one pass.
 #[derive(Debug, Default)]
-pub(super) struct QueueState<'a> {
-    pub(super) jobs: VecDeque<Job<'a>>,
-    /// Number of active workers, which may still add jobs.
-    pub(super) busy: usize,
-    pub(super) is_listed: bool,
-    /// Buffer memory in use, in bytes.
-    pub(super) buffered: u64,
+pub(super) struct Tally {
     pub(super) copied: u64,
     /// Number of files that were not copied because they changed during the transfer.
     pub(super) changed: u64,
+    /// The paths that were written or that changed, so that only another pass can show that they match.
+    pub(super) unsettled: Rejections,
     /// Number of parts that other shards have yet to copy.
     pub(super) pending_parts: u64,
+    pub(super) failures: Failures,
+}
+
+#[derive(Debug, Default)]
+struct State<'a> {
+    jobs: VecDeque<Job<'a>>,
+    /// Number of active workers, which may still add jobs.
+    busy: usize,
+    is_closed: bool,
+    /// Buffer memory in use, in bytes.
+    buffered: u64,
     /// The error that stops all workers.
-    pub(super) error: Option<Error>,
-    /// Per-file failures, which do not stop the other files.
-    pub(super) rejected: Rejections,
+    error: Option<Error>,
+    tally: Tally,
+}
+
+impl State<'_> {
+    fn record(&mut self, source: &Entry, outcome: Result<JobOutcome, Error>) {
+        let tally = &mut self.tally;
+        match outcome {
+            Ok(JobOutcome::Nothing) => {}
+            Ok(JobOutcome::ShardDone(missing)) => tally.pending_parts += missing,
+            Ok(outcome @ (JobOutcome::File | JobOutcome::Directory | JobOutcome::Changed)) => {
+                tally.copied += u64::from(outcome == JobOutcome::File);
+                tally.changed += u64::from(outcome == JobOutcome::Changed);
+                if !tally.unsettled.has_overflowed() {
+                    tally.unsettled.add(source.path.clone());
+                }
+            }
+            Err(error)
+                if concerns_one_entry(&error) && !(tally.copied == 0 && tally.failures.is_systematic()) =>
+            {
+                tally.failures.add(&source.path, &error);
+                tally.failures.add_unwritten(source.path_bytes());
+            }
+            Err(error) => {
+                self.error.get_or_insert(error);
+            }
+        }
+    }
+
+    fn status(&self) -> Result<(), Error> {
+        self.error.clone().map_or(Ok(()), Err)
+    }
 }
 
 /// The queue shared by all workers.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct WorkQueue<'a> {
-    pub(super) queue: Mutex<QueueState<'a>>,
-    pub(super) changed: Condvar,
+    state: Mutex<State<'a>>,
+    /// Wakes workers.
+    has_work: Condvar,
+    /// Wakes the comparison.
+    has_room: Condvar,
     /// Total buffer memory for all workers, in bytes.
-    pub(super) memory_max: u64,
+    memory_max: u64,
 }
 
 impl<'a> WorkQueue<'a> {
-    pub(super) fn queue(&self) -> MutexGuard<'_, QueueState<'a>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn new(memory_max: u64) -> WorkQueue<'a> {
+        WorkQueue { state: Mutex::default(), has_work: Condvar::new(), has_room: Condvar::new(), memory_max }
     }
 
-    /// Adds a job, blocking while the queue is full. Returns `false` if the transfer has failed.
-    pub(super) fn add(&self, job: Job<'a>) -> bool {
-        let mut queue = self.queue();
-        while queue.jobs.len() >= MAX_QUEUED_JOBS && queue.error.is_none() {
-            queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
-        }
-        if queue.error.is_some() {
-            return false;
-        }
-        queue.jobs.push_back(job);
-        self.changed.notify_one();
-        true
+    fn state(&self) -> MutexGuard<'_, State<'a>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues the parts of a file that is already in progress ahead of other jobs, so that few files are
-    /// incomplete at any time.
-    pub(super) fn push_front(&self, jobs: impl DoubleEndedIterator<Item = Job<'a>>) {
-        let mut queue = self.queue();
-        jobs.rev().for_each(|job| queue.jobs.push_front(job));
-        self.changed.notify_all();
+    /// Adds a job, blocking while the queue is full.
+    ///
+    /// # Errors
+    /// Returns the error that has stopped the workers.
+    pub(super) fn add(&self, job: FileJob) -> Result<(), Error> {
+        let job = Job::Whole(Box::new(job));
+        let is_full = |state: &mut State<'_>| state.jobs.len() >= MAX_QUEUED_JOBS && state.error.is_none();
+        let mut state =
+            self.has_room.wait_while(self.state(), is_full).unwrap_or_else(PoisonError::into_inner);
+        state.jobs.push_back(job);
+        self.has_work.notify_one();
+        state.status()
+    }
+
+    /// Queues `count` parts of a file ahead of other jobs, so that few files are incomplete at any time.
+    pub(super) fn add_parts(&self, file: &Arc<MultipartFile<'a>>, count: usize) {
+        let mut state = self.state();
+        (0..count).for_each(|_| state.jobs.push_front(Job::Part(file.clone())));
+        self.has_work.notify_all();
+    }
+
+    /// Records the outcome of work that was done outside the queue. Fails like [`WorkQueue::add`].
+    pub(super) fn record(&self, source: &Entry, outcome: Result<JobOutcome, Error>) -> Result<(), Error> {
+        let mut state = self.state();
+        state.record(source, outcome);
+        state.status()
+    }
+
+    /// Records an entry that is not even tried. Fails like [`WorkQueue::add`].
+    pub(super) fn reject(&self, entry: &Entry, error: &Error) -> Result<(), Error> {
+        let mut state = self.state();
+        state.tally.failures.add(&entry.path, error);
+        state.tally.failures.has_unreadable |= is_unreadable(entry);
+        state.status()
+    }
+
+    /// Ends the comparison. An error stops the workers.
+    pub(super) fn close(&self, compared: Result<(), Error>) {
+        let mut state = self.state();
+        state.is_closed = true;
+        if let Err(error) = compared {
+            state.error.get_or_insert(error);
+        }
+        self.has_work.notify_all();
     }
 
     /// Blocks until a job is available. Returns `None` when there will be no more.
     pub(super) fn next(&self) -> Option<Job<'a>> {
-        let mut queue = self.queue();
+        let mut state = self.state();
         loop {
             if shutdown::is_requested() {
-                queue.error.get_or_insert_with(Error::stopped);
-                self.changed.notify_all();
+                state.error.get_or_insert_with(Error::stopped);
             }
-            if queue.error.is_some() {
+            if state.error.is_some() || (state.is_closed && state.busy == 0 && state.jobs.is_empty()) {
+                self.has_work.notify_all();
+                self.has_room.notify_all();
                 return None;
             }
-            let fits = |job: &Job<'_>| queue.buffered == 0 || queue.buffered + job.size() <= self.memory_max;
-            if queue.jobs.front().is_some_and(fits) {
-                let job = queue.jobs.pop_front()?;
-                queue.busy += 1;
-                queue.buffered += job.size();
+            let fits = |job: &Job<'_>| state.buffered == 0 || state.buffered + job.size() <= self.memory_max;
+            if state.jobs.front().is_some_and(fits) {
+                let job = state.jobs.pop_front()?;
+                state.busy += 1;
+                state.buffered += job.size();
+                if state.jobs.len() == MAX_QUEUED_JOBS / 2 {
+                    self.has_room.notify_one();
+                }
                 return Some(job);
             }
-            if queue.is_listed && queue.busy == 0 {
-                return None;
-            }
-            queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            state = self.has_work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    pub(super) fn done(&self, done: Result<JobOutcome, Error>, size: u64) {
-        let mut queue = self.queue();
-        queue.busy -= 1;
-        queue.buffered -= size;
-        match done {
-            Ok(JobOutcome::Part) => {}
-            Ok(JobOutcome::File) => queue.copied += 1,
-            Ok(JobOutcome::ShardDone(missing)) => queue.pending_parts += missing,
-            Ok(JobOutcome::Changed) => queue.changed += 1,
-            Err(error) if error.kind == Kind::Rejected => {
-                // The parts of one file report the same error, which is deduplicated.
-                queue.rejected.add(error.message);
-            }
-            Err(error) => {
-                queue.error.get_or_insert(error);
-            }
+    pub(super) fn done(&self, job: &Job<'a>, outcome: Result<JobOutcome, Error>) {
+        let mut state = self.state();
+        state.busy -= 1;
+        state.buffered -= job.size();
+        state.record(job.source(), outcome);
+        // Idle workers may be waiting for the memory that this job has released.
+        if !state.jobs.is_empty() && job.size() >= PART_SIZE {
+            self.has_work.notify_all();
         }
-        self.changed.notify_all();
+    }
+
+    pub(super) fn into_tally(self) -> Result<Tally, Error> {
+        let state = self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+        state.status().map(|()| state.tally)
     }
 }

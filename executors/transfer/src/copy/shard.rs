@@ -24,13 +24,25 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Files with more parts than this are split across the tasks of an array.
 const MIN_PARTS_TO_SPLIT: u64 = 8;
 
+/// The part of an entry that counts toward this task's totals.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Share {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+}
+
 impl Transfer<'_> {
+    /// Returns `true` if the entry is assigned to this task.
+    pub(super) fn is_in_shard(&self, entry: &Entry) -> bool {
+        self.options.shard.is_none_or(|shard| shard.has_file(&entry.path))
+    }
+
     /// Returns a pair: whether the file is assigned to this task, and, if the file's parts are split across
     /// tasks, this task's shard.
     pub(super) fn shard_of(&self, entry: &Entry) -> (bool, Option<Shard>) {
         let Some(shard) = self.options.shard else { return (true, None) };
-        let is_split =
-            self.endpoints.sink.supports_shared_upload() && entry.size > self.part_size * MIN_PARTS_TO_SPLIT;
+        let is_split = self.endpoints.sink.capabilities().shared_upload
+            && entry.size > self.part_size * MIN_PARTS_TO_SPLIT;
         let timed_out = self.other_shards.timed_out.load(Ordering::Relaxed);
         match (shard.has_file(&entry.path), is_split) {
             // The other shards have timed out, so take over all parts.
@@ -39,24 +51,14 @@ impl Transfer<'_> {
         }
     }
 
-    /// Returns the number of bytes of a file that this task copies.
-    pub(super) fn shard_bytes(&self, entry: &Entry) -> u64 {
-        match self.options.shard.filter(|_| self.shard_of(entry).1.is_some()) {
+    pub(super) fn share_of(&self, entry: &Entry) -> Share {
+        let (has_file, split) = self.shard_of(entry);
+        let bytes = match self.options.shard.filter(|_| split.is_some()) {
             Some(shard) => PartLayout::new(entry.size, self.part_size).bytes_of(Some(shard)),
-            None => entry.size,
-        }
-    }
-}
-
-impl Shard {
-    pub(super) fn has_file(self, path: &str) -> bool {
-        let hash = blake3::hash(path.as_bytes());
-        let number = u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice has eight bytes"));
-        number % u64::from(self.count) == u64::from(self.index)
-    }
-
-    pub(super) fn has_part(self, number: u32) -> bool {
-        number % self.count == self.index
+            None if has_file => entry.size,
+            None => 0,
+        };
+        Share { files: u64::from(has_file && !entry.is_dir()), bytes }
     }
 }
 

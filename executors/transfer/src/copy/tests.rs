@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::copy::digest;
 use crate::spec::options::Shard;
-use crate::store::{Parts, Sink, Source, WriteOutcome};
+use crate::store::{Capabilities, Entries, Parts, Prune, Sink, WriteOutcome};
 
 const SMALL_PART: u64 = 1024;
 
@@ -72,9 +72,8 @@ impl Store {
                 path,
                 size: object.bytes.len() as u64,
                 version: object.version.to_string(),
-                modified_ns: 0,
                 copied_from: object.fingerprint,
-                mode: None,
+                ..Entry::default()
             })
         }))
     }
@@ -91,12 +90,12 @@ impl Store {
         drop(state);
         // The process can crash before it receives the response.
         self.step()?;
-        Ok(WriteOutcome::Done)
+        Ok(WriteOutcome::DONE)
     }
 }
 
 impl Source for Store {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.entries()
     }
 
@@ -113,12 +112,8 @@ impl Source for Store {
 }
 
 impl Sink for Store {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         self.entries()
-    }
-
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        existing.copied_from == source.fingerprint() && existing.size == source.size
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
@@ -132,8 +127,8 @@ impl Sink for Store {
         Ok(Box::new(Upload { store: self, source: source.clone(), existing: existing.cloned() }))
     }
 
-    fn supports_shared_upload(&self) -> bool {
-        true
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { shared_upload: true, ..Capabilities::default() }
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
@@ -182,6 +177,10 @@ impl Parts for Upload<'_> {
     }
 }
 
+fn spec(options: Options) -> TransferSpec {
+    TransferSpec { options, ..TransferSpec::default() }
+}
+
 fn copy(
     source: &Store,
     sink: &Store,
@@ -192,11 +191,12 @@ fn copy(
     sink.calls_left.store(calls_left, Relaxed);
     let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
     let counts = Counts::default();
+    let spec = spec(options.clone());
     let others = OtherShards::with_zero_timeout();
     let transfer = Transfer {
         part_size: SMALL_PART,
         other_shards: others,
-        ..Transfer::new(&ends, options, &counts).unwrap()
+        ..Transfer::new(&ends, &spec, &counts).unwrap()
     };
     let result = transfer.run();
     (result, counts)
@@ -314,23 +314,20 @@ fn mirror_respects_deletion_limit() {
     assert_eq!(copy(&source, &sink, i64::MAX, &half).0.unwrap_err().kind, Kind::Conflict);
     source.state().objects.clear();
     let error = copy(&source, &sink, i64::MAX, &options).0.unwrap_err();
-    assert!(error.kind == Kind::Conflict && error.message.contains("nothing was deleted"), "{error}");
+    assert!(error.kind == Kind::NotFound && error.message.contains("allow_empty"), "{error}");
     assert_eq!(sink.contents().len(), 10);
 }
 
 #[test]
-fn unsorted_listing_fails_before_any_deletion() {
-    let sorted = Store::default();
-    (0..9).for_each(|n| sorted.add(&format!("f{n}"), vec![n]));
-    let unsorted = Store { is_unsorted: true, ..Store::default() };
-    (0..9).for_each(|n| unsorted.add(&format!("f{n}"), vec![n]));
+fn compares_listings_in_any_order() {
+    let source = Store { is_unsorted: true, ..Store::default() };
+    let sink = Store { is_unsorted: true, ..Store::default() };
+    (0..9).for_each(|n| source.add(&format!("f{n}"), vec![n]));
+    sink.add("f45", vec![]);
     let options = Options { mirror: Some(100), ..Options::default() };
-    for (source, sink, side) in [(&sorted, &unsorted, "the destination"), (&unsorted, &sorted, "the source")]
-    {
-        let error = copy(source, sink, i64::MAX, &options).0.unwrap_err();
-        assert!(error.kind == Kind::Invalid && error.message.contains(side), "{error}");
-        assert_eq!(sink.contents().len(), 9);
-    }
+    let summary = copy(&source, &sink, i64::MAX, &options).0.unwrap();
+    assert_eq!((summary.copied, summary.deleted), (9, 1));
+    assert_eq!(source.contents(), sink.contents());
 }
 
 #[test]
@@ -345,7 +342,7 @@ fn plan_reports_deletion_limit_and_truncates_listing() {
         }
         let ends =
             Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
-        Transfer::new(&ends, &options, &Counts::default()).unwrap().plan().unwrap()
+        Transfer::new(&ends, &spec(options), &Counts::default()).unwrap().plan().unwrap()
     };
     let refused = plan(10);
     let why = refused.rejection.unwrap();
@@ -369,8 +366,8 @@ fn verification_by_data_version_needs_no_source() {
     let options = Options::default();
     copy(&source, &sink, i64::MAX, &options).0.unwrap();
     let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
-    let counts = Counts::default();
-    let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &options, &counts).unwrap() };
+    let (spec, counts) = (spec(options), Counts::default());
+    let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &spec, &counts).unwrap() };
     let verification = transfer.verify(&sink, true).unwrap();
     assert_eq!((verification.files, verification.bytes), (9, 27_000));
     assert_eq!(transfer.verify(&sink, false).unwrap().data_version(), verification.data_version());
@@ -414,18 +411,18 @@ fn verification_fails_when_no_file_is_readable() {
     struct Unreadable;
 
     impl Source for Unreadable {
-        fn list(&self) -> Entries<'_> {
+        fn list(&self, _: Prune) -> Entries<'_> {
             Box::new((100..999).map(|name| Ok(Entry { path: name.to_string(), size: 1, ..Entry::default() })))
         }
 
         fn read(&self, _: &Entry, _: u64, _: &mut [u8]) -> Result<Option<()>, Error> {
-            Err(Error::new(Kind::AccessDenied, "no"))
+            Err(Error::new(Kind::Unavailable, "no"))
         }
     }
 
     let sink = Box::new(crate::store::files::Files::dir("/unused"));
     let ends = Endpoints { source: Box::new(Unreadable), sink, renamed: None };
     let (options, counts) = (Options::default(), Counts::default());
-    let result = Transfer::new(&ends, &options, &counts).unwrap().verify(&Unreadable, false);
-    assert_eq!(result.unwrap_err().kind, Kind::AccessDenied);
+    let result = Transfer::new(&ends, &spec(options), &counts).unwrap().verify(&Unreadable, false);
+    assert_eq!(result.unwrap_err().kind, Kind::Unavailable);
 }

@@ -1,12 +1,17 @@
-//! Verifies a finished transfer by reading the source and the destination again and comparing them.
+//! Verifies a finished transfer by reading the source and the destination again and comparing them. It relies
+//! on none of the versions and fingerprints by which the copy recognizes unchanged files.
 
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 
 use super::Transfer;
+use super::compare::{is_unreadable, obstruction};
+use super::failures::concerns_one_entry;
+use super::listing::Pair;
+use super::worker::resize;
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind, Rejections};
-use crate::store::{Entry, Source, ensure_sorted};
+use crate::store::{Entry, EntryKind, Properties, Source};
 use crate::task::shutdown;
 
 /// The result of a successful verification.
@@ -14,16 +19,21 @@ use crate::task::shutdown;
 pub struct Verification {
     pub files: u64,
     pub bytes: u64,
-    /// Order-independent sum of one digest per file, covering its name and content.
+    /// Order-independent sum of one digest per file or symlink, covering its name and content.
     data_version: DigestSum,
     /// True if the destination has additional files, which are not included in `data_version`.
     has_extra_files: bool,
 }
 
 impl Verification {
+    /// Returns the result of verifying something other than a plain copy. It has no data version.
+    pub(crate) fn of(files: u64, bytes: u64) -> Verification {
+        Verification { files, bytes, has_extra_files: true, ..Verification::default() }
+    }
+
     fn add(&mut self, entry: &Entry, content: &blake3::Hash) {
         (self.files, self.bytes) = (self.files + 1, self.bytes + entry.size);
-        let file = blake3::Hasher::new().update(content.as_bytes()).update(entry.path.as_bytes()).finalize();
+        let file = blake3::Hasher::new().update(content.as_bytes()).update(entry.path_bytes()).finalize();
         self.data_version.add(&file);
     }
 
@@ -33,8 +43,25 @@ impl Verification {
     }
 }
 
-/// A source file and its copy at the destination. The source is `None` if only the destination is read.
-type Pair = (Option<Entry>, Entry);
+/// A file or symlink at the destination, and its source unless only the destination is read.
+struct Check {
+    source: Option<Entry>,
+    copied: Entry,
+}
+
+/// The results so far, shared by the workers.
+#[derive(Default)]
+struct Results(Mutex<(Verification, Rejections)>);
+
+impl Results {
+    fn lock(&self) -> MutexGuard<'_, (Verification, Rejections)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reject(&self, entry: &Entry, reason: impl std::fmt::Display) {
+        self.lock().1.add(format!("{}: {reason}", entry.path));
+    }
+}
 
 impl Transfer<'_> {
     /// Reads the copied files back from the destination. If `with_source` is true, also compares them with
@@ -45,88 +72,120 @@ impl Transfer<'_> {
     /// destination or differs from its copy.
     pub fn verify(&self, destination: &dyn Source, with_source: bool) -> Result<Verification, Error> {
         let (sender, receiver) = mpsc::sync_channel(self.workers());
-        let result = Mutex::new((Verification::default(), Rejections::default()));
-        let work = |receiver: Arc<Mutex<mpsc::Receiver<Pair>>>| -> Result<(), Error> {
-            let mut buffers = (Vec::new(), Vec::new());
-            loop {
-                let next = receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
-                let Ok((source, copied)) = next else { return Ok(()) };
-                let read = self.read_both(source.as_ref(), &copied, destination, &mut buffers)?;
-                let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
-                match read {
-                    Ok(content) => result.0.add(&copied, &content),
-                    Err(reason) => result.1.add(format!("{}: {reason}", copied.path)),
-                }
-            }
-        };
-        let joined = thread::scope(|scope| {
+        let results = Results::default();
+        thread::scope(|scope| {
             // The receiver is dropped with the last worker, so the sender cannot block after all workers have
             // failed.
             let receivers = std::iter::repeat_n(Arc::new(Mutex::new(receiver)), self.workers());
-            let workers: Vec<_> = receivers.map(|receiver| scope.spawn(move || work(receiver))).collect();
-            let listed =
-                self.pairs(destination, with_source, |source, copied| sender.send((source, copied)).is_ok());
-            drop(sender);
-            let joined = workers.into_iter().map(|worker| worker.join().unwrap_or(Ok(())));
-            joined.collect::<Result<Vec<()>, Error>>().and(listed)
-        });
-        let (mut verification, mut rejections) = result.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let (missing, has_extra_files) = joined?;
-        verification.has_extra_files = has_extra_files;
-        missing.into_iter().for_each(|path| rejections.add(format!("{path}: missing")));
+            let results = &results;
+            let spawn = |checks: Arc<_>| scope.spawn(move || self.run_checks(&checks, destination, results));
+            let workers: Vec<_> = receivers.map(spawn).collect();
+            let send = move |check| sender.send(check).map_err(|_| Error::stopped());
+            let listed = if with_source {
+                self.list_pairs(destination, results, send)
+            } else {
+                self.list_copies(destination, results, send)
+            };
+            let mut joined = workers.into_iter().map(thread::ScopedJoinHandle::join);
+            joined
+                .try_for_each(|ended| ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .and(listed)
+        })?;
+        let (verification, rejections) = &*results.lock();
         if rejections.is_empty() {
-            Ok(verification)
-        } else {
-            let (count, named) = (rejections.count(), rejections.examples());
-            let help = "to repair them, delete them at the destination and run the transfer again";
-            let text =
-                format!("{count} of the files at the destination failed verification:\n  {named}\n{help}");
-            Err(Error::new(Kind::Rejected, text))
+            return Ok(*verification);
+        }
+        let (count, named) = (rejections.count(), rejections.examples());
+        let help = "to repair a file, delete it at the destination and run the transfer again";
+        let text = format!("{count} of the files at the destination failed verification:\n  {named}\n{help}");
+        Err(Error::new(Kind::Rejected, text))
+    }
+
+    fn run_checks(
+        &self,
+        checks: &Mutex<mpsc::Receiver<Check>>,
+        destination: &dyn Source,
+        results: &Results,
+    ) -> Result<(), Error> {
+        let mut buffer = Vec::new();
+        loop {
+            let next = checks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            let Ok(check) = next else { return Ok(()) };
+            match self.check(&check, destination, &mut buffer) {
+                Ok(content) => results.lock().0.add(&check.copied, &content),
+                Err(error) if concerns_one_entry(&error) => results.reject(&check.copied, error),
+                Err(error) => return Err(error),
+            }
         }
     }
 
-    /// Pairs destination files with their sources and passes them to `enqueue`. Returns the missing paths,
-    /// and whether the destination has extra files.
-    fn pairs(
+    /// Sends all files of the destination to the workers.
+    fn list_copies(
         &self,
         destination: &dyn Source,
-        with_source: bool,
-        mut enqueue: impl FnMut(Option<Entry>, Entry) -> bool,
-    ) -> Result<(Vec<String>, bool), Error> {
-        let (mut missing, mut has_extra_files) = (Vec::new(), false);
-        let is_own = |entry: &Entry| self.filter.matches_path(&entry.path) && self.should_verify(entry);
-        let mut copied = ensure_sorted(destination.list(), "the destination").peekable();
-        if !with_source {
-            for entry in copied {
-                let entry = entry?;
-                if is_own(&entry) && !enqueue(None, entry) {
-                    break;
+        results: &Results,
+        send: impl Fn(Check) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for copied in destination.list(self.filter.prune()) {
+            let copied = copied?;
+            match obstruction(&copied) {
+                Some(error) if is_unreadable(&copied) && self.filter.matches(&copied)? => {
+                    results.reject(&copied, error)
                 }
+                _ if self.is_in_data_version(&copied) => send(Check { source: None, copied })?,
+                _ => {}
             }
-            return Ok((missing, false));
         }
-        for entry in ensure_sorted(self.endpoints.source.list(), "the source") {
-            let entry = entry?;
-            if !is_own(&entry) || !self.filter.matches_limits(&entry) {
-                continue;
-            }
-            let name = self.destination_name(&entry);
-            while let Some(other) = copied.next_if(|next| next.as_ref().is_ok_and(|next| next.path < name)) {
-                has_extra_files |= is_own(&other?);
-            }
-            let Some(found) = copied.next_if(|next| next.as_ref().map_or(true, |next| next.path == name))
-            else {
-                missing.push(name);
-                continue;
+        Ok(())
+    }
+
+    /// Sends the source's files and their copies to the workers.
+    fn list_pairs(
+        &self,
+        destination: &dyn Source,
+        results: &Results,
+        send: impl Fn(Check) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let list = || crate::store::empty_if_missing(destination.list(self.filter.prune()));
+        let mut pairs = self.list_both(false, list)?;
+        while let Some(pair) = pairs.next()? {
+            let unchecked = match pair {
+                Pair::Surplus(existing)
+                    if self.options.mirror.is_some() && self.is_in_data_version(&existing) =>
+                {
+                    results.reject(&existing, "not in the source");
+                    None
+                }
+                Pair::Surplus(existing) => Some(existing),
+                Pair::Source { source, existing, .. } if !self.should_verify(&source) => existing,
+                Pair::Source { source, existing, has_children } => {
+                    match (self.admit(&source, has_children), existing) {
+                        (Ok(false), existing) => existing,
+                        (Ok(true), Some(copied)) if copied.is_dir() => None,
+                        (Ok(true), Some(copied)) => {
+                            send(Check { source: Some(source), copied }).map(|()| None)?
+                        }
+                        (Ok(true), None) => {
+                            results.reject(&self.at_destination(source), "missing");
+                            None
+                        }
+                        (Err(error), _) => {
+                            results.reject(&source, error);
+                            None
+                        }
+                    }
+                }
             };
-            if !enqueue(Some(entry), found?) {
-                break;
-            }
+            results.lock().0.has_extra_files |=
+                unchecked.is_some_and(|entry| self.is_in_data_version(&entry));
         }
-        for rest in copied {
-            has_extra_files |= is_own(&rest?);
-        }
-        Ok((missing, has_extra_files))
+        Ok(())
+    }
+
+    fn is_in_data_version(&self, copied: &Entry) -> bool {
+        matches!(copied.kind, EntryKind::File | EntryKind::Symlink { .. })
+            && self.filter.matches_path(&copied.path)
+            && self.should_verify(copied)
     }
 
     /// Returns `true` if this task is responsible for verifying the file. A file that is split across tasks
@@ -139,42 +198,117 @@ impl Transfer<'_> {
         }
     }
 
-    /// Returns a file's digest if the source and the destination match, and otherwise a description of the
-    /// difference.
-    fn read_both(
+    /// Returns the digest of a file or of a symlink's target, if the copy equals its source.
+    fn check(
+        &self,
+        check: &Check,
+        destination: &dyn Source,
+        buffer: &mut Vec<u8>,
+    ) -> Result<blake3::Hash, Error> {
+        let Check { source, copied } = check;
+        if let Some(error) = obstruction(copied) {
+            return Err(error);
+        }
+        if source.as_ref().is_some_and(|source| source.kind != copied.kind) {
+            return Err(difference("file type or symlink target differs"));
+        }
+        if let EntryKind::Symlink { target } = &copied.kind {
+            return Ok(blake3::Hasher::new_derive_key("berth symlink target").update(target).finalize());
+        }
+        let digest = self.read_both(source.as_ref(), copied, destination, buffer)?;
+        if let Some(source) = source {
+            self.check_properties(source, copied, destination)?;
+        }
+        Ok(digest)
+    }
+
+    /// Checks that the copy has every property of its source that is not reported as lost.
+    fn check_properties(
+        &self,
+        source: &Entry,
+        copied: &Entry,
+        destination: &dyn Source,
+    ) -> Result<(), Error> {
+        let source = self.with_properties(source)?.ok_or_else(|| difference("the source has changed"))?;
+        self.report_losses(&source);
+        let (losses, mut names) = (self.losses(&source), source.properties.names(&source.path));
+        names.retain(|name| !losses.iter().any(|loss| loss.contains(name)));
+        if !names.is_empty() {
+            let found = destination.properties(copied)?.unwrap_or_default();
+            if let Some(name) = names.iter().find(|name| !is_kept(name, &source.properties, &found)) {
+                return Err(difference(&format!("{name} not as in the source")));
+            }
+        }
+        // Only local files have both an owner and a mode, and some file systems ignore a change of mode.
+        let permissions = |entry: &Entry| entry.owner.and(entry.mode).map(|mode| mode & 0o777);
+        if let Some((expected, found)) =
+            permissions(&source).zip(permissions(copied)).filter(|(one, other)| one != other)
+        {
+            self.report.altered(&source.path, format_args!("its mode is {found:o} instead of {expected:o}"));
+        }
+        Ok(())
+    }
+
+    /// Reads a file at the destination and returns its digest.
+    ///
+    /// # Errors
+    /// Returns [`Kind::Rejected`] if there is a `source` and the file differs from it.
+    pub(super) fn read_both(
         &self,
         source: Option<&Entry>,
         copied: &Entry,
         destination: &dyn Source,
-        buffers: &mut (Vec<u8>, Vec<u8>),
-    ) -> Result<Result<blake3::Hash, &'static str>, Error> {
-        let (one, other) = buffers;
+        buffer: &mut Vec<u8>,
+    ) -> Result<blake3::Hash, Error> {
         if source.is_some_and(|source| source.size != copied.size) {
-            return Ok(Err("size differs"));
+            return Err(difference("size differs"));
         }
         let (mut digest, mut at) = (blake3::Hasher::new(), 0);
         while at < copied.size {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
-            let length =
-                usize::try_from(self.part_size.min(copied.size - at)).expect("a part fits in memory");
-            self.rate_limiter.acquire(length as u64)?;
-            one.resize(length, 0);
-            if destination.read(copied, at, one)?.is_none() {
-                return Ok(Err("the destination file changed while being read"));
-            }
+            // The two sides share the memory of one part.
+            let length = (self.part_size / 2).min(copied.size - at);
+            self.rate_limiter.acquire(length)?;
+            let half = usize::try_from(length).expect("a part fits in memory");
+            resize(buffer, 2 * half);
+            let (found, expected) = buffer.split_at_mut(half);
+            destination.read(copied, at, found)?.ok_or_else(|| difference("it changed while being read"))?;
             if let Some(source) = source {
-                other.resize(length, 0);
-                match self.endpoints.source.read(source, at, other)? {
-                    None => return Ok(Err("the source has changed")),
-                    Some(()) if one != other => return Ok(Err("content differs")),
-                    Some(()) => {}
+                self.endpoints
+                    .source
+                    .read(source, at, expected)?
+                    .ok_or_else(|| difference("the source has changed"))?;
+                if found != expected {
+                    return Err(difference("content differs"));
                 }
             }
-            digest.update(one);
-            at += length as u64;
+            digest.update(found);
+            at += length;
         }
-        Ok(Ok(digest.finalize()))
+        Ok(digest.finalize())
+    }
+}
+
+fn difference(text: &str) -> Error {
+    Error::new(Kind::Rejected, text)
+}
+
+/// Compares the property that [`Properties::names`] calls `name`.
+fn is_kept(name: &str, source: &Properties, copy: &Properties) -> bool {
+    // Stores differ in the characters that they allow in metadata keys.
+    let has_value = |value| copy.metadata.values().any(|other| other == value);
+    match name {
+        "content type" => source.content_type == copy.content_type,
+        "content encoding" => source.content_encoding == copy.content_encoding,
+        "content disposition" => source.content_disposition == copy.content_disposition,
+        "content language" => source.content_language == copy.content_language,
+        "cache control" => source.cache_control == copy.cache_control,
+        "metadata" => source.user_metadata().all(has_value),
+        "tags" => source.tags == copy.tags,
+        "tier" => source.has_same_tier(copy),
+        "blob type" => source.blob_type == copy.blob_type,
+        _ => true,
     }
 }

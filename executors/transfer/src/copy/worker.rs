@@ -1,96 +1,219 @@
 //! Transfer workers. Each reads and writes one file or part at a time.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::Transfer;
+use super::failures::concerns_one_entry;
 use super::multipart::MultipartFile;
-use super::queue::{Job, JobOutcome, WorkQueue};
+use super::queue::{FileJob, Job, JobOutcome};
+use super::{Pass, Transfer};
 use crate::error::Error;
-use crate::store::{Entry, WriteOutcome};
+use crate::spec::options::ServerSide;
+use crate::store::{Comparison, Entry, WriteOutcome};
 
 impl<'a> Transfer<'a> {
-    pub(super) fn work(&self, work: &WorkQueue<'a>) {
+    pub(super) fn work<'p>(&'p self, pass: &Pass<'p>) {
         let mut buffer = Vec::new();
-        while let Some(job) = work.next() {
-            let size = job.size();
-            let done = self.run_job(job, &mut buffer, work);
+        while let Some(job) = pass.work.next() {
+            let outcome = match &job {
+                Job::Whole(job) => self.copy_entry(pass, job, &mut buffer),
+                Job::Part(file) => self.copy_part(file, &mut buffer).inspect_err(|_| file.abandon()),
+            };
             if buffer.capacity() as u64 > self.part_size {
                 buffer = Vec::new();
             }
-            work.done(done, size);
+            pass.work.done(&job, outcome);
         }
     }
 
-    fn run_job(&self, job: Job<'a>, buffer: &mut Vec<u8>, work: &WorkQueue<'a>) -> Result<JobOutcome, Error> {
-        match job {
-            Job::Whole { source, existing } if source.size > self.part_size => {
-                let file = self.begin(source, existing)?;
-                self.add_progress(file.resumed_bytes());
-                let missing = file.missing();
-                if missing.is_empty() {
-                    return self.finish(&file, buffer);
-                }
-                let file = std::sync::Arc::new(file);
-                work.push_front(missing.into_iter().map(|number| Job::Part(file.clone(), number)));
-                Ok(JobOutcome::Part)
+    fn copy_entry<'p>(
+        &'p self,
+        pass: &Pass<'p>,
+        job: &FileJob,
+        buffer: &mut Vec<u8>,
+    ) -> Result<JobOutcome, Error> {
+        let completed = self.complete_for_comparison(job)?;
+        let job = completed.as_ref().unwrap_or(job);
+        let source = &job.source;
+        if self.is_present(job, buffer)? {
+            let complete =
+                if self.options.exact && source.is_file() { self.with_properties(source)? } else { None };
+            self.record_present(pass, complete.as_ref().unwrap_or(source));
+            return Ok(JobOutcome::Nothing);
+        }
+        if job.existing.is_some() && !self.options.replace {
+            if self.is_in_shard(source) {
+                self.report
+                    .skipped(&source.path, "it differs at the destination, and `overwrite` is `never`");
             }
-            Job::Whole { source, existing } => {
-                buffer.resize(usize::try_from(source.size).expect("the file fits in one part"), 0);
-                self.rate_limiter.acquire(source.size)?;
-                if self.endpoints.source.read(&source, 0, buffer)?.is_none() {
-                    return Ok(JobOutcome::Changed);
-                }
-                let named = Entry { path: self.destination_name(&source), ..source };
-                let written = self.endpoints.sink.put(&named, buffer, existing.as_ref())?;
-                if written == WriteOutcome::Done {
-                    self.add_progress(named.size);
-                }
-                Ok(self.file_outcome(written))
+            self.record_present(pass, &Entry { properties: Default::default(), ..source.clone() });
+            return Ok(JobOutcome::Nothing);
+        }
+        if let Some(planned) = pass.dry_run {
+            self.report_losses(source);
+            planned.add(source, self.share_of(source));
+            return Ok(JobOutcome::Nothing);
+        }
+        if !source.is_file() {
+            self.endpoints.sink.create(&self.at_destination(source.clone()))?;
+            return Ok(self.record_write(source.clone(), WriteOutcome::DONE));
+        }
+        if let Some(outcome) = self.copy_server_side(job)? {
+            return Ok(outcome);
+        }
+        if source.size > self.part_size {
+            self.start_parts(pass, job, buffer)
+        } else {
+            self.copy_whole(job, buffer)
+        }
+    }
+
+    /// Returns `true` if the destination has the file already, asking the stores if the listings do not tell.
+    fn is_present(&self, job: &FileJob, buffer: &mut Vec<u8>) -> Result<bool, Error> {
+        let FileJob { source, existing: Some(existing) } = job else { return Ok(false) };
+        let named = self.at_destination(source.clone());
+        let is_present = match self.comparison(job) {
+            Comparison::Same => true,
+            Comparison::Unknown if self.endpoints.sink.inspect(existing, &named)? => true,
+            // Another program may have written the same content.
+            Comparison::Unknown | Comparison::Different => {
+                !self.options.replace && self.has_same_content(source, existing, buffer)?
             }
-            Job::Part(file, number) => {
-                let (offset, length) = file.range(number);
-                buffer.resize(length, 0);
-                self.rate_limiter.acquire(length as u64)?;
-                if self.endpoints.source.read(&file.source, offset, buffer)?.is_none() {
-                    file.mark_changed();
-                } else {
-                    file.put(number, offset, buffer)?;
-                    self.add_progress(length as u64);
-                }
-                if file.complete_part() { self.finish(&file, buffer) } else { Ok(JobOutcome::Part) }
+        };
+        if is_present {
+            self.confirmed.insert(&named, &existing.version);
+        }
+        Ok(is_present)
+    }
+
+    /// Returns the job with all properties of its source, if the comparison needs more than the listing has.
+    fn complete_for_comparison(&self, job: &FileJob) -> Result<Option<FileJob>, Error> {
+        if !job.source.properties.is_partial || self.comparison(job) != Comparison::Unknown {
+            return Ok(None);
+        }
+        Ok(self
+            .with_properties(&job.source)?
+            .map(|source| FileJob { source, existing: job.existing.clone() }))
+    }
+
+    fn has_same_content(
+        &self,
+        source: &Entry,
+        existing: &Entry,
+        buffer: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        let Some(destination) = self.destination.filter(|_| source.is_file() && existing.is_file()) else {
+            return Ok(false);
+        };
+        match self.read_both(Some(source), existing, destination, buffer) {
+            Err(error) if concerns_one_entry(&error) => Ok(false),
+            read => read.map(|_| true),
+        }
+    }
+
+    /// Returns a source entry with all its properties, or `None` if it has changed.
+    pub(super) fn with_properties(&self, source: &Entry) -> Result<Option<Entry>, Error> {
+        let properties = self.endpoints.source.properties(source)?;
+        Ok(properties.map(|properties| Entry { properties, ..source.clone() }))
+    }
+
+    /// Lets the destination fetch the file itself. Returns `None` if that is not possible.
+    fn copy_server_side(&self, job: &FileJob) -> Result<Option<JobOutcome>, Error> {
+        let (from, sink) = (&self.endpoints.source, &self.endpoints.sink);
+        // A service does not observe the rate limit, and other shards upload the parts of a split file.
+        let is_allowed = self.options.server_side != ServerSide::Never
+            && self.options.rate == 0
+            && sink.capabilities().server_side_copy
+            && self.shard_of(&job.source).1.is_none();
+        let Some(reference) = (if is_allowed { from.reference(&job.source)? } else { None }) else {
+            return Ok(None);
+        };
+        let Some(source) = self.with_properties(&job.source)? else { return Ok(Some(JobOutcome::Changed)) };
+        let written =
+            sink.copy_from(&reference, &self.at_destination(source.clone()), job.existing.as_ref())?;
+        Ok(written.map(|written| self.record_whole_write(source, written)))
+    }
+
+    fn copy_whole(&self, job: &FileJob, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {
+        resize(buffer, usize::try_from(job.source.size).expect("the file fits in one part"));
+        self.rate_limiter.acquire(job.source.size)?;
+        let Some(properties) = self.endpoints.source.read_whole(&job.source, buffer)? else {
+            return Ok(JobOutcome::Changed);
+        };
+        let source = Entry { properties, ..job.source.clone() };
+        let written =
+            self.endpoints.sink.put(&self.at_destination(source.clone()), buffer, job.existing.as_ref())?;
+        Ok(self.record_whole_write(source, written))
+    }
+
+    fn start_parts<'p>(
+        &'p self,
+        pass: &Pass<'p>,
+        job: &FileJob,
+        buffer: &mut Vec<u8>,
+    ) -> Result<JobOutcome, Error> {
+        let Some(source) = self.with_properties(&job.source)? else { return Ok(JobOutcome::Changed) };
+        let file = self.begin(FileJob { source, existing: job.existing.clone() })?;
+        self.add_progress(file.resumed_bytes());
+        match file.unread() {
+            0 => self.finish_parts(&file, buffer),
+            count => {
+                pass.work.add_parts(&Arc::new(file), count);
+                Ok(JobOutcome::Nothing)
             }
         }
     }
 
-    fn begin(&self, source: Entry, existing: Option<Entry>) -> Result<MultipartFile<'a>, Error> {
-        let (name, shard) = (self.destination_name(&source), self.shard_of(&source).1);
-        let checksum = self.endpoints.source.checksum(&source)?;
-        MultipartFile::begin(&*self.endpoints.sink, source, checksum, &name, existing, self.part_size, shard)
+    fn begin(&self, job: FileJob) -> Result<MultipartFile<'a>, Error> {
+        let (named, shard) = (self.at_destination(job.source.clone()), self.shard_of(&job.source).1);
+        let checksum = self.endpoints.source.checksum(&job.source)?;
+        MultipartFile::begin(&*self.endpoints.sink, job, &named, checksum, self.part_size, shard)
     }
 
-    fn finish(&self, file: &MultipartFile<'_>, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {
-        let from = &*self.endpoints.source;
-        if file.has_changed() {
+    fn copy_part(&self, file: &MultipartFile<'_>, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {
+        if let Some(number) = file.read_next(&*self.endpoints.source, &self.rate_limiter, buffer)? {
+            file.put(number, buffer)?;
+            self.add_progress(buffer.len() as u64);
+        }
+        if file.complete_part() { self.finish_parts(file, buffer) } else { Ok(JobOutcome::Nothing) }
+    }
+
+    fn finish_parts(&self, file: &MultipartFile<'_>, buffer: &mut Vec<u8>) -> Result<JobOutcome, Error> {
+        if file.is_abandoned() {
             return Ok(JobOutcome::Changed);
         }
-        if file.missing_overall() == 0 {
-            return file.finish(from, &self.rate_limiter, buffer).map(|written| self.file_outcome(written));
-        }
         // The remaining parts belong to other shards, which may have uploaded them by now.
-        let refreshed = self.begin(file.source.clone(), file.existing.clone())?;
-        match refreshed.missing_overall() {
-            0 => refreshed.finish(from, &self.rate_limiter, buffer).map(|written| self.file_outcome(written)),
+        let refreshed = (file.missing_overall() > 0).then(|| self.begin(file.job.clone())).transpose()?;
+        let file = refreshed.as_ref().unwrap_or(file);
+        match file.missing_overall() {
+            0 => {
+                let written = file.finish(&*self.endpoints.source, &self.rate_limiter, buffer)?;
+                Ok(self.record_write(file.job.source.clone(), written))
+            }
             missing => Ok(JobOutcome::ShardDone(missing)),
         }
     }
 
-    fn file_outcome(&self, written: WriteOutcome) -> JobOutcome {
-        match written {
-            WriteOutcome::Done => {
-                self.counts.done_files.fetch_add(1, Relaxed);
-                JobOutcome::File
-            }
-            WriteOutcome::Changed => JobOutcome::Changed,
+    fn record_whole_write(&self, source: Entry, written: WriteOutcome) -> JobOutcome {
+        if written != WriteOutcome::Changed {
+            self.add_progress(source.size);
         }
+        self.record_write(source, written)
     }
+
+    fn record_write(&self, source: Entry, written: WriteOutcome) -> JobOutcome {
+        let WriteOutcome::Done { version } = written else { return JobOutcome::Changed };
+        self.report_losses(&source);
+        if let Some(version) = version {
+            self.confirmed.insert(&self.at_destination(source), &version);
+        }
+        self.counts.done_files.fetch_add(1, Relaxed);
+        JobOutcome::File
+    }
+}
+
+/// Sets the length of a worker's buffer, without allocating more than that.
+pub(super) fn resize(buffer: &mut Vec<u8>, length: usize) {
+    buffer.reserve_exact(length.saturating_sub(buffer.len()));
+    buffer.resize(length, 0);
 }

@@ -1,287 +1,328 @@
-//! Backups in generations: each transfer writes a new directory, and the oldest ones are deleted.
+//! Backups in generations. A generation is a manifest over shared, content-addressed objects (ADR 69).
 //!
 //! ```text
-//! backup/2026-12-22T02-00-00Z/...            the files of one generation
-//! backup/generations/2026-12-22T02-00-00Z    `complete`, or `begun`
+//! LOCATION/generations/2026-01-31T03-00-00Z-5f0c2a91d3e7.ndjson   a manifest, written last
+//! LOCATION/objects/9f/9f86d081...                                 a piece of up to 8 MiB, named by its SHA-256
+//! LOCATION/leases/                                                the backups that are running
 //! ```
-//! An interrupted backup is never mistaken for a complete one.
+//! An interrupted backup leaves only objects, which the next attempt does not upload again.
 
-use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 
-use crate::copy::Summary;
-use crate::error::{Error, Kind};
-use crate::spec::TransferSpec;
-use crate::spec::location;
-use crate::spec::options::Options;
-use crate::store::{Entry, Sink, WriteOutcome, now_ns};
+use jiff::Timestamp;
 
-/// Directory of the marker files that record whether each backup generation is complete.
-const MARKER_DIR: &str = "generations/";
-const COMPLETE: &[u8] = b"complete\n";
-const BEGUN: &[u8] = b"begun\n";
-/// Age in nanoseconds (one day) after which an incomplete backup generation is considered abandoned.
-const ABANDONED_AFTER_NS: u64 = 86_400_000_000_000;
-/// Environment variable with the run's logical date.
-const LOGICAL_DATE: &str = "BERTH_LOGICAL_DATE";
+use crate::copy::{Plan, Summary, Verification};
+use crate::error::{Error, Kind, Rejections};
+use crate::spec::options::{Options, Verify};
+use crate::spec::{TransferSpec, location};
+use crate::store::Source;
+use crate::task;
+use crate::task::progress::Counts;
+use capture::{Capture, Tally};
+pub use generation::Generation;
+use lease::{Lease, Purpose};
+use listing::{Cursor, Selection};
+pub use manifest::Trailer;
+use manifest::{Manifest, Writer};
+use pieces::{PIECE_SIZE, Pieces};
+use repository::Repository;
+pub use restore::Snapshot;
+use verify::Depth;
 
-/// The generations of a backup by name, each with its completion status and its marker.
-type Generations = BTreeMap<String, (bool, Entry)>;
+mod capture;
+mod generation;
+mod lease;
+mod listing;
+mod manifest;
+mod parallel;
+mod pieces;
+mod repository;
+mod restore;
+mod retention;
+mod verify;
 
-fn list(spec: &TransferSpec, dir: &str) -> Result<Generations, Error> {
-    let source = location::source(&TransferSpec { from: format!("{dir}{MARKER_DIR}"), ..spec.clone() })?;
-    let mut generations = BTreeMap::new();
-    for entry in source.list() {
-        match entry {
-            // The directory may also contain unrelated files.
-            Ok(entry) if !is_generation_name(&entry.path) => {}
-            Ok(entry) => {
-                generations.insert(entry.path.clone(), (entry.size == COMPLETE.len() as u64, entry));
-            }
-            Err(error) if error.kind == Kind::NotFound => break,
-            Err(error) => return Err(error),
+/// Maximum number of files that a dry run names.
+const MAX_PLANNED: u64 = 100;
+
+/// Writes a generation, and then deletes all but the newest `retain`.
+///
+/// # Errors
+/// Returns [`Kind::Rejected`] if an entry was unreadable; the generation is then kept, marked incomplete. An
+/// error before the manifest is written leaves all generations as they were.
+pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<Summary, Error> {
+    let backup = Backup::new(spec)?;
+    let selection = listing::select(spec, &*backup.source, counts)?;
+    backup.repository.create()?;
+    let (manifest, tally) = Lease::hold(&backup.repository, Purpose::Backup, |lease| {
+        lease.wait_for_sweeps()?;
+        let (manifest, tally) = backup.store(selection, counts)?;
+        spec.report.ensure_exact()?;
+        backup.publish(&manifest, lease)?;
+        Ok((manifest, tally))
+    })?;
+    let deleted = retention::apply(spec, &backup.repository, retain, &backup.name).map_err(|error| {
+        Error::new(
+            error.kind,
+            format!("generation {} was written, but retention failed: {error}", backup.name),
+        )
+    })?;
+    if !manifest.trailer.complete {
+        let subject = format!(
+            "generation {} is incomplete; grant access to these entries or exclude them",
+            backup.name
+        );
+        return Err(rejection(&subject, &tally.unreadable));
+    }
+    let is_verified = spec.options.verify == Verify::ReadBack;
+    Ok(Summary {
+        files: manifest.trailer.files,
+        bytes: manifest.trailer.bytes,
+        copied: tally.copied,
+        deleted,
+        is_verified,
+        data_version: is_verified.then(|| manifest.trailer.sha256.to_string()),
+        generation: Some(backup.name),
+        ..Summary::default()
+    })
+}
+
+/// Reports which files [`run`] would read, and which generations it would delete.
+pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
+    let backup = Backup::new(spec)?;
+    let mut generations = backup.repository.generations()?;
+    let (previous, pieces) = (backup.previous(&generations)?, Pieces::list(backup.repository.objects())?);
+    generations.push(Generation {
+        name: backup.name.clone(),
+        trailer: backup.trailer,
+        ..Generation::default()
+    });
+    generation::sort(&mut generations);
+    let expired = generation::expired(&generations, retain, &backup.name);
+    let lines = expired.iter().map(|generation| format!("delete  generation {}", generation.name)).collect();
+    let surplus = expired.len() as u64;
+    let mut plan = Plan { files: 0, missing: 0, bytes: 0, surplus, rejection: None, lines, rate: None };
+    let mut cursor = Cursor::new(previous.as_ref());
+    for entry in listing::select(spec, &*backup.source, &Counts::default())? {
+        let entry = entry?;
+        capture::report_omission(&spec.report, &entry);
+        if !listing::is_counted(&entry) {
+            continue;
         }
+        plan.files += 1;
+        if !cursor.seek(&entry)?.is_some_and(|earlier| capture::is_unchanged(&entry, &earlier, &pieces)) {
+            (plan.missing, plan.bytes) = (plan.missing + 1, plan.bytes + entry.size);
+            plan.lines.extend((plan.missing <= MAX_PLANNED).then(|| format!("copy    {}", entry.path)));
+        }
+    }
+    plan.lines
+        .extend((plan.missing > MAX_PLANNED).then(|| format!("copy    {} more", plan.missing - MAX_PLANNED)));
+    Ok(plan)
+}
+
+/// Reads all objects of a generation, and compares it with the source unless the spec has a data version.
+pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
+    let repository = Repository::open(spec, &spec.to)?;
+    let manifest = repository.manifest(verify::select(spec, &repository.generations()?)?)?;
+    let faults =
+        verify::check_objects(spec, &manifest, &Pieces::list(repository.objects())?, Depth::Content)?;
+    if !faults.files.is_empty() {
+        let remedy = "a backup with `verify: read_back` stores these objects again";
+        return Err(rejection(&format!("generation {} is damaged; {remedy}", manifest.name), &faults.files));
+    }
+    let verification = Verification::of(manifest.trailer.files, manifest.trailer.bytes);
+    if spec.options.data_version.is_some() {
+        return Ok(verification);
+    }
+    let source = location::source(spec)?;
+    let selection = listing::select(spec, &*source, &Counts::default())?;
+    let differences = verify::compare_source(spec, &*source, selection, &manifest)?;
+    if !differences.is_empty() {
+        let subject = format!("generation {} is intact, but the source differs from it", manifest.name);
+        return Err(rejection(&subject, &differences));
+    }
+    Ok(verification)
+}
+
+/// Lists the generations in `spec.from`, from the oldest to the newest.
+pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error> {
+    let generations = Repository::open(spec, &spec.from)?.generations()?;
+    if generations.is_empty() && !spec.options.allow_empty {
+        let message =
+            format!("cannot list the generations in {}: it has none; check the location", spec.from);
+        return Err(Error::new(Kind::NotFound, message));
+    }
+    for generation in generations.iter().filter(|generation| generation.is_damaged) {
+        spec.report.warn(format_args!("the manifest of generation {} is damaged", generation.name));
     }
     Ok(generations)
 }
 
-fn require_dir(location: &str) -> Result<&str, Error> {
-    let invalid = || {
-        Error::invalid(format!("backup generations require a directory; add a trailing slash to {location}"))
-    };
-    location.ends_with('/').then_some(location).ok_or_else(invalid)
-}
-
-/// Returns the name of the generation to write, which is derived from the run's logical date. An interactive
-/// transfer has no logical date, so it resumes the last generation if that is incomplete, and otherwise uses
-/// the current time.
-fn name(generations: &Generations) -> String {
-    let last = generations.iter().next_back().filter(|(_, (is_complete, _))| !is_complete);
-    match (std::env::var(LOGICAL_DATE), last) {
-        (Ok(timestamp), _) => name_of(&timestamp),
-        (Err(_), Some((begun, _))) => begun.clone(),
-        (Err(_), None) => name_of(&jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
-    }
-}
-
-/// Write access to the generation markers at the destination.
-struct Markers<'a> {
+/// One attempt to write a generation.
+struct Backup<'a> {
     spec: &'a TransferSpec,
-    to: &'a str,
-    sink: Box<dyn Sink>,
+    source: Box<dyn Source>,
+    repository: Repository,
+    started: Timestamp,
+    name: String,
+    /// The trailer without its totals.
+    trailer: Trailer,
 }
 
-impl Markers<'_> {
-    /// Writes a generation's marker. `existing` is the marker that it replaces.
-    fn set(&self, name: &str, text: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let version = if text == BEGUN { "begun" } else { "complete" };
-        let (size, modified_ns) = (text.len() as u64, now_ns());
-        let (path, version) = (name.to_owned(), version.to_owned());
-        self.sink.put(&Entry { path, size, version, modified_ns, ..Entry::default() }, text, existing)
-    }
-
-    /// Deletes a generation. It is marked incomplete first, and its marker is removed last.
-    fn delete(&self, name: &str, is_complete: bool, marker: &Entry) -> Result<u64, Error> {
-        if is_complete {
-            self.set(name, BEGUN, Some(marker))?;
-        }
-        let location = format!("{}{name}/", self.to);
-        let ends =
-            location::open(&TransferSpec { from: location.clone(), to: location, ..self.spec.clone() })?;
-        let mut deleted = 0;
-        for entry in ends.sink.list() {
-            ends.sink.remove(&entry?)?;
-            deleted += 1;
-        }
-        if let Some((_, marker)) = list(self.spec, self.to)?.get(name) {
-            self.sink.remove(marker)?;
-        }
-        Ok(deleted)
-    }
-}
-
-/// Copies into a new generation or resumes an incomplete one, then deletes all but the newest `retain`
-/// generations.
-///
-/// # Errors
-/// Returns an error if the source is empty, or the copy failed. All older generations are left in place.
-pub(crate) fn run(
-    spec: &TransferSpec,
-    retain: u64,
-    copy: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
-) -> Result<Summary, Error> {
-    let to = require_dir(&spec.to)?;
-    let plain = TransferSpec { options: Options::default(), ..spec.clone() };
-    // Reject an empty source before writing anything. Otherwise a rerun would delete the files of the
-    // generation that it wrote earlier.
-    reject_empty(spec, location::source(spec)?.list().next().transpose()?.is_none())?;
-    let at = format!("{to}{MARKER_DIR}");
-    let sink = location::open(&TransferSpec { from: at.clone(), to: at, ..plain.clone() })?.sink;
-    let markers = Markers { spec: &plain, to, sink };
-    let generations = list(&plain, to)?;
-    let name = name(&generations);
-    match generations.get(&name) {
-        Some((false, _)) => {}
-        // Mark the generation incomplete until it matches the source again.
-        Some((true, marker)) => drop(markers.set(&name, BEGUN, Some(marker))?),
-        None => drop(markers.set(&name, BEGUN, None)?),
-    }
-    // Enable mirroring, because an earlier attempt may have left files that are no longer in the source.
-    let options = Options { mirror: Some(100), ..spec.options.clone() };
-    let mut summary = copy(&TransferSpec { to: format!("{to}{name}/"), options, ..spec.clone() })?;
-    reject_empty(spec, summary.files == 0)?;
-    let gone =
-        || Error::new(Kind::Conflict, format!("{to}{name}/ was deleted or modified during the backup"));
-    let (is_complete, marker) = list(&plain, to)?.remove(&name).ok_or_else(gone)?;
-    if !is_complete && markers.set(&name, COMPLETE, Some(&marker))? == WriteOutcome::Changed {
-        return Err(gone());
-    }
-    let generations = list(&plain, to)?;
-    let mut complete = generations.iter().rev().filter(|(_, (is_complete, _))| *is_complete);
-    let oldest = complete.nth(usize::try_from(retain - 1).unwrap_or(usize::MAX));
-    let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
-    for (old, (is_complete, marker)) in generations.range(..oldest).filter(|(old, _)| **old != name) {
-        // A recent incomplete generation may still be in progress.
-        if *is_complete || now_ns().saturating_sub(marker.modified_ns) > ABANDONED_AFTER_NS {
-            summary.deleted += markers.delete(old, *is_complete, marker)?;
-        }
-    }
-    markers.sink.sync()?;
-    Ok(summary)
-}
-
-/// Rejects an empty source, because empty backup generations would eventually cause the good ones to be
-/// deleted.
-fn reject_empty(spec: &TransferSpec, is_empty: bool) -> Result<(), Error> {
-    if !is_empty || spec.options.mirror == Some(100) {
-        return Ok(());
-    }
-    let help = "check that it is mounted, or set `mirror: 100` (`--mirror 100`) to allow an empty generation";
-    Err(Error::new(
-        Kind::NotFound,
-        format!("{} has no files to back up, so the older generations were kept; {help}", spec.from),
-    ))
-}
-
-/// Returns the generation directory that a spec has written or would write.
-pub(crate) fn generation_dir(spec: &TransferSpec) -> Result<String, Error> {
-    let to = require_dir(&spec.to)?;
-    let plain = TransferSpec { options: Options::default(), ..spec.clone() };
-    let generations = list(&plain, to)?;
-    let complete =
-        generations.iter().rfind(|(_, (is_complete, _))| *is_complete).map(|(name, _)| name.clone());
-    let name = match std::env::var(LOGICAL_DATE) {
-        Ok(timestamp) => name_of(&timestamp),
-        Err(_) => complete.unwrap_or_else(|| name(&generations)),
-    };
-    Ok(format!("{to}{name}/"))
-}
-
-/// Returns `true` if `name` has the form of a generation name.
-fn is_generation_name(name: &str) -> bool {
-    let form = name.bytes().take(19).map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
-    name.ends_with('Z') && form.eq(*b"0000-00-00T00-00-00")
-}
-
-/// Converts a timestamp to a directory name.
-fn name_of(timestamp: &str) -> String {
-    timestamp.replace(':', "-")
-}
-
-/// Returns the directory of the newest complete generation no later than `until`, which is `latest` or a
-/// timestamp prefix.
-pub(crate) fn restore_dir(spec: &TransferSpec, until: &str) -> Result<String, Error> {
-    let from = require_dir(&spec.from)?;
-    // `until` may also be just a year or a month.
-    let day = until.get(..10).unwrap_or(until);
-    let is_time = match day.len() {
-        10 => day.parse::<jiff::civil::Date>().is_ok(),
-        _ => day.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') && day.len() >= 4,
-    };
-    if until != "latest" && !is_time {
-        return Err(Error::invalid(format!(
-            "`restore: {until}` is not a valid time; use latest, or a date such as 2026-01-31"
-        )));
-    }
-    let until = name_of(until);
-    let is_early =
-        |name: &str| until == "latest" || name.get(..until.len()).unwrap_or(name) <= until.as_str();
-    let generations = list(spec, from)?;
-    let mut complete = generations.iter().filter(|(_, (is_complete, _))| *is_complete);
-    match complete.rfind(|(name, _)| is_early(name)) {
-        Some((name, _)) => Ok(format!("{from}{name}/")),
-        None => {
-            let complete = generations.iter().filter(|(_, (is_complete, _))| *is_complete);
-            let known = complete.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-            let known = if known.is_empty() { "none".to_owned() } else { known };
-            Err(Error::new(
-                Kind::NotFound,
-                format!(
-                    "no complete backup generation in {from} matches the requested time; available: {known}"
-                ),
-            ))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::copy::Transfer;
-    use crate::task::progress::Counts;
-
-    #[test]
-    fn ignores_incomplete_generations_and_deletes_oldest() {
-        let home = tempfile::tempdir().unwrap();
-        let location = |name: &str| format!("{}/{name}/", home.path().display());
-        fs::create_dir(home.path().join("in")).unwrap();
-        fs::write(home.path().join("in/a"), "1").unwrap();
-        let spec = TransferSpec {
-            from: location("in"),
-            to: location("backup"),
-            options: Options::default(),
-            dir: home.path().to_owned(),
+impl<'a> Backup<'a> {
+    fn new(spec: &'a TransferSpec) -> Result<Backup<'a>, Error> {
+        let (source, repository) = (location::source(spec)?, Repository::open(spec, &spec.to)?);
+        // They are listed before the clock is read, so that none can have started after this backup.
+        let earlier = repository.generations()?;
+        let last = earlier.iter().filter(|it| !it.is_damaged).map(|it| it.trailer.sequence).max();
+        let (started, id) = (Timestamp::now(), random_id());
+        let mut trailer = Trailer {
+            started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
+            sequence: last.unwrap_or(0).saturating_add(1),
+            // A backup that was started from a shell is a run of its own.
+            run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
+            source: short_hash(&spec.from),
+            complete: true,
+            ..Trailer::default()
         };
-        let copy = |spec: &TransferSpec| {
-            let ends = location::open(spec)?;
-            Transfer::new(&ends, &spec.options, &Counts::default())?.run()
-        };
-        let names = || {
-            let entries = fs::read_dir(home.path().join("backup/generations")).unwrap();
-            let mut names: Vec<String> =
-                entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-            names.sort();
-            names
-        };
-        let cut = run(&spec, 2, |spec| copy(spec).and(Err(Error::stopped())));
-        assert_eq!(cut.unwrap_err().kind, Kind::Stopped);
-        let back = TransferSpec { from: location("backup"), ..spec.clone() };
-        assert_eq!(
-            restore_dir(&back, "latest").unwrap_err().kind,
-            Kind::NotFound,
-            "the generation is incomplete"
-        );
-        let begun = names();
-        run(&spec, 2, copy).unwrap();
-        assert_eq!(names(), begun, "the incomplete generation was resumed");
-        // Simulate older generations.
-        for old in ["2020-01-01T00-00-00Z", "2020-01-02T00-00-00Z"] {
-            fs::create_dir(home.path().join("backup").join(old)).unwrap();
-            fs::write(home.path().join("backup").join(old).join("a"), "0").unwrap();
-            fs::write(home.path().join("backup/generations").join(old), COMPLETE).unwrap();
+        let mut time = logical_date().unwrap_or(started);
+        if generation::is_future(time.as_millisecond(), &trailer) {
+            spec.report.warn(format_args!(
+                "the logical date {time} is in the future, so the generation has the current time"
+            ));
+            time = started;
         }
-        assert_eq!(restore_dir(&back, "2020-01-01").unwrap(), location("backup/2020-01-01T00-00-00Z"));
-        assert!(restore_dir(&back, "2019").unwrap_err().message.contains("2020-01-02T00-00-00Z"));
-        std::thread::sleep(std::time::Duration::from_millis(1100));
-        let summary = run(&spec, 2, copy).unwrap();
-        assert_eq!((summary.deleted, names().len()), (2, 2));
-        assert_eq!(restore_dir(&back, "latest").unwrap(), location(&format!("backup/{}", names()[1])));
-        assert!(!home.path().join("backup/2020-01-02T00-00-00Z/a").exists());
-        // A later backup never deletes generations that are newer than its own.
-        fs::write(home.path().join("backup/generations/2999-01-01T00-00-00Z"), COMPLETE).unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(1100));
-        run(&spec, 1, copy).unwrap();
-        assert_eq!(names().len(), 2);
+        trailer.time_ms = time.as_second() * 1000;
+        let backup = Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
+        backup.warn_about(&earlier);
+        Ok(backup)
     }
+
+    /// Reports the earlier generations that this one will not supersede.
+    fn warn_about(&self, earlier: &[Generation]) {
+        let is_later = |Generation { trailer, .. }: &&Generation| {
+            trailer.complete
+                && trailer.time_ms > self.trailer.time_ms
+                && !generation::is_future(trailer.time_ms, &self.trailer)
+        };
+        if let Some(later) = earlier.iter().rfind(is_later) {
+            let (own, later) = (&self.name, &later.name);
+            self.spec.report.warn(format_args!(
+                "generation {own} is dated before {later}, so `restore: latest` does not select it, and it \
+                 expires first"
+            ));
+        }
+        if let Some(Generation { name, .. }) = generation::find_foreign(earlier, &self.trailer.source) {
+            self.spec.report.warn(format_args!(
+                "generation {name} is from another source, so this backup never deletes it; give each source \
+                 a location of its own"
+            ));
+        }
+    }
+
+    /// Downloads the manifest that was last written for this source. Without one, all files are read.
+    fn previous(&self, generations: &[Generation]) -> Result<Option<Manifest>, Error> {
+        let own = generations.iter().filter(|generation| generation.trailer.source == self.trailer.source);
+        let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
+            return Ok(None);
+        };
+        match self.repository.manifest(last) {
+            Err(Error { kind: Kind::Rejected | Kind::NotFound, .. }) => Ok(None),
+            manifest => manifest.map(Some),
+        }
+    }
+
+    /// Stores and verifies the pieces of the selected files, and returns their manifest.
+    fn store(&self, selection: Selection, counts: &Counts) -> Result<(Manifest, Tally), Error> {
+        let generations = self.repository.generations()?;
+        let (manifest, mut tally) = self.capture(selection, self.previous(&generations)?.as_ref(), counts)?;
+        let faults = self.remove_faulty_objects(&manifest)?;
+        if faults.is_empty() {
+            return Ok((manifest, tally));
+        }
+        let counts = Counts::default();
+        let selection = listing::select(self.spec, &*self.source, &counts)?;
+        let (manifest, repair) = self.capture(selection, Some(&manifest), &counts)?;
+        let remaining = self.remove_faulty_objects(&manifest)?;
+        if !remaining.is_empty() {
+            return Err(rejection(
+                "cannot write a generation, because the store loses or damages objects",
+                &remaining,
+            ));
+        }
+        let (count, examples) = (faults.count(), faults.examples());
+        self.spec
+            .report
+            .warn(format_args!("missing or damaged objects were stored again ({count}): {examples}"));
+        tally.copied = manifest.trailer.files.min(tally.copied + repair.copied);
+        Ok((manifest, Tally { copied: tally.copied, ..repair }))
+    }
+
+    fn capture(
+        &self,
+        selection: Selection,
+        previous: Option<&Manifest>,
+        counts: &Counts,
+    ) -> Result<(Manifest, Tally), Error> {
+        let (pieces, mut writer) =
+            (Pieces::list(self.repository.objects())?, Writer::new(self.trailer.clone())?);
+        let capture = Capture::new(self.spec, &*self.source, &pieces, counts, self.started);
+        let tally = capture.run(selection, previous, &mut writer)?;
+        pieces.sync()?;
+        let manifest = writer.finish(&self.name)?;
+        // The source may have been unmounted or emptied after it was listed.
+        if manifest.trailer.files == 0 && manifest.trailer.complete {
+            listing::accept_empty(self.spec)?;
+        }
+        Ok((manifest, tally))
+    }
+
+    /// Verifies the objects of a manifest, and deletes the damaged ones so that they are stored again.
+    fn remove_faulty_objects(&self, manifest: &Manifest) -> Result<Rejections, Error> {
+        let depth = match self.spec.options.verify {
+            Verify::None => return Ok(Rejections::default()),
+            Verify::Listed => Depth::Listing,
+            Verify::ReadBack => Depth::Content,
+        };
+        let pieces = Pieces::list(self.repository.objects())?;
+        let faults = verify::check_objects(self.spec, manifest, &pieces, depth)?;
+        faults.damaged.into_iter().try_for_each(|index| pieces.remove(index))?;
+        Ok(faults.files)
+    }
+
+    /// Writes the manifest. It stays only if the lease has protected its objects until it was visible.
+    fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
+        lease.ensure_unbroken()?;
+        self.repository.publish(manifest)?;
+        let Err(error) = lease.ensure_unbroken() else { return Ok(()) };
+        self.repository.delete(self.repository.generations()?.iter().filter(|it| it.name == self.name))?;
+        Err(error)
+    }
+}
+
+/// Returns the logical date of the run, unless the transfer was started from a shell.
+fn logical_date() -> Option<Timestamp> {
+    std::env::var("BERTH_LOGICAL_DATE").ok()?.parse().ok()
+}
+
+fn rejection(subject: &str, entries: &Rejections) -> Error {
+    Error::new(Kind::Rejected, format!("{subject} ({} in all):\n  {}", entries.count(), entries.examples()))
+}
+
+/// Returns the number of threads that each hold a piece. Most of the memory is left for listings.
+fn workers(options: &Options) -> usize {
+    options.concurrency.min(usize::try_from(options.memory / 3 / PIECE_SIZE).unwrap_or(usize::MAX)).max(1)
+}
+
+fn as_directory(location: &str) -> String {
+    if location.ends_with('/') { location.to_owned() } else { format!("{location}/") }
+}
+
+/// Returns 12 random hexadecimal digits.
+fn random_id() -> String {
+    format!("{:012x}", RandomState::new().hash_one(std::process::id()) >> 16)
+}
+
+/// Returns 16 hexadecimal digits that identify `text` without revealing it.
+fn short_hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }

@@ -6,13 +6,15 @@
 //! restarted task sends all chunks again.
 
 use std::fs::File;
-use std::io::{BufRead, BufWriter, Read, Write};
+use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
+use crate::format::{Chunks, ReadOptions};
 use crate::modes::table_copy;
+use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::task::{progress, shell, shutdown};
@@ -29,6 +31,8 @@ const CHUNK_ID_VAR: &str = "BERTH_CHUNK_ID";
 const CHUNK_SIZE: usize = 4 << 20;
 /// Maximum delivery attempts per chunk.
 const MAX_ATTEMPTS: u32 = 5;
+/// Interval at which to check whether the command has read the end of a chunk.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns the command if `location` is a `pipe:` location.
 pub(crate) fn command(location: &str) -> Option<&str> {
@@ -56,14 +60,9 @@ pub(crate) fn from<T>(
     if !succeeds(&mut child, command)? {
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
     }
-    // Table and index transfers detect the row format from the file name.
-    let mut first = [0];
-    let is_json =
-        File::open(&path).and_then(|mut file| file.read(&mut first)).map_err(failed)? > 0 && first == *b"{";
-    let name = match location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to)) {
-        Some(name) => name,
-        None => if is_json { "output.ndjson" } else { "output.csv" }.to_owned(),
-    };
+    // Without an extension, table and index transfers recognize the row format by the content.
+    let name = location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to));
+    let name = name.unwrap_or_else(|| "output".to_owned());
     let named = dir.path().join(name);
     std::fs::rename(&path, &named).map_err(failed)?;
     next(&TransferSpec { from: named.display().to_string(), ..spec.clone() })
@@ -71,60 +70,36 @@ pub(crate) fn from<T>(
 
 /// Sends all selected data to a command.
 pub(crate) fn to(spec: &TransferSpec, command: &str) -> Result<Summary, Error> {
-    let mut chunks = ChunkSender { command, number: 0, bytes: 0 };
+    let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
+    let options = ReadOptions::new(spec);
     table_copy::each_file(spec, |source, entry| {
         let open = || table_copy::reader(source, entry.clone());
-        let is_csv = entry.path.ends_with(".csv");
-        if is_csv || table_copy::is_json(&entry.path) {
-            chunks.send_lines(open(), &entry.path, is_csv)
-        } else {
-            chunks.send(&entry.path, &entry.fingerprint(), |into| copy(open(), into))
+        let Some(mut records) = Chunks::open(&entry.path, open(), &options)? else {
+            return chunks.send(&entry.path, &entry.fingerprint(), |into| copy(open(), into));
+        };
+        while let Some(chunk) = records.next(CHUNK_SIZE)? {
+            let digest = blake3::hash(&chunk).to_hex();
+            chunks.send(&entry.path, &digest[..16], |into| copy(&chunk[..], into))?;
         }
+        Ok(())
     })
 }
 
 struct ChunkSender<'a> {
     command: &'a str,
+    report: &'a Report,
     /// Sequence number of the last chunk that was sent.
     number: u64,
     bytes: u64,
 }
 
 impl ChunkSender<'_> {
-    /// Sends a file in chunks that end at line boundaries. Each chunk of a CSV file starts with the header.
-    fn send_lines(&mut self, mut from: impl BufRead, name: &str, is_csv: bool) -> Result<(), Error> {
-        let mut line = |into: &mut Vec<u8>| -> Result<bool, Error> {
-            let before = into.len();
-            loop {
-                let count = from.read_until(b'\n', into).map_err(Error::from_read)?;
-                // A CSV record can span lines inside quotes.
-                let quotes = || into[before..].iter().filter(|byte| **byte == b'"').count();
-                if count == 0 || !is_csv || quotes() % 2 == 0 {
-                    return Ok(into.len() > before);
-                }
-            }
-        };
-        let mut header = Vec::new();
-        if is_csv {
-            line(&mut header)?;
-        }
-        loop {
-            let mut chunk = header.clone();
-            while chunk.len() < CHUNK_SIZE && line(&mut chunk)? {}
-            if chunk.len() == header.len() {
-                return Ok(());
-            }
-            let digest = blake3::hash(&chunk).to_hex();
-            self.send(name, &digest[..16], |into| copy(&chunk[..], into))?;
-        }
-    }
-
     /// Sends a chunk, retrying until the command acknowledges it.
     fn send(
         &mut self,
         name: &str,
         digest: &str,
-        mut write: impl FnMut(&mut ChildStdin) -> Result<u64, Error>,
+        mut write: impl FnMut(&mut ChildStdin) -> Result<Option<u64>, Error>,
     ) -> Result<(), Error> {
         self.number += 1;
         for attempt in 0..MAX_ATTEMPTS {
@@ -139,10 +114,15 @@ impl ChunkSender<'_> {
             let mut stdin = child.stdin.take().expect("stdin is piped");
             // On error, kill the command before closing stdin, so that it cannot mistake a partial chunk for
             // a complete one.
-            let bytes = write(&mut stdin).inspect_err(|_| shell::kill(&mut child))?;
+            let read = write(&mut stdin)
+                .and_then(|bytes| Ok(if drains(&stdin, &mut child)? { bytes } else { None }));
+            let read = read.inspect_err(|_| shell::kill(&mut child))?;
             drop(stdin);
             if succeeds(&mut child, self.command)? {
-                self.bytes += bytes;
+                if read.is_none() {
+                    self.report.skipped(name, "the command succeeded without reading all of it");
+                }
+                self.bytes += read.unwrap_or(0);
                 progress::bytes(self.bytes, None);
                 return Ok(());
             }
@@ -152,16 +132,30 @@ impl ChunkSender<'_> {
     }
 }
 
-/// Copies `from` to the command's stdin. The command may exit before reading everything.
-fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<u64, Error> {
-    let (mut into, mut chunk, mut done) = (BufWriter::new(into), vec![0; 64 << 10], 0);
+/// Copies `from` to the command's stdin. Returns the number of bytes, or `None` if the command closed it early.
+fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<Option<u64>, Error> {
+    let (mut chunk, mut done) = (vec![0; 64 << 10], 0);
     loop {
         let count = from.read(&mut chunk).map_err(Error::from_read)?;
-        if count == 0 || into.write_all(&chunk[..count]).is_err() {
-            let _ = into.flush();
-            return Ok(done);
+        if count == 0 {
+            return Ok(Some(done));
+        }
+        if into.write_all(&chunk[..count]).is_err() {
+            return Ok(None);
         }
         done += count as u64;
+    }
+}
+
+/// Waits until the command has emptied the pipe's buffer. Returns `false` if it exits without doing so.
+fn drains(stdin: &ChildStdin, child: &mut Child) -> Result<bool, Error> {
+    loop {
+        let has_exited = !matches!(child.try_wait(), Ok(None));
+        let is_empty = rustix::io::ioctl_fionread(stdin).unwrap_or(0) == 0;
+        if is_empty || has_exited {
+            return Ok(is_empty);
+        }
+        shutdown::sleep(DRAIN_INTERVAL)?;
     }
 }
 
@@ -175,7 +169,13 @@ mod tests {
 
     fn spec(from: &str, to: &str) -> TransferSpec {
         let options = Options { exclude: vec!["*.log".into()], ..Options::default() };
-        TransferSpec { from: from.to_owned(), to: to.to_owned(), options, dir: "/".into() }
+        TransferSpec {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            options,
+            dir: "/".into(),
+            ..TransferSpec::default()
+        }
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
         let read = |spec: &TransferSpec| Ok((spec.from.clone(), fs::read_to_string(&spec.from).unwrap()));
         let (path, text) = from(&spec("", "/x/dump.sql"), "echo a", read).unwrap();
         assert!(path.ends_with("/dump.sql") && text == "a\n", "{path}");
-        assert!(from(&spec("", "pg://c/t"), "echo '{}'", read).unwrap().0.ends_with(".ndjson"));
+        assert!(from(&spec("", "pg://c/t"), "echo '{}'", read).unwrap().0.ends_with("/output"));
         assert_eq!(from(&spec("", "/x/"), "echo a; exit 3", read).unwrap_err().kind, Kind::Failed);
         if Path::new(shell::BASH).exists() {
             assert_eq!(from(&spec("", "/x/"), "false | cat", read).unwrap_err().kind, Kind::Failed);

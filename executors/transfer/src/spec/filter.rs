@@ -1,23 +1,95 @@
-//! Include and exclude patterns for the files of a directory.
+//! Selects the entries of a directory by path, size and age.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+use berth_transfer_spec::patterns;
+use globset::{Glob, GlobSet, GlobSetBuilder};
+use jiff::{SignedDuration, Timestamp};
 
-use crate::error::Error;
+use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::options::{Limits, Options};
-use crate::store::{Entries, Entry, Source, now_ns};
+use crate::spec::{TransferSpec, location};
+use crate::store::{self, Entries, Entry, EntryKind, Source, sort};
 
-/// Selects files by glob patterns on their relative paths. `*` does not match across directories, but `**`
-/// does. A pattern without `/` matches file names at any depth.
+/// Selects entries by glob patterns on their relative paths, and files also by size and age. An exclude
+/// pattern that matches a directory excludes everything below it.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    include: Option<GlobSet>,
-    exclude: GlobSet,
+    patterns: Arc<Patterns>,
     limits: Limits,
-    /// The time against which file ages are measured, in nanoseconds since the Unix epoch. It is fixed so
-    /// that ages do not change during a transfer.
-    now_ns: u64,
+    /// The time against which file ages are measured. It is fixed so that ages do not change during a
+    /// transfer.
+    now: Timestamp,
+}
+
+#[derive(Debug)]
+struct Patterns {
+    include: Option<GlobSet>,
+    /// Where each include pattern can match.
+    reaches: Vec<Reach>,
+    exclude: GlobSet,
+    /// Matches the directories that are excluded with all their contents, without the trailing slash.
+    exclude_dirs: GlobSet,
+}
+
+/// The part of the tree in which a pattern can match.
+#[derive(Debug)]
+struct Reach {
+    /// The text before the first wildcard.
+    prefix: String,
+    /// The maximum number of slashes in a matching path, if there is one.
+    depth: Option<usize>,
+}
+
+impl Reach {
+    fn of(glob: &str) -> Reach {
+        let prefix = glob.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default().to_owned();
+        let is_bounded = !glob.contains("**") && !glob.contains('[');
+        Reach { prefix, depth: is_bounded.then(|| glob.matches('/').count()) }
+    }
+
+    fn includes(&self, dir: &str) -> bool {
+        (self.prefix.starts_with(dir) || dir.starts_with(&self.prefix))
+            && self.depth.is_none_or(|depth| dir.matches('/').count() <= depth)
+    }
+}
+
+impl Patterns {
+    fn new(options: &Options) -> Result<Patterns, Error> {
+        let (include, exclude) = (globs(&options.include)?, globs(&options.exclude)?);
+        let dirs = exclude.iter().map(|glob| format!("/{}", glob.glob().trim_end_matches("/**")));
+        Ok(Patterns {
+            reaches: include.iter().map(|glob| Reach::of(glob.glob())).collect(),
+            include: (!include.is_empty()).then(|| glob_set(include)).transpose()?,
+            exclude_dirs: glob_set(globs(&dirs.collect::<Vec<_>>())?)?,
+            exclude: glob_set(exclude)?,
+        })
+    }
+
+    /// Returns `true` if an exclude pattern matches the path or a directory above it.
+    fn excludes(&self, path: &str) -> bool {
+        let mut dirs = path.match_indices('/').map(|(slash, _)| &path[..slash]);
+        !self.exclude.is_empty()
+            && (dirs.any(|dir| self.exclude_dirs.is_match(dir))
+                || (!path.ends_with('/') && self.exclude.is_match(path)))
+    }
+
+    fn skips(&self, dir: &str) -> bool {
+        self.excludes(dir)
+            || (self.include.is_some() && !self.reaches.iter().any(|reach| reach.includes(dir)))
+    }
+}
+
+/// Tells a listing which directories it need not read. The default skips none.
+#[derive(Debug, Clone, Default)]
+pub struct Prune(Option<Arc<Patterns>>);
+
+impl Prune {
+    /// Returns `true` if nothing below a directory is selected. `dir` ends with a slash.
+    pub fn skips(&self, dir: &str) -> bool {
+        self.0.as_ref().is_some_and(|patterns| patterns.skips(dir))
+    }
 }
 
 impl Filter {
@@ -26,85 +98,180 @@ impl Filter {
     /// # Errors
     /// Returns an error if a pattern is invalid.
     pub(crate) fn new(options: &Options) -> Result<Filter, Error> {
-        let include = (!options.include.is_empty()).then(|| glob_set(&options.include)).transpose()?;
-        Ok(Filter {
-            include,
-            exclude: glob_set(&options.exclude)?,
-            limits: options.limits.clone(),
-            now_ns: now_ns(),
-        })
+        let patterns = Arc::new(Patterns::new(options)?);
+        Ok(Filter { patterns, limits: options.limits.clone(), now: Timestamp::now() })
     }
 
-    /// Lists the files of `source` that match by path, size and age.
-    pub(crate) fn list(self, source: &dyn Source) -> Entries<'_> {
-        let fits = move |entry: &Entry| self.matches_path(&entry.path) && self.matches_limits(entry);
-        Box::new(source.list().filter(move |entry| entry.as_ref().map_or(true, &fits)))
+    pub(crate) fn prune(&self) -> Prune {
+        Prune(Some(self.patterns.clone()))
     }
 
-    /// Returns `true` if a file's size and age are within the limits. An unknown age always matches.
-    pub(crate) fn matches_limits(&self, entry: &Entry) -> bool {
-        let Limits { min_size, max_size, newer_than, older_than } = &self.limits;
-        let age = self.now_ns.saturating_sub(entry.modified_ns);
-        let fits = entry.modified_ns == 0
-            || (newer_than.is_none_or(|duration| age <= nanos(duration))
-                && older_than.is_none_or(|duration| age >= nanos(duration)));
-        fits && entry.size >= *min_size && max_size.is_none_or(|max| entry.size <= max)
+    /// Lists a transfer's source in any order, including entries that are not selected. A source that is
+    /// missing or has no entries at all is an error, unless the spec allows it.
+    pub(crate) fn source_entries<'a>(&self, source: &'a dyn Source, spec: &TransferSpec) -> Entries<'a> {
+        let entries = store::without_root(source.list(self.prune()));
+        if spec.options.allow_empty {
+            return store::empty_if_missing(entries);
+        }
+        let mut entries = entries.peekable();
+        let error = entries.peek().is_none().then(|| Err(empty_source_error("copy", spec)));
+        Box::new(error.into_iter().chain(entries))
     }
 
+    /// Like [`Filter::list`], but applies the spec's rule for an empty source.
+    pub(crate) fn source_files(self, source: &dyn Source, spec: &TransferSpec) -> Entries<'static> {
+        self.files(self.source_entries(source, spec), &spec.report)
+    }
+
+    /// Lists the selected regular files of `source`, sorted by path. Selected symlinks and special files are
+    /// reported as skipped, and a selected entry that is unreadable is an error.
+    pub(crate) fn list(self, source: &dyn Source, report: &Report) -> Entries<'static> {
+        self.files(source.list(self.prune()), report)
+    }
+
+    fn files(&self, entries: Entries<'_>, report: &Report) -> Entries<'static> {
+        let file = |entry: Result<Entry, Error>| {
+            let entry = entry?;
+            if !self.matches(&entry)? {
+                return Ok(None);
+            }
+            match &entry.kind {
+                EntryKind::File => return Ok(Some(entry)),
+                EntryKind::Directory => {}
+                EntryKind::Symlink { .. } => report.skipped(&entry.path, "it is a symlink"),
+                EntryKind::Special { description } => {
+                    report.skipped(&entry.path, format_args!("it is a {description}"));
+                }
+                EntryKind::Unreadable { reason } => return Err(Error::new(Kind::Rejected, reason)),
+            }
+            Ok(None)
+        };
+        sort::sorted(entries.filter_map(|entry| file(entry).transpose()))
+            .unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+    }
+
+    /// Returns `true` if an entry is selected by path, size and age.
+    ///
+    /// # Errors
+    /// Returns an error if there is an age limit and the entry is a file without a modification time.
+    pub(crate) fn matches(&self, entry: &Entry) -> Result<bool, Error> {
+        match &entry.kind {
+            // Whatever it contains might be selected.
+            EntryKind::Unreadable { .. } if entry.path.ends_with('/') => {
+                Ok(!self.patterns.skips(&entry.path))
+            }
+            _ if !self.matches_path(&entry.path) => Ok(false),
+            EntryKind::Unreadable { .. } => Ok(true),
+            // Size and age limits select files, so directories are created only for those files.
+            EntryKind::Directory => Ok(self.limits == Limits::default()),
+            EntryKind::File | EntryKind::Symlink { .. } | EntryKind::Special { .. } => {
+                self.matches_limits(entry)
+            }
+        }
+    }
+
+    /// Returns `true` if the patterns select a path. The path of a directory ends with a slash.
     pub(crate) fn matches_path(&self, path: &str) -> bool {
-        self.include.as_ref().is_none_or(|include| include.is_match(path)) && !self.exclude.is_match(path)
+        let include = self.patterns.include.as_ref();
+        include.is_none_or(|include| include.is_match(path)) && !self.patterns.excludes(path)
+    }
+
+    fn matches_limits(&self, entry: &Entry) -> Result<bool, Error> {
+        let Limits { min_size, max_size, newer_than, older_than } = self.limits;
+        if entry.size < min_size || max_size.is_some_and(|max| entry.size > max) {
+            return Ok(false);
+        }
+        if newer_than.is_none() && older_than.is_none() {
+            return Ok(true);
+        }
+        let modified = entry.modified.ok_or_else(|| {
+            let cause = "the source reports no modification time; remove `newer_than` and `older_than`";
+            Error::new(Kind::Rejected, format!("cannot select {} by age: {cause}", entry.path))
+        })?;
+        let age = self.now.duration_since(modified).max(SignedDuration::ZERO).unsigned_abs();
+        Ok(newer_than.is_none_or(|max| age <= max) && older_than.is_none_or(|min| age >= min))
     }
 }
 
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+/// Returns the error for a source without files. `verb` completes the phrase "cannot ... SOURCE".
+pub(crate) fn empty_source_error(verb: &str, spec: &TransferSpec) -> Error {
+    let source = location::masked(&spec.from);
+    let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
+    Error::new(Kind::NotFound, format!("cannot {verb} {source}: it has no files; {remedy}"))
 }
 
-fn glob_set(patterns: &[String]) -> Result<GlobSet, Error> {
-    let invalid = |error: &globset::Error| Error::invalid(format!("invalid pattern: {error}"));
+/// Lists all regular files of `source`, sorted by path, and ignores its other entries.
+pub(crate) fn all_files(source: &dyn Source) -> Entries<'_> {
+    match Filter::new(&Options::default()) {
+        Ok(filter) => filter.list(source, &Report::default()),
+        Err(error) => Box::new(std::iter::once(Err(error))),
+    }
+}
+
+fn globs(texts: &[String]) -> Result<Vec<Glob>, Error> {
+    texts.iter().map(|text| patterns::glob(text).map_err(|error| invalid_pattern(&error))).collect()
+}
+
+fn glob_set(globs: Vec<Glob>) -> Result<GlobSet, Error> {
     let mut builder = GlobSetBuilder::new();
-    for pattern in patterns {
-        let anywhere = if pattern.contains('/') { pattern.clone() } else { format!("**/{pattern}") };
-        let below = if anywhere.ends_with('/') { format!("{anywhere}**") } else { anywhere };
-        let glob = GlobBuilder::new(below.trim_start_matches('/')).literal_separator(true).build();
-        builder.add(glob.map_err(|error| invalid(&error))?);
+    for glob in globs {
+        builder.add(glob);
     }
-    builder.build().map_err(|error| invalid(&error))
+    builder.build().map_err(|error| invalid_pattern(&error))
+}
+
+fn invalid_pattern(error: &globset::Error) -> Error {
+    Error::invalid(format!("invalid pattern: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
+    fn filter(include: &[&str], exclude: &[&str]) -> Filter {
+        let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
+        Filter::new(&Options { include: texts(include), exclude: texts(exclude), ..Options::default() })
+            .unwrap()
+    }
+
     #[test]
-    fn matches_names_paths_sizes_and_ages() {
-        let filter = |include: &[&str], exclude: &[&str]| {
-            let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
-            Filter::new(&Options { include: texts(include), exclude: texts(exclude), ..Options::default() })
-                .unwrap()
-        };
-        let some = filter(&["*.gz", "raw/*.csv"], &["_tmp/", "**/old/**"]);
-        for (path, taken) in [
-            ("a.gz", true),
-            ("deep/b.gz", true),
-            ("raw/c.csv", true),
-            ("raw/more/c.csv", false),
-            ("c.csv", false),
-            ("_tmp/a.gz", false),
-            ("x/old/y/a.gz", false),
-        ] {
-            assert_eq!(some.matches_path(path), taken, "{path}");
+    fn matches_names_and_paths() {
+        let some = filter(&["*.gz", "raw/*.csv"], &["_tmp/", "**/old/**", "cache"]);
+        for path in ["a.gz", "deep/b.gz", "raw/c.csv"] {
+            assert!(some.matches_path(path), "{path}");
         }
-        assert!(filter(&[], &[]).matches_path("anything"));
+        for path in ["raw/more/c.csv", "c.csv", "_tmp/a.gz", "x/old/y/a.gz", "x/cache/a.gz"] {
+            assert!(!some.matches_path(path), "{path}");
+        }
+        assert!(filter(&[], &["_tmp/"]).matches_path("_tmp"), "the pattern matches only directories");
+        assert!(Filter::new(&Options { include: vec!["[".into()], ..Options::default() }).is_err());
+    }
+
+    #[test]
+    fn prunes_only_directories_without_selected_entries() {
+        for pattern in ["lost+found/", "lost+found", "/lost+found/**", "**/lost+found/**", "lost*/"] {
+            let prune = filter(&[], &[pattern]).prune();
+            assert!(prune.skips("lost+found/") && !prune.skips("data/"), "{pattern}");
+        }
+        let prune = filter(&["raw/2026-*/*.csv", "/*.txt"], &[]).prune();
+        assert!(!prune.skips("raw/") && !prune.skips("raw/2026-01/"));
+        assert!(prune.skips("other/") && prune.skips("raw/2025-01/") && prune.skips("raw/2026-01/deep/"));
+        assert!(!filter(&["*.csv"], &[]).prune().skips("a/b/"));
+    }
+
+    #[test]
+    fn matches_sizes_and_known_ages() {
         let minute = Duration::from_secs(60);
         let limits = Limits { min_size: 2, max_size: Some(4), newer_than: Some(minute), older_than: None };
         let filter = Filter::new(&Options { limits, ..Options::default() }).unwrap();
-        let file = |size, modified_ns| Entry { size, modified_ns, ..Entry::default() };
-        for (size, modified_ns, expected) in
-            [(1, 0, false), (2, 0, true), (5, 0, false), (3, filter.now_ns - 1, true), (3, 1, false)]
-        {
-            assert_eq!(filter.matches_limits(&file(size, modified_ns)), expected, "{size} {modified_ns}");
-        }
-        assert!(Filter::new(&Options { include: vec!["[".into()], ..Options::default() }).is_err());
+        let matches = |size, modified| filter.matches(&Entry { size, modified, ..Entry::default() });
+        assert_eq!(
+            [1, 2, 4, 5].map(|size| matches(size, Some(filter.now)).unwrap()),
+            [false, true, true, false]
+        );
+        assert_eq!(matches(3, Some(Timestamp::UNIX_EPOCH)), Ok(false));
+        assert_eq!(matches(3, None).unwrap_err().kind, Kind::Rejected);
     }
 }

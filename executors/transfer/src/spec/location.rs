@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::Error;
+use crate::error::{self, Error};
 use crate::spec::options::Options;
 use crate::spec::{Connection, TransferSpec};
 use crate::store::files::Files;
 use crate::store::web::Web;
-use crate::store::{Sink, Source};
+use crate::store::{Entry, Prune, Sink, Source, web};
 use crate::table::Table;
 use kind::{KINDS, Kind, Open};
 
@@ -73,7 +73,7 @@ impl Location {
             Some((scheme, _))
                 if Kind::from_scheme(scheme).is_some() || matches!(scheme, "http" | "https") =>
             {
-                Err(Error::invalid(format!("`{text}` has no `//` after `{scheme}:`")))
+                Err(Error::invalid(format!("the location has no `//` after `{scheme}:`")))
             }
             _ => Ok(Location::File(text.into())),
         }
@@ -119,11 +119,34 @@ impl Location {
         }
     }
 
+    /// Returns a form of the location in which a directory is a prefix of everything below it.
+    fn canonical(&self) -> Option<String> {
+        match self {
+            Location::File(path) => {
+                let path = std::path::absolute(path).ok()?;
+                let resolve = |dir: &Path| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?));
+                Some(format!(
+                    "{}/",
+                    path.ancestors().find_map(resolve)?.to_string_lossy().trim_end_matches('/')
+                ))
+            }
+            Location::Web(_) => None,
+            Location::Store(Address { kind, connection, path }) => {
+                // An absolute SFTP path is not below the home directory.
+                let root = if path.starts_with('/') { "root" } else { "home" };
+                let path = format!("{}://{connection}/{root}/{path}", kind.scheme);
+                Some(format!("{}/", path.trim_end_matches('/')))
+            }
+        }
+    }
+
     fn source(&self, spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
         Ok(match self {
-            Location::File(path) if self.is_dir() => Box::new(Files::dir(path)),
-            Location::File(path) => Box::new(Files::single(path)?),
-            Location::Web(url) => Box::new(Web::new(url, self.name(), &spec.options)?),
+            Location::File(path) => {
+                let files = if self.is_dir() { Files::dir(path) } else { Files::single(path)? };
+                Box::new(if spec.is_staged { files.staged() } else { files })
+            }
+            Location::Web(url) => Box::new(Web::new(url, self.name(), spec)?),
             Location::Store(address) => address.files(spec)?,
         })
     }
@@ -163,10 +186,40 @@ pub(crate) fn name_of(location: &str) -> Option<String> {
     Some(location.name().to_owned()).filter(|name| !name.is_empty() && !location.is_dir())
 }
 
+/// Returns a location for use in messages, without the credentials and the query of a URL.
+pub(crate) fn masked(location: &str) -> String {
+    match Location::parse(location) {
+        Ok(Location::Web(url)) => web::masked(&url),
+        _ => location.to_owned(),
+    }
+}
+
+/// Rejects a transfer that would copy its own output or delete its own source.
+pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
+    let from = Location::parse(&spec.from)?;
+    let to = destination(&from, Location::parse(&spec.to)?);
+    let Some((source, target)) = from.canonical().zip(to.canonical()).filter(|_| !spec.is_staged) else {
+        return Ok(());
+    };
+    let contains = |outer: &str, inner: &str| {
+        from.is_dir() && inner.strip_prefix(outer).is_some_and(|below| !prune.skips(below))
+    };
+    let cause = if source == target {
+        "they are the same"
+    } else if contains(&source, &target) {
+        "the destination is inside the source; exclude it"
+    } else if spec.options.mirror.is_some() && contains(&target, &source) {
+        "the source is inside the destination, and `mirror` would delete it; exclude it"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!("cannot copy {} to {}: {cause}", spec.from, spec.to)))
+}
+
 /// Opens the destination for reading.
 pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
     let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
-    destination(&from, to).source(spec)
+    destination(&from, to).source(&TransferSpec { is_staged: false, ..spec.clone() })
 }
 
 /// Resolves the destination. A directory is copied to a directory. A file gets the destination's name, or
@@ -194,12 +247,35 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
     let options = Options { concurrency: 1, retry_timeout: CHECK_TIMEOUT, ..Options::default() };
     let scheme = connection.get("kind").unwrap_or(KINDS[0].scheme);
     let unknown = || Error::invalid(format!("this release does not support the store kind `{scheme}`"));
-    (Kind::from_scheme(scheme).ok_or_else(unknown)?.check)(name, &connection, &options)
+    (Kind::from_scheme(scheme).ok_or_else(unknown)?.check)(
+        name,
+        &Connection::read(dir, name, scheme)?,
+        &options,
+    )
 }
 
 /// Opens the source.
 pub fn source(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
-    Location::parse(&spec.from)?.source(spec)
+    match &spec.snapshot {
+        Some(snapshot) if snapshot.location() == spec.from => Ok(Box::new(snapshot.clone())),
+        _ => Location::parse(&spec.from)?.source(spec),
+    }
+}
+
+/// Looks up the current version of a regular file of the source. Returns `None` if there is none.
+pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entry>, Error> {
+    let from = Location::parse(&spec.from)?;
+    let found = match &from {
+        Location::File(dir) if from.is_dir() => return Files::dir(dir).find(file),
+        // A sink does not follow a symlink.
+        _ if from.is_dir() => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
+        _ => from.source(spec)?.list(Prune::default()).next(),
+    };
+    match found.transpose() {
+        // The name is invalid for a single file if a directory has taken its place.
+        Err(Error { kind: error::Kind::NotFound | error::Kind::Invalid, .. }) => Ok(None),
+        found => Ok(found?.filter(Entry::is_file).map(|found| Entry { path: file.path.clone(), ..found })),
+    }
 }
 
 /// Opens the source and the destination.
@@ -207,7 +283,7 @@ pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
     let (is_dir, to) = (from.is_dir(), destination(&from, to));
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
-    Ok(Endpoints { source: from.source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
+    Ok(Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
 }
 
 #[cfg(test)]

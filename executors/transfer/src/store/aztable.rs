@@ -6,21 +6,20 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::time::Duration;
 
-use jiff::Timestamp;
 use serde_json::value::RawValue;
 use ureq::http::Method;
 
 use crate::error::{Error, Kind};
+use crate::format::edm;
 use crate::http::{Headers, Response, status_error};
 use crate::spec::Connection;
 use crate::spec::options::Options;
-use crate::store::azure::sign::{self, Account};
-use crate::store::objects::ObjectClient;
-use crate::table::column::{self, Column};
-use crate::table::{BUFFER_SIZE, Export, Import, OVERLAP_MINUTES, Table, rows};
-use entity::{Entity, PARTITION, ROW, TIMESTAMP};
+use crate::store::azure::account::{self, Account};
+use crate::store::objects::{ObjectClient, Protocol as _};
+use crate::table::column::Column;
+use crate::table::{BUFFER_SIZE, Export, Import, Table, rows};
+use entity::{Entity, PARTITION, Schema};
 
 mod entity;
 mod import;
@@ -33,8 +32,8 @@ pub(crate) struct AzTable {
     filter: Option<String>,
     /// Name used in messages: `aztable://lake/orders`.
     display_name: String,
-    /// The columns of all entities, cached after a full scan.
-    columns: Option<Vec<Column>>,
+    /// The properties of all entities, cached after a full scan.
+    schema: Option<Schema>,
 }
 
 impl AzTable {
@@ -51,21 +50,27 @@ impl AzTable {
             );
             return Err(Error::invalid(why));
         }
-        let account = Account::new(connection, sign::Service::Tables)?;
+        let account = Account::new(connection, account::Service::Tables)?;
         let api = ObjectClient::new(&display_name, account, &Options::default());
         let (table, filter) = (table.to_owned(), query.map(str::to_owned));
-        Ok(AzTable { api, table, filter, display_name, columns: None })
+        Ok(AzTable { api, table, filter, display_name, schema: None })
     }
 
     /// Checks connectivity and credentials.
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         let display_name = format!("aztable://{name}");
-        let api = ObjectClient::new(&display_name, Account::new(connection, sign::Service::Tables)?, options);
-        let response = api.request(&Method::GET, "Tables", &[("$top", "1")], &headers(None), &[])?;
-        if response.is_success() {
+        let api =
+            ObjectClient::new(&display_name, Account::new(connection, account::Service::Tables)?, options);
+        // A SAS for one table is not valid for listing the tables.
+        let table = api.account.access().credential()?.sas_field("tn");
+        let path = table.map_or_else(|| "Tables".to_owned(), |table| format!("{table}()"));
+        let response = api.request(&Method::GET, &path, &[("$top", "1")], &headers(None), &[])?;
+        let code = error_code(&response);
+        // The service checks permissions only after it has accepted the credentials.
+        if response.is_success() || code == "AuthorizationPermissionMismatch" {
             Ok(())
         } else {
-            Err(status_error(&display_name, "list tables in", &response, &error_code(&response)))
+            Err(status_error(&display_name, "access", &response, &code))
         }
     }
 
@@ -130,27 +135,29 @@ impl Table for AzTable {
     /// Returns the table's columns. This scans all entities, because any entity can have a property that no
     /// other has.
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        if self.columns.is_none() {
-            let mut found = BTreeMap::new();
+        if self.schema.is_none() {
+            let mut schema = Schema::default();
             let exists = self.for_each_page(self.filter.as_deref(), "", |entities| {
-                entities.iter().for_each(|entity| collect_columns(entity, &mut found));
+                entities.iter().for_each(|entity| schema.add(entity));
                 Ok(())
             })?;
-            self.columns = exists.then(|| columns_of(found));
+            self.schema = exists.then_some(schema);
         }
-        Ok(self.columns.clone())
+        Ok(self.schema.as_ref().map(Schema::columns))
     }
 
     /// Returns the columns for an import, based only on the first page of entities. Other columns take their
     /// types from the imported rows, or default to text. Creates the table if necessary, since it needs no
     /// schema.
     fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        let mut found = BTreeMap::new();
+        let mut schema = Schema::default();
         match self.page(None, "", &[])? {
-            Some(page) => self.entities(&page)?.iter().for_each(|entity| collect_columns(entity, &mut found)),
+            Some(page) => self.entities(&page)?.iter().for_each(|entity| schema.add(entity)),
             None => self.create(&[])?,
         }
-        Ok(Some(columns_of(found)))
+        Ok(Some(
+            schema.columns().into_iter().filter(|column| edm::annotated(&column.name).is_none()).collect(),
+        ))
     }
 
     fn create(&mut self, _: &[Column]) -> Result<(), Error> {
@@ -167,18 +174,13 @@ impl Table for AzTable {
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
+        let schema = self.schema.clone().unwrap_or_default();
         let mut filter = self.filter.clone();
-        if let Some((name, value)) = options.since {
+        if let Some((name, value)) = options.since.filter(|(name, _)| schema.is_uniform(name)) {
             let column = columns.iter().find(|column| column.name == name);
             let column = column
                 .ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))?;
-            let mut lower_bound = value.to_owned();
-            if column.kind == column::Kind::TimestampTz {
-                let time: Timestamp = value.parse().map_err(Error::invalid)?;
-                let late = Duration::from_secs(60 * u64::from(OVERLAP_MINUTES));
-                lower_bound = (time.checked_sub(late)).map_err(Error::invalid)?.to_string();
-            }
-            let newer = format!("{name} ge {}", entity::literal(column.kind, &lower_bound));
+            let newer = format!("{name} ge {}", entity::literal(column.kind, value));
             filter = Some(filter.map_or(newer.clone(), |filter| format!("({filter}) and {newer}")));
         }
         let failed = |error| Error::from_disk("write the rows", &error);
@@ -186,16 +188,12 @@ impl Table for AzTable {
         rows::write(&mut text, columns.iter().map(|column| Some(column.name.as_str())));
         self.for_each_page(filter.as_deref(), "", |entities| {
             for entity in entities {
-                let is_new = |name: &str| !columns.iter().any(|column| column.name == name);
-                if let Some((name, _)) = entity::properties(entity).find(|(name, _)| is_new(name)) {
+                let row = schema.row(entity).map_err(|name| {
                     let why = format!(
-                        "property `{name}` was added to {} during the transfer; run it again",
-                        self.display_name
+                        "property `{name}` was added or changed its type during the transfer; run it again"
                     );
-                    return Err(Error::new(Kind::Unavailable, why));
-                }
-                let value = |column: &Column| entity::read(column.kind, entity.get(&column.name)?);
-                let row: rows::Row = columns.iter().map(value).collect();
+                    Error::new(Kind::Unavailable, format!("cannot read {}: {why}", self.display_name))
+                })?;
                 rows::write(&mut text, row.iter().map(Option::as_deref));
             }
             to.write_all(&text).map_err(failed)?;
@@ -207,14 +205,6 @@ impl Table for AzTable {
 
     fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
-    }
-
-    fn max_value(&mut self, _: &str) -> Result<Option<String>, Error> {
-        let why = format!(
-            "cannot use `newer_by` with {}: Azure Table Storage cannot look up a table's newest row",
-            self.display_name
-        );
-        Err(Error::invalid(why))
     }
 
     fn count(&mut self) -> Result<u64, Error> {
@@ -235,19 +225,6 @@ fn headers(content: Option<&str>) -> Headers {
     let always = [("accept", "application/json;odata=minimalmetadata"), ("dataserviceversion", "3.0")];
     let all = always.into_iter().chain(content.map(|content| ("content-type", content)));
     all.map(|(name, value)| (name, value.to_owned())).collect()
-}
-
-fn collect_columns(entity: &Entity<'_>, found: &mut BTreeMap<String, column::Kind>) {
-    for (name, kind) in entity::properties(entity) {
-        let known = found.entry(name.to_owned()).or_insert(kind);
-        *known = entity::widest(*known, kind);
-    }
-}
-
-fn columns_of(mut found: BTreeMap<String, column::Kind>) -> Vec<Column> {
-    found.retain(|name, _| ![PARTITION, ROW, TIMESTAMP].contains(&name.as_str()));
-    let others = found.into_iter().map(|(name, kind)| Column { kind, ..Column::text(&name) });
-    entity::system_columns().into_iter().chain(others).collect()
 }
 
 /// Extracts the service's error code.

@@ -1,47 +1,75 @@
-//! Azure Blob Storage and compatible stores, using block blobs (Put Block, Put Block List).
+//! Azure Blob Storage and compatible stores (ADR 66).
 //!
-//! Each block ID encodes the source fingerprint, the block number and the block's chaining value. The
-//! service's block list (Get Block List) therefore shows which parts of an unfinished file exist, and the
-//! next attempt needs no other state.
+//! A listing includes all properties of a blob except its tags, and so also the origin that each copy records.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use blake3::hazmat::ChainingValue;
-use ureq::http::Method;
+use jiff::Timestamp;
 
 use super::checksum::{self, Checksum};
-use super::objects::{ObjectClient, Page, Query, Scope, md5, precondition};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
-use crate::copy::digest::CHAINING_VALUE_LEN;
+use super::objects::properties::{BLAKE3, PropertyRules};
+use super::objects::{Catalog, Destination, ObjectClient, Page, Protocol as _, Request, Scope, quoted};
+use super::properties::TIERS;
+use super::{
+    BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Parts, Properties, Prune, Reference, Sink,
+    Source, WriteOutcome,
+};
+use crate::access::Credential;
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
-use crate::http::{Headers, Response};
+use crate::http::Response;
 use crate::spec::Connection;
 use crate::spec::options::Options;
-use sign::Account;
+use account::Account;
+use blocks::BlockUpload;
+use in_place::SpooledUpload;
+use read_url::UrlSigner;
 
+mod blocks;
+mod in_place;
 mod list;
-pub(super) mod sign;
+mod read_url;
+mod server_side;
+pub(super) mod account;
 
-/// Blob metadata header that stores the fingerprint of the source file.
-const FINGERPRINT_HEADER: &str = "x-ms-meta-berth_origin";
-/// Blob metadata header that stores the BLAKE3 digest of the content.
-const DIGEST_HEADER: &str = "x-ms-meta-berth_blake3";
-/// Prefix of a block ID. It is followed by the source fingerprint (16 bytes), the block number (4 bytes) and
-/// the BLAKE3 chaining value (32 bytes).
-const BLOCK_ID_PREFIX: &[u8; 4] = b"brth";
-const BLOCK_ID_LEN: usize = 4 + 16 + 4 + CHAINING_VALUE_LEN;
+const SCHEME: &str = "az";
 /// Maximum length in bytes of a ranged read for which the service returns an MD5 checksum.
 const MAX_MD5_RANGE: usize = 4 << 20;
+/// Maximum length of a blob name, in UTF-16 code units.
+const MAX_NAME_LENGTH: usize = 1024;
+
+static RULES: PropertyRules = PropertyRules {
+    metadata_prefix: "x-ms-meta-",
+    own_prefix: "berth_",
+    content_prefix: "x-ms-blob-",
+    tags_header: "x-ms-tags",
+    tier_header: "x-ms-access-tier",
+    max_metadata_size: 8 << 10,
+    metadata_name,
+    is_header_char: |c| c == ' ' || c.is_ascii_graphic(),
+    is_tag_char: |c| c.is_ascii_alphanumeric() || " +-./:=_".contains(c),
+    tier: |name| TIERS.iter().find(|tier| tier.has_name(name)).map(|tier| tier.azure),
+    format_mtime: |time| format!("{time:.9}"),
+    has_blob_types: true,
+};
+
+/// Turns a metadata name into an identifier. It is in lowercase, like every header name that is sent.
+fn metadata_name(name: &str) -> String {
+    let start = if name.starts_with(|c: char| !c.is_ascii_digit()) { "" } else { "_" };
+    start.to_owned() + &name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}
 
 /// An Azure Blob Storage location: either a prefix within a container or a single blob.
 #[derive(Debug)]
 pub struct Azure {
-    api: ObjectClient<Account>,
+    api: Arc<ObjectClient<Account>>,
     container: String,
     scope: Scope,
+    destination: Destination,
+    url_signer: UrlSigner,
+    take_over: bool,
+    is_sharded: bool,
 }
 
 impl Azure {
@@ -57,59 +85,92 @@ impl Azure {
             let rule = "3 to 63 lowercase letters, digits and dashes";
             return Err(Error::invalid(format!("invalid container name `{container}`; use {rule}")));
         }
-        let account = Account::new(connection, sign::Service::Blobs)?;
+        let account = Account::new(connection, account::Service::Blobs)?;
         let api = ObjectClient::new(&format!("az://{name}/{container}"), account, options);
-        Ok(Azure { api, container: container.to_owned(), scope: Scope::parse(path) })
-    }
-
-    /// Checks connectivity and credentials.
-    pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
-        let account = Account::new(connection, sign::Service::Blobs)?;
-        let api = ObjectClient::new(&format!("az://{name}"), account, options);
-        api.get("list containers in", "", &[("comp", "list"), ("maxresults", "1")]).map(drop)
-    }
-
-    fn blob(&self, path: &str) -> String {
-        format!("{}/{}{path}", self.container, self.scope.prefix)
-    }
-
-    fn page(&self, marker: &str) -> Result<Page, Error> {
-        let prefix = self.scope.list_prefix();
-        let query = [
-            ("restype", "container"),
-            ("comp", "list"),
-            ("include", "metadata"),
-            ("prefix", prefix.as_str()),
-            ("marker", marker),
-        ];
-        let text = self.api.get("list", &self.container, &query)?;
-        list::page(&text, &self.scope.prefix).ok_or_else(|| {
-            Error::new(
-                Kind::Unavailable,
-                format!("cannot list {}: invalid List Blobs response", self.api.service.name),
-            )
+        Ok(Azure {
+            api: Arc::new(api.with_root(format!("az://{name}"))),
+            container: container.to_owned(),
+            scope: Scope::parse(path),
+            destination: Destination::new(&RULES),
+            url_signer: UrlSigner::new(connection.get("account").unwrap_or_default()),
+            take_over: options.take_over,
+            is_sharded: options.shard.is_some(),
         })
     }
 
-    fn entries(&self) -> Entries<'_> {
-        self.scope.entries(|marker| self.page(marker))
-    }
-
-    fn write_outcome(&self, response: &Response) -> Result<WriteOutcome, Error> {
-        match response.status {
-            200..300 => Ok(WriteOutcome::Done),
-            409 | 412 if matches!(error_code(response), "BlobAlreadyExists" | "ConditionNotMet" | "") => {
-                Ok(WriteOutcome::Changed)
+    /// Checks connectivity and credentials. The credentials need no particular permission.
+    pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
+        let account = Account::new(connection, account::Service::Blobs)?;
+        let api = ObjectClient::new(&format!("az://{name}"), account, options);
+        let response = api.send(&Request::get("").query("comp", "list").query("maxresults", 1))?;
+        let code = error_code(&response);
+        // The service checks permissions only after it has accepted the credentials.
+        if response.is_success()
+            || matches!(code, "AuthorizationPermissionMismatch" | "AuthorizationResourceTypeMismatch")
+        {
+            return Ok(());
+        }
+        let credential = api.account.access().credential()?;
+        match &*credential {
+            Credential::Anonymous if !code.is_empty() => Ok(()),
+            // The signature of a service SAS covers a container or blob whose name the token does not include.
+            Credential::Sas(_) if !code.is_empty() && credential.sas_field("sr").is_some() => {
+                let expiry = credential.sas_field("se").and_then(|text| parse_sas_time(&text));
+                expiry.filter(|expiry| *expiry < Timestamp::now()).map_or(Ok(()), |expiry| {
+                    let message =
+                        format!("cannot use az://{name}: its SAS expired at {expiry}; set a new one");
+                    Err(Error::new(Kind::AccessDenied, message))
+                })
             }
-            _ => Err(self.api.status_error("write to", response)),
+            _ => Err(api.status_error("list containers in", &response)),
         }
     }
 
-    /// Uploads a blob or a block. Retries if the data was corrupted in transit. If the container does not
-    /// exist, creates it and retries.
-    fn send(&self, path: &str, query: Query<'_>, headers: &Headers, body: &[u8]) -> Result<Response, Error> {
+    /// Returns the request path of an entry's blob.
+    fn blob(&self, entry: &Entry) -> String {
+        let is_folder = entry.is_dir() && list::has_folder_metadata(entry);
+        let path = entry.path.strip_suffix('/').filter(|_| is_folder).unwrap_or(&entry.path);
+        format!("{}/{}", self.container, self.scope.name(path))
+    }
+
+    /// Like [`Azure::blob`], but rejects a name that the service would change, refuse or fail to list.
+    fn writable_blob(&self, entry: &Entry) -> Result<String, Error> {
+        let path = self.blob(entry);
+        let is_outside_xml =
+            |c: char| c < ' ' && !"\t\n\r".contains(c) || matches!(c, '\u{fffe}' | '\u{ffff}');
+        let problem = if path.contains(is_outside_xml) {
+            "contain a control character"
+        } else if path.contains('\\') {
+            "contain a backslash"
+        } else if self.scope.name(&entry.path).encode_utf16().count() > MAX_NAME_LENGTH {
+            "be longer than 1024 characters"
+        } else {
+            return Ok(path);
+        };
+        let name = self.api.object_name(&path);
+        Err(Error::new(
+            Kind::Rejected,
+            format!("cannot write {name}: a blob name cannot {problem}; rename it"),
+        ))
+    }
+
+    fn write_outcome(&self, path: &str, response: &Response) -> Result<WriteOutcome, Error> {
+        let is_race = matches!(
+            error_code(response),
+            "BlobAlreadyExists" | "ConditionNotMet" | "AppendPositionConditionNotMet" | "BlobNotFound" | ""
+        );
+        match response.status {
+            200..300 => Ok(WriteOutcome::Done { version: response.header("etag").map(quoted) }),
+            404 | 409 | 412 if is_race => Ok(WriteOutcome::Changed),
+            _ => Err(self.api.object_error("write", path, response)),
+        }
+    }
+
+    /// Sends a write. Retries if the data was corrupted in transit. If the container does not exist, creates
+    /// it and retries.
+    fn upload(&self, request: &Request<'_>) -> Result<Response, Error> {
         for _ in 0..MAX_CORRUPTION_ATTEMPTS {
-            let response = self.api.request(&Method::PUT, path, query, headers, body)?;
+            let response = self.api.send(request)?;
             match error_code(&response) {
                 "Md5Mismatch" => {}
                 // Azurite, the Azure Storage emulator, reports an MD5 mismatch this way.
@@ -121,15 +182,76 @@ impl Azure {
         Err(Error::corrupted_upload(&self.api.service.name))
     }
 
+    /// Sends a request that creates a blob with the properties of `source`, in place of `existing`.
+    fn create_blob(
+        &self,
+        request: &Request<'_>,
+        source: &Entry,
+        existing: Option<&Entry>,
+    ) -> Result<Response, Error> {
+        let request = request.clone().headers(self.destination.precondition(existing));
+        self.destination
+            .write::<Account>(source, |stored| self.upload(&request.clone().headers(RULES.headers(stored))))
+    }
+
     /// Creates the container if it does not exist.
     fn create_container(&self) -> Result<(), Error> {
-        let response =
-            self.api.request(&Method::PUT, &self.container, &[("restype", "container")], &Vec::new(), &[])?;
-        match error_code(&response) {
-            _ if response.is_success() => Ok(()),
-            "ContainerAlreadyExists" => Ok(()),
-            _ => Err(self.api.status_error("create container", &response)),
+        let response = self.api.send(&Request::put(&self.container).query("restype", "container"))?;
+        if response.is_success() || error_code(&response) == "ContainerAlreadyExists" {
+            Ok(())
+        } else {
+            Err(self.api.status_error("create container", &response))
         }
+    }
+
+    /// Deletes `existing` if the service cannot overwrite it with `source`. Returns what is left.
+    fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
+        match existing {
+            Some(old)
+                if old.properties.blob_type != source.properties.blob_type || list::is_pending_copy(old) =>
+            {
+                self.delete(&self.blob(source), &old.version).map(|()| None)
+            }
+            _ => Ok(existing),
+        }
+    }
+
+    /// Deletes a blob, unless it has changed.
+    fn delete(&self, path: &str, version: &str) -> Result<(), Error> {
+        let mut request = Request::delete(path);
+        if !version.is_empty() {
+            request = request.header("if-match", version);
+        }
+        let response = self.api.send(&request)?;
+        match (response.status, error_code(&response)) {
+            (200..300 | 404, _) | (_, "ConditionNotMet" | "DirectoryNotEmpty" | "DirectoryIsNotEmpty") => {
+                Ok(())
+            }
+            _ => Err(self.api.object_error("delete", path, &response)),
+        }
+    }
+
+    fn put_block_blob(
+        &self,
+        source: &Entry,
+        bytes: &[u8],
+        existing: Option<&Entry>,
+    ) -> Result<WriteOutcome, Error> {
+        let path = self.writable_blob(source)?;
+        let existing = self.make_room(source, existing)?;
+        let request = Request::put(&path)
+            .header("x-ms-blob-type", "BlockBlob")
+            .headers([RULES.own_header(BLAKE3, blake3::hash(bytes))])
+            .checked_body(bytes);
+        let mut response = self.create_blob(&request, source, existing)?;
+        // In Azurite, uncommitted blocks make a blob exist for this request, although it is not listed.
+        if error_code(&response) == "BlobAlreadyExists" && self.api.send(&Request::head(&path))?.status == 404
+        {
+            self.must_take_over(&path, &self.blocks(&path)?)?;
+            self.discard_blocks(&path, None)?;
+            response = self.create_blob(&request, source, existing)?;
+        }
+        self.write_outcome(&path, &response)
     }
 }
 
@@ -143,48 +265,100 @@ fn error_code(response: &Response) -> &str {
     response.header("x-ms-error-code").unwrap_or_default()
 }
 
+/// Returns the header that sets the `Content-MD5` of a whole blob.
+fn md5_header(md5: &[u8; 16]) -> (&'static str, String) {
+    ("x-ms-blob-content-md5", BASE64.encode(md5))
+}
+
+/// Parses a time in a SAS, which may be just a date.
+fn parse_sas_time(text: &str) -> Option<Timestamp> {
+    text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()
+}
+
+impl Catalog for Azure {
+    fn page(&self, prefix: &str, marker: &str) -> Result<Page, Error> {
+        let request = Request::get(&self.container)
+            .query("restype", "container")
+            .query("comp", "list")
+            .query("include", "copy,metadata")
+            .optional_query("prefix", prefix)
+            .optional_query("marker", marker);
+        self.api.page(&request, list::page)
+    }
+
+    fn find(&self, name: &str) -> Result<Option<Entry>, Error> {
+        let Some(response) = self.api.head(&format!("{}/{name}", self.container))? else { return Ok(None) };
+        list::described(name, &response)
+            .map(Some)
+            .ok_or_else(|| self.api.invalid_response("examine a blob in"))
+    }
+}
+
 impl Source for Azure {
-    fn list(&self) -> Entries<'_> {
-        self.scope.source_entries(&self.api.service.name, self.entries())
+    fn list(&self, _: Prune) -> Entries<'_> {
+        Box::new(self.scope.source_entries(&self.api.service.name, self).map(|entry| {
+            let mut entry = entry?;
+            if list::is_pending_copy(&entry) {
+                entry.kind = EntryKind::Unreadable { reason: "a copy to it is still pending".to_owned() };
+            }
+            Ok(entry)
+        }))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        let path = self.blob(&entry.path);
+        let path = self.blob(entry);
         for (offset, range) in (offset..).step_by(MAX_MD5_RANGE).zip(buffer.chunks_mut(MAX_MD5_RANGE)) {
             let get = |at, into: &mut [u8]| self.api.read(&path, entry, offset + at, into);
-            if checksum::read(&entry.path, range, get, |response| Ok(Checksum::from_header(response)))?
-                .is_none()
-            {
-                return Ok(None);
-            }
+            let expected = |response: &Response| Ok(Checksum::from_header(response));
+            let Some(()) = checksum::read(&entry.path, range, get, expected)? else { return Ok(None) };
         }
         Ok(Some(()))
+    }
+
+    fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
+        let properties = entry.properties.clone();
+        if !properties.is_partial {
+            return Ok(Some(properties));
+        }
+        self.api.with_tags(&Request::get(&self.blob(entry)).query("comp", "tags"), properties)
+    }
+
+    fn reference(&self, entry: &Entry) -> Result<Option<Reference>, Error> {
+        self.reference_to(entry).map(Some)
     }
 }
 
 impl Sink for Azure {
-    fn list(&self) -> Entries<'_> {
+    fn list(&self, _: Prune) -> Entries<'_> {
         // Treat a missing container as empty, because the first write creates it.
-        super::empty_if_missing(self.entries())
+        self.destination.entries(super::empty_if_missing(self.scope.entries(self)))
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        existing.size == source.size && existing.copied_from == source.fingerprint()
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { shared_upload: true, server_side_copy: true, ..Capabilities::default() }
     }
 
-    fn supports_shared_upload(&self) -> bool {
-        true
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        self.destination.compare(&existing.copied_from, source)
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(self.compare(existing, source) == Comparison::Same)
+    }
+
+    fn losses(&self, source: &Entry) -> Vec<String> {
+        self.destination.stored(source).losses
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let headers = vec![
-            ("x-ms-blob-type", "BlockBlob".to_owned()),
-            ("content-md5", md5(bytes)),
-            (FINGERPRINT_HEADER, source.fingerprint()),
-            (DIGEST_HEADER, blake3::hash(bytes).to_hex().to_string()),
-            precondition(existing),
-        ];
-        self.write_outcome(&self.send(&self.blob(&source.path), &[], &headers, bytes)?)
+        if source.properties.blob_type == BlobType::Block {
+            return self.put_block_blob(source, bytes, existing);
+        }
+        self.write_in_place(source, existing, |offset, buffer| {
+            let start = usize::try_from(offset).expect("the offset is within `bytes`");
+            buffer.copy_from_slice(&bytes[start..start + buffer.len()]);
+            Ok(())
+        })
     }
 
     fn begin(
@@ -193,122 +367,30 @@ impl Sink for Azure {
         part: u64,
         existing: Option<&Entry>,
     ) -> Result<Box<dyn Parts + '_>, Error> {
-        let path = self.blob(&source.path);
-        let query = [("comp", "blocklist"), ("blocklisttype", "all")];
-        let response = self.api.request(&Method::GET, &path, &query, &Vec::new(), &[])?;
-        let (committed, names) = match response.status {
-            200..300 => list::blocks(&response.body),
-            404 => (Vec::new(), Vec::new()),
-            _ => return Err(self.api.status_error("list blocks in", &response)),
-        };
-        let fingerprint = source.fingerprint();
-        let mut completed = BTreeMap::new();
-        // Committed blocks count too, because another process may have just completed the blob.
-        let committed = committed.into_iter().filter(|(name, _)| parse_block_id(name).is_some());
-        for (name, size) in committed.chain(names) {
-            let Some((of, number, value)) = parse_block_id(&name) else {
-                let why = format!(
-                    "another client has an unfinished upload to {path}; retry when it completes, or after it \
-            expires in a week"
-                );
-                return Err(Error::new(Kind::Conflict, why));
-            };
-            let expected_size = part.min(source.size.saturating_sub(u64::from(number) * part));
-            if of == fingerprint && size == expected_size {
-                completed.insert(number, value);
-            }
+        let is_block_blob = source.properties.blob_type == BlobType::Block;
+        if !is_block_blob && self.is_sharded {
+            let name = self.api.object_name(&self.blob(source));
+            let message =
+                format!("cannot write {name}: several tasks cannot share an append or page blob; use one");
+            return Err(Error::new(Kind::Rejected, message));
         }
-        let existing = existing.cloned();
-        Ok(Box::new(BlockUpload { store: self, path, fingerprint, existing, completed }))
+        Ok(if is_block_blob {
+            Box::new(BlockUpload::begin(self, source, part, existing)?)
+        } else {
+            Box::new(SpooledUpload::begin(self, source, part, existing)?)
+        })
+    }
+
+    fn copy_from(
+        &self,
+        reference: &Reference,
+        source: &Entry,
+        existing: Option<&Entry>,
+    ) -> Result<Option<WriteOutcome>, Error> {
+        self.copy_blob(reference, source, existing)
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
-        let headers = vec![precondition(Some(existing))];
-        let response = self.api.request(&Method::DELETE, &self.blob(&existing.path), &[], &headers, &[])?;
-        match response.status {
-            200..300 | 404 | 412 => Ok(()),
-            _ => Err(self.api.status_error("delete from", &response)),
-        }
-    }
-}
-
-/// An upload of a block blob.
-#[derive(Debug)]
-struct BlockUpload<'a> {
-    store: &'a Azure,
-    path: String,
-    fingerprint: String,
-    existing: Option<Entry>,
-    completed: BTreeMap<u32, ChainingValue>,
-}
-
-fn block_id(fingerprint: &str, number: u32, value: &ChainingValue) -> String {
-    BASE64.encode([BLOCK_ID_PREFIX, fingerprint.as_bytes(), &number.to_be_bytes(), value].concat())
-}
-
-fn parse_block_id(name: &str) -> Option<(String, u32, ChainingValue)> {
-    let name = BASE64.decode(name).ok().filter(|name| name.len() == BLOCK_ID_LEN)?;
-    let (prefix, rest) = name.split_at(4);
-    let (fingerprint, rest) = rest.split_at(16);
-    let (number, value) = rest.split_at(4);
-    (prefix == BLOCK_ID_PREFIX).then_some(())?;
-    let fingerprint = String::from_utf8(fingerprint.to_vec()).ok()?;
-    Some((fingerprint, u32::from_be_bytes(number.try_into().ok()?), value.try_into().ok()?))
-}
-
-impl Parts for BlockUpload<'_> {
-    fn completed(&self) -> BTreeMap<u32, ChainingValue> {
-        self.completed.clone()
-    }
-
-    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
-        let name = block_id(&self.fingerprint, number, &value);
-        let query = [("comp", "block"), ("blockid", name.as_str())];
-        let headers = vec![("content-md5", md5(bytes))];
-        let response = self.store.send(&self.path, &query, &headers, bytes)?;
-        if response.is_success() {
-            Ok(())
-        } else {
-            Err(self.store.api.status_error("write a block to", &response))
-        }
-    }
-
-    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<WriteOutcome, Error> {
-        let mut list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>".to_owned();
-        for (number, value) in (0..).zip(values) {
-            let _ = write!(list, "<Latest>{}</Latest>", block_id(&self.fingerprint, number, value));
-        }
-        list.push_str("</BlockList>");
-        let headers = vec![
-            (FINGERPRINT_HEADER, self.fingerprint.clone()),
-            (DIGEST_HEADER, digest.to_hex().to_string()),
-            precondition(self.existing.as_ref()),
-        ];
-        let response = self.store.api.request(
-            &Method::PUT,
-            &self.path,
-            &[("comp", "blocklist")],
-            &headers,
-            list.as_bytes(),
-        )?;
-        match error_code(&response) {
-            // An earlier request committed the blob, but its response was lost.
-            "InvalidBlockList" => Ok(WriteOutcome::Changed),
-            _ => self.store.write_outcome(&response),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn block_id_round_trips() {
-        let fingerprint = Entry::default().fingerprint();
-        let name = block_id(&fingerprint, 70_000, &[7; CHAINING_VALUE_LEN]);
-        assert_eq!(parse_block_id(&name), Some((fingerprint, 70_000, [7; CHAINING_VALUE_LEN])));
-        assert!(name.len() <= 88, "block IDs are limited to 64 bytes");
-        assert_eq!(parse_block_id("QmxvY2sx"), None);
+        self.delete(&self.blob(existing), &existing.version)
     }
 }

@@ -1,4 +1,4 @@
-//! Verifies downloads against the MD5 checksum that a service reports.
+//! Verifies downloads against the checksum that a service reports.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -7,15 +7,25 @@ use md5::{Digest, Md5};
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::http::Response;
 
-/// An MD5 checksum of a file.
+/// A checksum of a file.
 #[derive(Debug, Clone, Copy)]
-pub struct Checksum {
-    pub(crate) md5: [u8; 16],
-    /// If set, `md5` is the MD5 of the concatenated MD5s of parts of this size.
-    pub(crate) part: Option<u64>,
-    /// True if the checksum came from an ETag. An ETag can look like an MD5 without being one, so the content
-    /// is also accepted if two reads return the same data.
-    pub(crate) is_etag: bool,
+pub enum Checksum {
+    Md5 {
+        md5: [u8; 16],
+        /// If set, `md5` is the MD5 of the concatenated MD5s of parts of this size.
+        part: Option<u64>,
+        /// True if the checksum came from an ETag. An ETag can look like an MD5 without being one, so the
+        /// content is also accepted if two reads return the same data.
+        is_etag: bool,
+    },
+    Crc32c(u32),
+}
+
+/// What one part contributes to the [`Checksum`] of its file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum PartChecksum {
+    Md5([u8; 16]),
+    Crc32c { crc32c: u32, length: usize },
 }
 
 impl Checksum {
@@ -23,11 +33,47 @@ impl Checksum {
     /// `HEAD`.
     pub(super) fn from_header(response: &Response) -> Option<Checksum> {
         let md5 = BASE64.decode(response.header("content-md5")?).ok()?.try_into().ok()?;
-        (md5 != md5_of(&[])).then_some(Checksum { md5, part: None, is_etag: false })
+        (md5 != md5_of(&[])).then_some(Checksum::Md5 { md5, part: None, is_etag: false })
+    }
+
+    /// Returns the MD5 of the whole content, if that is what this is.
+    pub(super) fn md5(self) -> Option<[u8; 16]> {
+        if let Checksum::Md5 { md5, part: None, is_etag: false } = self { Some(md5) } else { None }
+    }
+
+    pub(crate) fn is_etag(self) -> bool {
+        matches!(self, Checksum::Md5 { is_etag: true, .. })
     }
 
     pub(crate) fn verifier(self) -> Verifier {
-        Verifier { expected: self, part: Md5::new(), length: 0, parts: Md5::new() }
+        Verifier { expected: self, part: Md5::new(), length: 0, parts: Md5::new(), crc32c: 0 }
+    }
+
+    /// Returns the checksum of one part, if this checksum can be computed from parts of `part_size` bytes.
+    pub(crate) fn of_part(self, part_size: u64, bytes: &[u8]) -> Option<PartChecksum> {
+        match self {
+            Checksum::Md5 { part, .. } => (part == Some(part_size)).then(|| PartChecksum::Md5(md5_of(bytes))),
+            Checksum::Crc32c(_) => {
+                Some(PartChecksum::Crc32c { crc32c: crc32c::crc32c(bytes), length: bytes.len() })
+            }
+        }
+    }
+
+    /// Returns `true` if `parts`, in the order of the file, add up to this checksum.
+    pub(crate) fn is_sum_of(self, parts: impl IntoIterator<Item = PartChecksum>) -> bool {
+        let (mut md5s, mut whole) = (Md5::new(), 0);
+        for part in parts {
+            match part {
+                PartChecksum::Md5(md5) => md5s.update(md5),
+                PartChecksum::Crc32c { crc32c, length } => {
+                    whole = crc32c::crc32c_combine(whole, crc32c, length)
+                }
+            }
+        }
+        match self {
+            Checksum::Md5 { md5, .. } => md5s.finalize()[..] == md5,
+            Checksum::Crc32c(crc32c) => whole == crc32c,
+        }
     }
 
     /// Reads the buffer's data again by calling `read` with offsets within the buffer. If the checksum is an
@@ -39,7 +85,7 @@ impl Checksum {
         buffer: &mut [u8],
         read: impl Fn(u64, &mut [u8]) -> Result<Option<T>, Error>,
     ) -> Result<Option<()>, Error> {
-        let length = buffer.len().div_ceil(if self.is_etag { round as usize } else { 1 });
+        let length = buffer.len().div_ceil(if self.is_etag() { round as usize } else { 1 });
         for (at, chunk) in (0..).step_by(length).zip(buffer.chunks_mut(length)) {
             let Some(_) = read(at, chunk)? else { return Ok(None) };
         }
@@ -55,11 +101,15 @@ pub(crate) struct Verifier {
     part: Md5,
     length: u64,
     parts: Md5,
+    crc32c: u32,
 }
 
 impl Verifier {
     pub(crate) fn update(mut self, mut bytes: &[u8]) -> Verifier {
-        let part_size = self.expected.part.unwrap_or(u64::MAX);
+        let Checksum::Md5 { part, .. } = self.expected else {
+            return Verifier { crc32c: crc32c::crc32c_append(self.crc32c, bytes), ..self };
+        };
+        let part_size = part.unwrap_or(u64::MAX);
         while !bytes.is_empty() {
             if self.length == part_size {
                 self.parts.update(self.part.finalize_reset());
@@ -75,8 +125,11 @@ impl Verifier {
 
     pub(crate) fn matches(self) -> bool {
         let last = self.part.finalize();
-        let sum = if self.expected.part.is_some() { self.parts.chain_update(last).finalize() } else { last };
-        sum[..] == self.expected.md5
+        match self.expected {
+            Checksum::Md5 { md5, part: None, .. } => last[..] == md5,
+            Checksum::Md5 { md5, .. } => self.parts.chain_update(last).finalize()[..] == md5,
+            Checksum::Crc32c(crc32c) => self.crc32c == crc32c,
+        }
     }
 }
 
@@ -102,7 +155,7 @@ pub(super) fn read(
     for round in 2..=MAX_CORRUPTION_ATTEMPTS {
         let before = blake3::hash(buffer);
         let Some(()) = sum.read_again(round, buffer, &get)? else { return Ok(None) };
-        if sum.verifier().update(buffer).matches() || (sum.is_etag && before == blake3::hash(buffer)) {
+        if sum.verifier().update(buffer).matches() || (sum.is_etag() && before == blake3::hash(buffer)) {
             return Ok(Some(()));
         }
     }
@@ -114,14 +167,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn multipart_checksum_is_independent_of_chunking() {
+    fn checksum_is_independent_of_chunking() {
         for bytes in [&b"012"[..], b"01234567", b"0123456789"] {
             let sums: Vec<u8> = bytes.chunks(4).flat_map(md5_of).collect();
-            let sum = Checksum { md5: md5_of(&sums), part: Some(4), is_etag: true };
-            assert!(
-                (1..12).all(|length| bytes.chunks(length).fold(sum.verifier(), Verifier::update).matches())
-            );
-            assert!(!sum.verifier().update(&bytes[1..]).matches());
+            let multipart = Checksum::Md5 { md5: md5_of(&sums), part: Some(4), is_etag: true };
+            for sum in [multipart, Checksum::Crc32c(crc32c::crc32c(bytes))] {
+                assert!(
+                    (1..12)
+                        .all(|length| bytes.chunks(length).fold(sum.verifier(), Verifier::update).matches())
+                );
+                assert!(!sum.verifier().update(&bytes[1..]).matches());
+                let parts = || bytes.chunks(4).filter_map(|part| sum.of_part(4, part));
+                assert!(sum.is_sum_of(parts()) && !sum.is_sum_of(parts().skip(1)));
+            }
         }
     }
 }

@@ -1,27 +1,34 @@
 //! A store backed by the local file system.
 //!
-//! A file is renamed into place once it is complete. It gets the source's mtime, which is how the next
-//! attempt recognizes that it has already been copied. A large file is assembled in a hidden partial file
-//! next to its final path, with a manifest of the parts that are on disk.
+//! A file is written to a hidden partial file next to its final path, and renamed into place once it is
+//! complete. A large file also has a manifest of the parts that are on disk.
 
-use std::ffi::OsString;
-use std::fs::{self, File, FileTimes, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
 
-use nix::unistd::syncfs;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
-use super::walk::{self, PARTIAL_SUFFIX, walk};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
+use super::walk::{self, walk};
+use super::{
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Owner, Parts, Properties, Prune, Sink,
+    Source, WriteOutcome,
+};
 use crate::error::{Error, Kind};
 use partial::PartialFile;
+use target::{Parents, Target};
 
+mod current;
 mod partial;
+mod target;
+mod version;
 
-/// Timestamp granularities of file systems, from a nanosecond to two seconds.
-const MTIME_GRANULARITIES_NS: [u64; 6] = [1, 100, 1_000, 1_000_000, 1_000_000_000, 2_000_000_000];
+/// The setuid and setgid bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
 
 /// A store for a local directory or a single local file.
 #[derive(Debug)]
@@ -29,152 +36,260 @@ pub struct Files {
     dir: PathBuf,
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
+    is_staged: bool,
+}
+
+/// The side of a transfer that a listing is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Source,
+    Destination,
 }
 
 impl Files {
     pub fn dir(path: impl Into<PathBuf>) -> Files {
-        Files { dir: path.into(), only: None }
+        Files { dir: path.into(), only: None, is_staged: false }
     }
 
     /// Creates a store for a single file, which need not exist yet.
     pub fn single(path: &Path) -> Result<Files, Error> {
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| Error::invalid(format!("{} is not a file path", path.display())))?;
-        let dir = path.parent().unwrap_or(Path::new("")).to_owned();
-        Ok(Files { dir, only: Some(name.to_owned()) })
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Ok(Files { only: Some(name.to_owned()), ..Files::dir(dir) })
     }
 
-    /// Resolves a source path to a local path. Paths from other stores are untrusted.
-    fn resolve(&self, path: &str) -> Result<PathBuf, Error> {
-        let parts = Path::new(path).components();
-        let is_plain = parts.clone().all(|part| matches!(part, Component::Normal(_)));
-        if !is_plain || path.is_empty() || path.contains('\0') || path.ends_with('/') || path.contains("//") {
-            return Err(Error::new(
-                Kind::Rejected,
-                format!("`{}` is not a valid file name", path.escape_debug()),
-            ));
-        }
-        let mut ancestor = self.dir.clone();
-        let mut dirs = Path::new(path).parent().into_iter().flat_map(Path::components);
-        let is_link = dirs.any(|name| {
-            ancestor.push(name);
-            ancestor.is_symlink()
-        });
-        if is_link {
-            let why =
-                format!("{} is a symlink, and files are not written through symlinks", ancestor.display());
-            return Err(Error::new(Kind::Rejected, why));
-        }
-        Ok(self.dir.join(path))
+    /// Marks a source as temporary files that each attempt creates anew. Their version is a digest of their
+    /// content and mode, so that the next attempt recognizes what has been copied.
+    pub fn staged(self) -> Files {
+        Files { is_staged: true, ..self }
     }
-}
 
-fn entry(path: String, found: &fs::Metadata) -> Entry {
-    let modified_ns = found.mtime().max(0).unsigned_abs() * 1_000_000_000 + found.mtime_nsec().unsigned_abs();
-    let mode = Some(found.mode() & 0o777);
-    Entry { path, size: found.len(), version: modified_ns.to_string(), modified_ns, mode, ..Entry::default() }
-}
+    fn path(&self, relative: &[u8]) -> PathBuf {
+        self.dir.join(OsStr::from_bytes(relative))
+    }
 
-impl Files {
-    /// Lists a subdirectory.
-    fn names(&self, path: &str) -> Result<Vec<(String, ())>, Error> {
-        let dir = self.dir.join(path);
-        let failed = |error| Error::from_disk(format!("read directory {}", dir.display()), &error);
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&dir).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            let kind = entry.file_type().map_err(failed)?;
-            if kind.is_dir() || kind.is_file() {
-                let name = entry.file_name().into_encoded_bytes();
-                names.extend(walk::name(&dir.to_string_lossy(), name, kind.is_dir())?.map(|name| (name, ())));
+    fn entries(&self, prune: Prune, side: Side) -> Entries<'_> {
+        match &self.only {
+            Some(name) => Box::new(std::iter::once(self.single_entry(name, side))),
+            None => walk(prune, move |dir| self.children(dir.to_vec(), side)),
+        }
+    }
+
+    /// Examines the single file. A source that the user named may be a symlink.
+    fn single_entry(&self, name: &str, side: Side) -> Result<Entry, Error> {
+        let path = self.dir.join(name);
+        let found = if side == Side::Source { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
+        let entry = found.and_then(|found| self.entry(b"", name.as_bytes(), &found, side));
+        let entry = entry.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error))?;
+        match &entry.kind {
+            EntryKind::Directory => {
+                Err(Error::invalid(format!("{name} is a directory; use `{name}/` to copy its contents")))
+            }
+            EntryKind::Special { description } => Err(Error::invalid(format!(
+                "cannot use {}: it is a {description}; use a `pipe:` location for streams",
+                path.display()
+            ))),
+            EntryKind::File | EntryKind::Symlink { .. } | EntryKind::Unreadable { .. } => Ok(entry),
+        }
+    }
+
+    fn children(&self, dir: Vec<u8>, side: Side) -> Result<Entries<'_>, Error> {
+        let path = self.path(&dir);
+        let names = fs::read_dir(&path);
+        let failed = move |error| Error::from_disk(format!("read directory {}", path.display()), &error);
+        Ok(Box::new(names.map_err(&failed)?.filter_map(move |child| match child {
+            Ok(child) => self.child(&dir, &child, side).map(Ok),
+            Err(error) => Some(Err(failed(error))),
+        })))
+    }
+
+    /// Examines an entry of a directory. Returns `None` if it has been deleted in the meantime.
+    fn child(&self, dir: &[u8], child: &fs::DirEntry, side: Side) -> Option<Entry> {
+        let name = child.file_name().into_vec();
+        match child.metadata().and_then(|found| self.entry(dir, &name, &found, side)) {
+            Ok(entry) => Some(entry),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            // The walk finds out whether a directory can be listed.
+            Err(_) if child.file_type().is_ok_and(|kind| kind.is_dir()) => {
+                Some(walk::child(dir, &name, EntryKind::Directory))
+            }
+            Err(error) => {
+                let reason = format!("cannot read {}: {error}", child.path().display());
+                Some(walk::child(dir, &name, EntryKind::Unreadable { reason }))
             }
         }
-        Ok(names)
     }
 
-    fn entries(&self) -> Entries<'_> {
-        if let Some(name) = &self.only {
-            let found = match fs::metadata(self.dir.join(name)) {
-                Ok(found) if found.is_dir() => {
-                    Err(Error::invalid(format!("{name} is a directory; use `{name}/` to copy its contents")))
-                }
-                Ok(found) => Ok(entry(name.clone(), &found)),
-                Err(error) => {
-                    Err(Error::from_disk(format!("read {}", self.dir.join(name).display()), &error))
-                }
-            };
-            return Box::new(std::iter::once(found));
-        }
-        let stat = |path: String, ()| match fs::symlink_metadata(self.dir.join(&path)) {
-            Ok(found) => Ok(entry(path, &found)),
-            Err(error) => Err(Error::from_disk(format!("read {path}"), &error)),
+    fn entry(&self, dir: &[u8], name: &[u8], found: &Metadata, side: Side) -> io::Result<Entry> {
+        let path = || self.path(&[dir, name].concat());
+        let mut entry = Entry {
+            version: version::of(found),
+            modified: version::modified(found),
+            changed: version::changed(found),
+            mode: Some(found.mode() & 0o7777),
+            owner: Some(Owner { uid: found.uid(), gid: found.gid() }),
+            ..walk::child(dir, name, kind_of(found, path)?)
         };
-        walk(|path| self.names(path), stat)
+        if entry.is_file() {
+            entry.size = found.len();
+            if side == Side::Destination {
+                entry.copied_from = version::recorded(&path(), found);
+            } else if self.is_staged {
+                let digest = blake3::Hasher::new().update_reader(File::open(path())?)?.finalize();
+                entry.version = format!("{digest} {:o}", found.mode());
+            }
+        }
+        Ok(entry)
     }
+
+    /// Opens a listed file and calls `read`. Returns `None` if the file has changed or been deleted.
+    fn with_file<T>(
+        &self,
+        entry: &Entry,
+        read: impl FnOnce(&File) -> io::Result<T>,
+    ) -> Result<Option<T>, Error> {
+        let path = self.path(entry.path_bytes());
+        version::settle(entry);
+        // Opening must not block if the file has been replaced by a FIFO.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let result =
+            rustix::fs::open(&path, flags, Mode::empty()).map_err(io::Error::from).and_then(|file| {
+                let file = File::from(file);
+                let value = read(&file);
+                // What was read is valid only if the file has not changed since it was listed.
+                let found = file.metadata()?;
+                let is_same =
+                    found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
+                is_same.then_some(value).transpose()
+            });
+        match result {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
+                Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display())))
+            }
+            result => result.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
+        }
+    }
+}
+
+fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind> {
+    let special = |description: &str| EntryKind::Special { description: description.to_owned() };
+    Ok(match found.file_type() {
+        kind if kind.is_file() => EntryKind::File,
+        kind if kind.is_dir() => EntryKind::Directory,
+        kind if kind.is_symlink() => {
+            EntryKind::Symlink { target: fs::read_link(path())?.into_os_string().into_vec() }
+        }
+        kind if kind.is_fifo() => special("FIFO"),
+        kind if kind.is_socket() => special("socket"),
+        _ => special("device"),
+    })
+}
+
+/// Returns the properties of a local file, which only name the attributes that no destination keeps.
+fn properties_of(file: &File) -> Properties {
+    let mut names = [0; 1024];
+    let names = match rustix::fs::flistxattr(file, &mut names[..]) {
+        Ok(length) => &names[..length],
+        Err(Errno::RANGE) => b"user.",
+        Err(_) => &[][..],
+    };
+    let names = || names.split(|byte| *byte == 0).filter(|name| *name != version::ATTRIBUTE.as_bytes());
+    let kinds = [
+        ("user.", "extended attributes"),
+        ("system.posix_acl", "ACL"),
+        ("security.capability", "capabilities"),
+    ];
+    let present =
+        kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
+    Properties { unsupported: present.map(|(_, kind)| kind.to_owned()).collect(), ..Properties::default() }
 }
 
 impl Source for Files {
-    fn list(&self) -> Entries<'_> {
-        self.entries()
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        self.entries(prune, Side::Source)
     }
 
-    fn read(&self, expected: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        let path = self.dir.join(&expected.path);
-        let failed = |error: &io::Error| Error::from_disk(format!("read {}", path.display()), error);
-        let file = match File::open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file.map_err(|error| failed(&error))?,
-        };
-        match file.read_exact_at(buffer, offset) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-            read => read.map_err(|error| failed(&error))?,
-        }
-        // The data that was read is valid only if the file has not changed since it was listed.
-        let found = file.metadata().map_err(|error| failed(&error))?;
-        Ok((entry(String::new(), &found).version == expected.version && found.len() == expected.size)
-            .then_some(()))
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
+        self.with_file(entry, |file| file.read_exact_at(buffer, offset))
+    }
+
+    fn read_current(
+        &self,
+        entry: &Entry,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        self.read_current_file(entry, offset, buffer)
+    }
+
+    fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
+        self.with_file(entry, |file| Ok(properties_of(file)))
+    }
+
+    fn is_local(&self) -> bool {
+        true
+    }
+
+    fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
+        self.with_file(entry, |file| {
+            file.read_exact_at(buffer, 0)?;
+            // The kernel generates files such as those in /proc when they are read.
+            if buffer.is_empty() && file.read_at(&mut [0], 0)? > 0 {
+                return Err(io::Error::other("it has content but no size; copy it with `pipe:cat FILE`"));
+            }
+            Ok(properties_of(file))
+        })
     }
 }
 
 impl Sink for Files {
-    fn list(&self) -> Entries<'_> {
-        super::empty_if_missing(self.entries())
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        walk::without_partial_files(super::empty_if_missing(self.entries(prune, Side::Destination)))
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        // Some file systems truncate timestamps.
-        let is_same_mtime =
-            |step: u64| existing.modified_ns == source.modified_ns - source.modified_ns % step;
-        existing.size == source.size && MTIME_GRANULARITIES_NS.into_iter().any(is_same_mtime)
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { raw_paths: true, symlinks: true, directories: true, ..Capabilities::default() }
+    }
+
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        // Without a record, times are compared, and an object's metadata may hold the time that counts.
+        if existing.copied_from.is_empty() && source.properties.is_partial {
+            return Comparison::Unknown;
+        }
+        Comparison::from(version::is_copy(existing, source))
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(version::is_copy(existing, source))
+    }
+
+    fn losses(&self, source: &Entry) -> Vec<String> {
+        let mut losses = source.properties.names(&source.path);
+        if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
+            let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+            if !source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid }) {
+                losses.push("setuid or setgid bit".to_owned());
+            }
+        }
+        losses
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let path = self.resolve(&source.path)?;
-        let partial = hidden_sibling(&path, PARTIAL_SUFFIX);
-        let create = || partial_options(source).truncate(true).open(&partial);
+        let target = Target::open(&self.dir, source, Parents::Create)?;
         let write = || {
-            let mut file = match create() {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-                    create()?
-                }
-                file => file?,
-            };
+            let mut file = target.create_partial(source)?;
             file.write_all(bytes)?;
-            commit(&file, &partial, &path, source)
+            target.commit(&file, source)
         };
-        write().map_err(|error| write_error(&path, &partial, &error))?;
-        Ok(WriteOutcome::Done)
+        write().map_err(|error| target.abandon(&error))
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
-        let path = self.resolve(&source.path)?;
-        let partial = hidden_sibling(&path, PARTIAL_SUFFIX);
-        let begin = || {
-            fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
-            PartialFile::open(&path, source, part)
-        };
-        match begin().map_err(|error| write_error(&path, &partial, &error))? {
+        let target = Target::open(&self.dir, source, Parents::Create)?;
+        let path = self.path(source.path_bytes());
+        match PartialFile::open(target, source, part).map_err(|error| target::write_error(&path, &error))? {
             Some(partial) => Ok(Box::new(partial)),
             None => {
                 Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())))
@@ -182,90 +297,79 @@ impl Sink for Files {
         }
     }
 
-    fn remove(&self, existing: &Entry) -> Result<(), Error> {
-        let path = self.resolve(&existing.path)?;
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::from_disk(format!("delete {}", path.display()), &error))
+    fn create(&self, source: &Entry) -> Result<(), Error> {
+        let target = Target::open(&self.dir, source, Parents::Create)?;
+        match &source.kind {
+            EntryKind::Symlink { target: to } => {
+                target.create_symlink(to, source).map_err(|error| target.abandon(&error))
             }
-            _ => Ok(()),
+            _ => target.create_dir(source).map_err(|error| target.error(&error)),
         }
+    }
+
+    fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
+        let target = match Target::open(&self.dir, source, Parents::MustExist) {
+            Err(Error { kind: Kind::NotFound | Kind::Rejected, .. }) => return Ok(()),
+            target => target?,
+        };
+        match target.finish_dir(source) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
+            finished => finished.map_err(|error| target.error(&error)),
+        }
+    }
+
+    fn remove(&self, existing: &Entry) -> Result<(), Error> {
+        let target = match Target::open(&self.dir, existing, Parents::MustExist) {
+            Err(Error { kind: Kind::NotFound, .. }) => return Ok(()),
+            target => target?,
+        };
+        let path = || self.path(existing.path_bytes());
+        target
+            .remove(existing)
+            .map_err(|error| Error::from_disk(format!("delete {}", path().display()), &error))
     }
 
     fn sync(&self) -> Result<(), Error> {
         match File::open(&self.dir) {
-            Ok(dir) => syncfs(&dir).map_err(|error| Error::from_disk("sync the file system", &error.into())),
+            Ok(dir) => rustix::fs::syncfs(&dir)
+                .map_err(|error| Error::from_disk("sync the file system", &error.into())),
             // If the directory cannot be opened, nothing was written to it.
             Err(_) => Ok(()),
         }
     }
 }
 
-fn hidden_sibling(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(suffix);
-    path.with_file_name(name)
-}
-
-/// Returns the options for opening a partial file. Its mode grants other users no more access than the source
-/// file's mode does.
-fn partial_options(source: &Entry) -> OpenOptions {
-    File::options().read(true).write(true).create(true).mode(source.mode.unwrap_or(0o666) | 0o600).clone()
-}
-
-/// Sets the mtime of a completed partial file, renames it into place and sets its mode.
-fn commit(file: &File, partial: &Path, path: &Path, source: &Entry) -> io::Result<()> {
-    let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(source.modified_ns);
-    file.set_times(FileTimes::new().set_modified(modified))?;
-    fs::rename(partial, path)?;
-    if let Some(mode) = source.mode {
-        // Set the mode last, because the next attempt could not write to a read-only partial file. Some file
-        // systems have no modes.
-        let _ = file.set_permissions(Permissions::from_mode(mode));
-    }
-    Ok(())
-}
-
-fn write_error(path: &Path, partial: &Path, error: &io::Error) -> Error {
-    let _ = fs::remove_file(partial);
-    match error.kind() {
-        io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory | io::ErrorKind::AlreadyExists => {
-            let why = format!(
-                "cannot write {}: the source has a file and a directory with the same name",
-                path.display()
-            );
-            Error::new(Kind::Rejected, why)
-        }
-        io::ErrorKind::InvalidFilename => {
-            Error::new(Kind::Rejected, format!("file name too long: {}", path.display()))
-        }
-        _ => Error::from_disk(format!("write {}", path.display()), error),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::os::unix::fs::symlink;
 
     use super::*;
     use crate::copy::digest::CHAINING_VALUE_LEN;
+    use crate::store::sort::sorted;
+    use crate::store::walk::PARTIAL_SUFFIX;
+
+    fn file(path: &str) -> Entry {
+        Entry::at(path.into())
+    }
 
     #[test]
-    fn lists_in_path_order_without_symlinks_or_partial_files() {
+    fn source_lists_everything_and_destination_omits_partial_files() {
         let home = tempfile::tempdir().unwrap();
-        for name in ["a/z", "a.b", "a0", "b", ".b.berth-part"] {
-            let path = home.path().join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, "x").unwrap();
+        let partial = walk::partial_name(b"b", PARTIAL_SUFFIX);
+        fs::create_dir(home.path().join("a")).unwrap();
+        for name in ["a/z", "a.b", "x.berth-part", &partial] {
+            fs::write(home.path().join(name), "x").unwrap();
         }
-        std::os::unix::fs::symlink("/etc", home.path().join("c")).unwrap();
-        let files = Files::dir(home.path());
-        let paths: Vec<String> = Source::list(&files).map(|entry| entry.unwrap().path).collect();
-        assert_eq!(paths, ["a.b", "a/z", "a0", "b"]);
-        assert_eq!(Sink::list(&Files::dir(home.path().join("none"))).count(), 0);
+        symlink("/etc", home.path().join("c")).unwrap();
+        let paths = |entries| sorted(entries).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
+        let (files, missing) = (Files::dir(home.path()), Files::dir(home.path().join("none")));
+        let listed = paths(Source::list(&files, Prune::default()));
+        assert_eq!(listed, [&partial, "a.b", "a/", "a/z", "c", "x.berth-part"]);
+        assert_eq!(paths(Sink::list(&files, Prune::default())), listed[1..]);
+        assert_eq!(Sink::list(&missing, Prune::default()).count(), 0);
         assert_eq!(
-            Source::list(&Files::dir(home.path().join("none"))).next().unwrap().unwrap_err().kind,
+            Source::list(&missing, Prune::default()).next().unwrap().unwrap_err().kind,
             Kind::NotFound
         );
     }
@@ -274,24 +378,23 @@ mod tests {
     fn rejects_paths_that_escape_directory() {
         let home = tempfile::tempdir().unwrap();
         let files = Files::dir(home.path().join("in"));
-        for path in ["../x", "/etc/x", "a/../../x", "a//b", "", "a/", ".", "a\0"] {
-            let entry = Entry { path: path.into(), ..Entry::default() };
-            assert_eq!(files.put(&entry, b"", None).unwrap_err().kind, Kind::Rejected, "{path}");
-        }
-        let file = |path: &str| Entry { path: path.into(), ..Entry::default() };
         files.put(&file("a/b"), b"", None).unwrap();
-        assert_eq!(files.put(&file("a"), b"", None).unwrap_err().kind, Kind::Rejected);
-        assert_eq!(files.put(&file("a/b/c"), b"", None).unwrap_err().kind, Kind::Rejected);
-        std::os::unix::fs::symlink(home.path(), home.path().join("in/link")).unwrap();
-        assert_eq!(files.put(&file("link/x"), b"", None).unwrap_err().kind, Kind::Rejected);
+        symlink(home.path(), home.path().join("in/link")).unwrap();
+        for path in ["../x", "/etc/x", "a/../../x", "a//b", "", "a/", ".", "a\0", "a", "a/b/c", "link/x"] {
+            assert_eq!(files.put(&file(path), b"", None).unwrap_err().kind, Kind::Rejected, "{path}");
+        }
+        symlink(home.path().join("x"), home.path().join("in").join(walk::partial_name(b"c", PARTIAL_SUFFIX)))
+            .unwrap();
+        files.put(&file("c"), b"", None).unwrap();
+        assert!(!home.path().join("x").exists());
     }
 
     #[test]
     fn resumes_large_file_only_for_same_source() {
         let home = tempfile::tempdir().unwrap();
         let files = Files::dir(home.path());
-        let source =
-            Entry { path: "big".into(), size: 10, version: "1".into(), modified_ns: 5, ..Entry::default() };
+        let modified = Some(jiff::Timestamp::UNIX_EPOCH);
+        let source = Entry { size: 10, version: "1".into(), modified, ..file("big") };
         let value = |byte: u8| [byte; CHAINING_VALUE_LEN];
         let partial = files.begin(&source, 4, None).unwrap();
         assert!(files.begin(&source, 4, None).is_err(), "concurrent writers are rejected");
@@ -306,8 +409,8 @@ mod tests {
         partial.finish(&[], &blake3::hash(b"")).unwrap();
         drop(partial);
         assert_eq!(fs::read(home.path().join("big")).unwrap(), b"0123456789");
-        let existing = Sink::list(&files).next().unwrap().unwrap();
-        assert!(files.is_up_to_date(&existing, &source));
+        let existing = Sink::list(&files, Prune::default()).next().unwrap().unwrap();
+        assert_eq!(files.compare(&existing, &source), Comparison::Same);
         assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "no partial file is left");
         assert!(files.begin(&other, 4, None).unwrap().completed().is_empty());
     }

@@ -3,14 +3,15 @@
 use std::io::Write;
 use std::os::fd::AsRawFd;
 
+use jiff::Timestamp;
+use mysql::Conn;
 use mysql::prelude::Queryable;
-use mysql::{Conn, Row};
 use nix::sys::socket::{Shutdown, shutdown};
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
-use crate::table::column::{self, Column};
-use crate::table::{BUFFER_SIZE, Export, Import, OVERLAP_IDS, OVERLAP_MINUTES, Table, rows};
+use crate::table::column::{self, Column, Generated};
+use crate::table::{BUFFER_SIZE, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
 pub(crate) use connect::connect;
 use values::convert_row;
 
@@ -25,14 +26,15 @@ const SCHEME: &str = "mysql";
 /// rejects data instead of truncating it. The timeouts limit how long the server waits for a slow reader or
 /// for a lock, and how long it holds the locks of a dead transfer.
 const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', \
-                        net_write_timeout = 3600, wait_timeout = 3600, innodb_lock_wait_timeout = 3600";
+                        sql_notes = 1, net_write_timeout = 3600, wait_timeout = 3600, innodb_lock_wait_timeout = 3600";
 /// SQL condition that detects a JSON column in MariaDB, where such a column is text with a `json_valid` check
 /// constraint.
 const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINTS j WHERE j.CONSTRAINT_SCHEMA = ? AND j.TABLE_NAME = ? \
                        AND j.CHECK_CLAUSE = concat('json_valid(`', c.COLUMN_NAME, '`)'))";
 
-/// Column metadata: name, type, collation, NOT NULL, and position in the primary key (from 1).
-type ColumnInfo = (String, String, Option<String>, bool, Option<u16>);
+/// Column metadata: name, type, collation, NOT NULL, position in the primary key (from 1), and whether the
+/// column is generated.
+type ColumnInfo = (String, String, Option<String>, bool, Option<u16>, bool);
 
 /// A MySQL table or query, with its own database connection.
 pub(crate) struct Mysql {
@@ -106,33 +108,60 @@ impl Mysql {
         self.query.as_ref().map_or_else(|| self.name(), |query| format!("({query}) AS query"))
     }
 
+    /// Returns the relation, followed by the `WHERE` clause of an export.
+    fn selection(&self, options: &Export<'_>) -> String {
+        let Some((name, value)) = options.since else { return self.relation() };
+        let mut bound = String::new();
+        match value.parse::<i128>() {
+            // A quoted number would be compared as a double.
+            Ok(_) => bound.push_str(value),
+            Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
+        }
+        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+    }
+
     fn failed(&self, error: &mysql::Error) -> Error {
         convert_error(&self.display_name, error)
     }
 
-    /// Formats the columns, primary key and table options for `CREATE TABLE`.
-    fn table_definition(&self, columns: &[Column]) -> Result<String, Error> {
-        let typed = column::table_definition(&self.display_name, columns, quoted, |column| {
-            let sql_type = types::to_sql(column, self.has_uuid)?;
-            let required = match (column.is_required, column.kind) {
-                (false, _) => " NULL".to_owned(),
-                // Set an explicit default. Without one, old MySQL and MariaDB releases automatically update
-                // the first timestamp column whenever its row changes.
-                (true, column::Kind::TimestampTz) => {
-                    format!(" NOT NULL DEFAULT {}", sql_type.replacen("timestamp", "CURRENT_TIMESTAMP", 1))
-                }
-                (true, _) => " NOT NULL".to_owned(),
-            };
-            Some(sql_type + &required)
-        })?;
-        let collation = self.collation;
-        Ok(format!("({typed}) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = {collation}"))
+    fn execute(&mut self, statement: &str) -> Result<(), Error> {
+        self.conn.query_drop(statement).map_err(|error| self.failed(&error))
     }
 
-    fn column(&mut self, name: &str) -> Result<Column, Error> {
-        let columns = self.columns()?.unwrap_or_default();
-        let found = columns.into_iter().find(|column| column.name.eq_ignore_ascii_case(name));
-        found.ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))
+    /// Returns the quoted, qualified name of the table of watermarks in the same database.
+    fn watermarks_table(&self) -> String {
+        format!("{}.{WATERMARKS_TABLE}", quoted(&self.schema))
+    }
+
+    /// Formats a column's type and nullability for a definition.
+    fn column_definition(&self, column: &Column) -> String {
+        let required = match (column.is_required, column.kind) {
+            (false, _) => "NULL".to_owned(),
+            // Set an explicit default. Without one, old MySQL and MariaDB releases automatically update the
+            // first timestamp column whenever its row changes.
+            (true, column::Kind::TimestampTz(digits)) => {
+                let digits =
+                    if column.native_type_in(SCHEME).is_some() { digits } else { types::TIME_DIGITS };
+                format!("NOT NULL DEFAULT CURRENT_TIMESTAMP({digits})")
+            }
+            (true, _) => "NOT NULL".to_owned(),
+        };
+        format!("{} {required}", types::to_sql(column, self.has_uuid))
+    }
+
+    /// Formats the table options for `CREATE TABLE`.
+    fn table_options(&self) -> String {
+        format!("ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = {}", self.collation)
+    }
+
+    /// Creates a table for Berth's own records, unless it exists. That requires no privilege if it does.
+    /// Creating a table commits any open transaction.
+    fn ensure_table(&mut self, name: &str, columns: &str) -> Result<(), Error> {
+        match self.execute(&format!("SELECT 1 FROM {name} LIMIT 0")) {
+            Err(error) if error.kind == Kind::NotFound => self
+                .execute(&format!("CREATE TABLE IF NOT EXISTS {name} ({columns}) {}", self.table_options())),
+            result => result,
+        }
     }
 }
 
@@ -145,21 +174,23 @@ impl Table for Mysql {
         }
         let is_json = if self.is_mariadb { IS_JSON } else { "? <> ? AND FALSE" };
         let query = format!(
-            "SELECT c.COLUMN_NAME, if({is_json}, 'json', c.COLUMN_TYPE), c.COLLATION_NAME, c.IS_NULLABLE = 'NO', k.ORDINAL_POSITION \
+            "SELECT c.COLUMN_NAME, if({is_json}, 'json', c.COLUMN_TYPE), c.COLLATION_NAME, c.IS_NULLABLE = 'NO', k.ORDINAL_POSITION, \
+             coalesce(c.GENERATION_EXPRESSION, '') <> '' \
              FROM information_schema.COLUMNS c LEFT JOIN information_schema.KEY_COLUMN_USAGE k \
              ON k.TABLE_SCHEMA = ? AND k.TABLE_NAME = ? AND k.CONSTRAINT_NAME = 'PRIMARY' AND k.COLUMN_NAME = c.COLUMN_NAME \
-             WHERE c.TABLE_SCHEMA = ? AND c.TABLE_NAME = ? AND coalesce(c.GENERATION_EXPRESSION, '') = '' ORDER BY c.ORDINAL_POSITION"
+             WHERE c.TABLE_SCHEMA = ? AND c.TABLE_NAME = ? ORDER BY c.ORDINAL_POSITION"
         );
         let (schema, table) = (&self.schema, &self.table);
         let params = (schema, table, schema, table, schema, table);
         let found: Result<Vec<ColumnInfo>, mysql::Error> = self.conn.exec(query, params);
         let columns = found.map_err(|error| self.failed(&error))?.into_iter();
-        let columns = columns.map(|(name, mut sql_type, collation, is_required, in_key)| {
+        let columns = columns.map(|(name, mut sql_type, collation, is_required, in_key, is_computed)| {
             if let Some(collation) = collation.filter(|_| sql_type != "json") {
                 sql_type.push_str(&format!(" COLLATE {collation}"));
             }
             let in_key = in_key.map(|position| position.saturating_sub(1));
-            Column { is_required, key_position: in_key, ..types::column(&name, &sql_type) }
+            let generated = is_computed.then_some(Generated::Computed);
+            Column { is_required, key_position: in_key, generated, ..types::column(&name, &sql_type) }
         });
         let columns: Vec<Column> = columns.collect();
         // No columns means that the table does not exist.
@@ -167,28 +198,15 @@ impl Table for Mysql {
     }
 
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
-        let table_definition = self.table_definition(columns)?;
-        let statement = format!("CREATE TABLE {} {table_definition}", self.name());
-        self.conn.query_drop(statement).map_err(|error| self.failed(&error))
+        let declared = column::table_definition(columns, quoted, |column| self.column_definition(column));
+        self.execute(&format!("CREATE TABLE {} ({declared}) {}", self.name(), self.table_options()))
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let columns = self.columns()?.unwrap_or_default();
-        let select = columns.iter().map(|column| values::select_expression(column, quoted(&column.name)));
-        let mut query = format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.relation());
-        if let Some((name, value)) = options.since {
-            let column = self.column(name)?;
-            let mut lower_bound = String::new();
-            values::write(&column, Some(value), &mut lower_bound).map_err(Error::invalid)?;
-            if column.kind.is_time() {
-                lower_bound =
-                    format!("CAST({lower_bound} AS DATETIME(6)) - INTERVAL {OVERLAP_MINUTES} MINUTE");
-            } else if matches!(column.kind, column::Kind::Int(_)) {
-                lower_bound = format!("CAST({lower_bound} AS DECIMAL(30)) - {OVERLAP_IDS}");
-            }
-            let name = quoted(&column.name);
-            query.push_str(&format!(" WHERE {name} >= {lower_bound} OR {name} IS NULL"));
-        }
+        let select = columns.iter().map(values::select_expression);
+        let query =
+            format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.selection(options));
         let socket = self.conn.as_raw_fd();
         let mut found =
             self.conn.query_iter(query).map_err(|error| convert_error(&self.display_name, &error))?;
@@ -225,18 +243,103 @@ impl Table for Mysql {
         locked.map(|locked| locked.flatten() == Some(1)).map_err(|error| self.failed(&error))
     }
 
-    fn max_value(&mut self, column: &str) -> Result<Option<String>, Error> {
-        let column = self.column(column)?;
-        let greatest = values::select_expression(&column, format!("max({})", quoted(&column.name)));
-        let found = self.conn.query_first(format!("SELECT {greatest} FROM {}", self.name()));
-        let found: Option<Row> = found.map_err(|error| self.failed(&error))?;
-        let row = found.map(|row| convert_row(&[column], row)).transpose().map_err(Error::invalid)?;
-        Ok(row.and_then(|row| row.into_iter().next().flatten()))
+    fn count(&mut self) -> Result<u64, Error> {
+        self.count_exported(&Export::default())
     }
 
-    fn count(&mut self) -> Result<u64, Error> {
-        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.relation()));
+    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
+        self.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
+        self.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
+        let query = "SELECT cast(unix_timestamp(now(6)) * 1000000 AS signed)";
+        let micros = self.conn.query_first(query).map_err(|error| self.failed(&error))?;
+        Ok(Timestamp::from_microsecond(micros.unwrap_or_default()).unwrap_or_default())
+    }
+
+    fn as_sql(&mut self) -> Option<&mut dyn SqlTable> {
+        Some(self)
+    }
+}
+
+impl SqlTable for Mysql {
+    fn ignores_case(&self) -> bool {
+        true
+    }
+
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
+        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.selection(options)));
         found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
+    }
+
+    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        Ok(types::column(name, &sql_type.to_ascii_lowercase()))
+    }
+
+    fn add_column(&mut self, column: &Column) -> Result<(), Error> {
+        let (name, sql_type) = (quoted(&column.name), types::to_sql(column, self.has_uuid));
+        self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type} NULL", self.name()))
+    }
+
+    fn drop_table(&mut self) -> Result<(), Error> {
+        self.execute(&format!("DROP TABLE {}", self.name()))
+    }
+
+    fn incarnation(&mut self) -> Result<String, Error> {
+        let query = "SELECT coalesce(cast(CREATE_TIME AS char), '') FROM information_schema.TABLES \
+                     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
+        let created = self.conn.exec_first(query, (&self.schema, &self.table));
+        created.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
+    }
+
+    fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
+        let table = self.watermarks_table();
+        self.ensure_table(
+            &table,
+            "destination varchar(64), load_id varchar(64), source text NOT NULL, watermark text NOT NULL, \
+             incarnation text NOT NULL, source_rows bigint NOT NULL, destination_rows bigint NOT NULL, \
+             PRIMARY KEY (destination, load_id)",
+        )?;
+        let query = format!("SELECT {} FROM {table} WHERE destination = ?", Watermark::COLUMNS);
+        let watermark = |(load_id, source, value, incarnation, source_rows, destination_rows)| Watermark {
+            load_id,
+            source,
+            value,
+            incarnation,
+            source_rows,
+            destination_rows,
+        };
+        self.conn.exec_map(query, (&self.table,), watermark).map_err(|error| self.failed(&error))
+    }
+
+    fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error> {
+        let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
+        let (table, columns) = (self.watermarks_table(), Watermark::COLUMNS);
+        let statement = format!("REPLACE INTO {table} (destination, {columns}) VALUES (?, ?, ?, ?, ?, ?, ?)");
+        let values = (&self.table, load_id, source, value, incarnation, source_rows, destination_rows);
+        self.conn.exec_drop(statement, values).map_err(|error| self.failed(&error))
+    }
+
+    fn forget_watermarks(&mut self) -> Result<(), Error> {
+        let table = self.watermarks_table();
+        // A plain read takes no gap lock, which would block the loads of other tables until the commit.
+        let query = format!("SELECT load_id FROM {table} WHERE destination = ?");
+        let found =
+            self.conn.exec::<String, _, _>(query, (&self.table,)).map_err(|error| self.failed(&error));
+        let load_ids = match found {
+            // An account that never loads incrementally may have no access to the table.
+            Err(error) if matches!(error.kind, Kind::NotFound | Kind::AccessDenied) => return Ok(()),
+            found => found?,
+        };
+        let statement = format!("DELETE FROM {table} WHERE destination = ? AND load_id = ?");
+        let keys = load_ids.iter().map(|load_id| (&self.table, load_id));
+        self.conn.exec_batch(statement, keys).map_err(|error| self.failed(&error))
+    }
+
+    fn commit(&mut self) -> Result<(), Error> {
+        self.execute("COMMIT")
+    }
+
+    fn rollback(&mut self) -> Result<(), Error> {
+        self.execute("ROLLBACK")
     }
 }
 
@@ -254,7 +357,10 @@ fn convert_error(display_name: &str, error: &mysql::Error) -> Error {
         (1071 | 1118, _) => {
             return Error::new(
                 Kind::Rejected,
-                format!("{display_name}: create the table first: {}", server_error.message),
+                format!(
+                    "{display_name}: choose shorter `types`, or create the table first: {}",
+                    server_error.message
+                ),
             );
         }
         // The data violates the table's types or constraints.

@@ -1,15 +1,49 @@
-//! Shared code for object stores: signed requests, paginated listings and conditional requests.
+//! Shared code for object stores: requests, listings and properties.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use md5::{Digest, Md5};
-use roxmltree::Node;
-use ureq::http::Method;
+pub(super) mod properties;
+pub(super) mod xml;
+mod destination;
+mod request;
+mod scope;
 
-use super::{Entries, Entry};
+use std::collections::BTreeMap;
+
+use http::Method;
+use jiff::Timestamp;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
+
+use super::{Entry, Properties};
+use crate::access::Access;
 use crate::error::{Error, Kind};
 use crate::http::{Headers, PreparedRequest, Response, Service, status_error};
 use crate::spec::options::Options;
+pub(super) use destination::Destination;
+pub(super) use request::{HeaderList, Request};
+pub(super) use scope::{Catalog, Page, Scope, decode_name};
+
+/// The characters to percent-encode in a query, and in a path.
+pub(super) const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(super) const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+
+/// The error codes of Azure and S3 that concern a single object, with their remedies.
+const OBJECT_ERRORS: [(&[&str], &str); 4] = [
+    (
+        &["BlobArchived", "BlobBeingRehydrated", "InvalidObjectState"],
+        "restore it from the archive tier first",
+    ),
+    (
+        &["LeaseIdMissing", "BlobImmutableDueToPolicy", "BlobImmutableDueToLegalHold", "SnapshotsPresent"],
+        "a lease, a retention policy or a snapshot protects it",
+    ),
+    (
+        &["InvalidUri", "InvalidURI", "InvalidResourceName", "KeyTooLongError", "XMinioInvalidObjectName"],
+        "the service does not accept this name",
+    ),
+    (
+        &["PathConflict", "ExistingObjectIsDirectory", "ExistingObjectIsFile", "XMinioParentIsObject"],
+        "this service cannot have a file and a directory with the same name",
+    ),
+];
 
 pub(super) type Query<'a> = &'a [(&'a str, &'a str)];
 
@@ -18,13 +52,16 @@ pub(super) trait Protocol {
     /// Returns the headers that request a byte range.
     fn range(bytes: String) -> Headers;
 
-    /// Builds a request for `path`, signed with the current time.
+    /// Returns the credentials and TLS settings with which requests are sent.
+    fn access(&self) -> &Access;
+
+    /// Builds a request for `path`, without its authorization.
     fn build_request<'a>(
         &self,
         method: &Method,
         path: &str,
         query: Query<'_>,
-        headers: Headers,
+        headers: Vec<(&'a str, String)>,
         body: &'a [u8],
     ) -> PreparedRequest<'a>;
 
@@ -37,12 +74,20 @@ pub(super) trait Protocol {
 pub(super) struct ObjectClient<A> {
     pub(super) service: Service,
     pub(super) account: A,
+    /// What precedes the path of a request in the location of its object, such as `s3://lake/raw`.
+    root: String,
 }
 
 impl<A: Protocol> ObjectClient<A> {
     /// Creates a client. `name` identifies the store in messages, for example `az://lake/raw`.
     pub(super) fn new(name: &str, account: A, options: &Options) -> ObjectClient<A> {
-        ObjectClient { service: Service::new(name, options), account }
+        let service = Service::with_access(name, account.access().clone(), options);
+        ObjectClient { service, account, root: name.to_owned() }
+    }
+
+    /// Sets the location to which request paths are relative, if it is not the client's name.
+    pub(super) fn with_root(self, root: String) -> ObjectClient<A> {
+        ObjectClient { root, ..self }
     }
 
     pub(super) fn request(
@@ -56,15 +101,74 @@ impl<A: Protocol> ObjectClient<A> {
         self.service.request(|| self.account.build_request(method, path, query, headers.clone(), body))
     }
 
+    /// Sends a request. A response with any status is not an error.
+    pub(super) fn send(&self, request: &Request<'_>) -> Result<Response, Error> {
+        self.ensure_addressable(request.path)?;
+        let prepare = || request.prepare(&self.account);
+        if request.has_fallback { self.service.try_request(prepare) } else { self.service.request(prepare) }
+    }
+
+    /// Rejects a name that URL normalization would turn into the name of another object.
+    fn ensure_addressable(&self, path: &str) -> Result<(), Error> {
+        if path.split('/').any(|segment| matches!(segment, "." | "..")) {
+            let name = self.object_name(path);
+            let message = format!("cannot access {name}: a URL cannot contain the segment `.` or `..`");
+            return Err(Error::new(Kind::Rejected, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the location of an object, for messages.
+    pub(super) fn object_name(&self, path: &str) -> String {
+        format!("{}/{}", self.root, path.escape_debug())
+    }
+
     pub(super) fn status_error(&self, operation: &str, response: &Response) -> Error {
         status_error(&self.service.name, operation, response, &A::error_code(response))
     }
 
-    /// Sends a GET request that must succeed, and returns the body. Empty query values are omitted.
-    pub(super) fn get(&self, operation: &str, path: &str, query: Query<'_>) -> Result<Vec<u8>, Error> {
-        let query: Vec<_> = query.iter().copied().filter(|(_, value)| !value.is_empty()).collect();
-        let response = self.request(&Method::GET, path, &query, &Vec::new(), &[])?;
-        if response.is_success() { Ok(response.body) } else { Err(self.status_error(operation, &response)) }
+    /// Returns the error for a request about one object. It is [`Kind::Rejected`] if other objects are
+    /// unaffected.
+    pub(super) fn object_error(&self, operation: &str, path: &str, response: &Response) -> Error {
+        let (name, code) = (self.object_name(path), A::error_code(response));
+        match OBJECT_ERRORS.iter().find(|(codes, _)| codes.contains(&code.as_str())) {
+            Some((_, remedy)) => {
+                Error::new(Kind::Rejected, format!("cannot {operation} {name}: {code}; {remedy}"))
+            }
+            None => status_error(&name, operation, response, &code),
+        }
+    }
+
+    pub(super) fn ensure_success(
+        &self,
+        operation: &str,
+        path: &str,
+        response: Response,
+    ) -> Result<Response, Error> {
+        if response.is_success() { Ok(response) } else { Err(self.object_error(operation, path, &response)) }
+    }
+
+    /// Fetches one page of a listing.
+    pub(super) fn page(
+        &self,
+        request: &Request<'_>,
+        parse: fn(&[u8]) -> Option<Page>,
+    ) -> Result<Page, Error> {
+        let response = self.send(request)?;
+        if !response.is_success() {
+            return Err(self.status_error("list", &response));
+        }
+        parse(&response.body).ok_or_else(|| self.invalid_response("list"))
+    }
+
+    pub(super) fn invalid_response(&self, operation: &str) -> Error {
+        Error::new(Kind::Unavailable, format!("cannot {operation} {}: invalid response", self.service.name))
+    }
+
+    /// Requests the properties of an object. Returns `None` if it does not exist.
+    pub(super) fn head(&self, path: &str) -> Result<Option<Response>, Error> {
+        let response = self.send(&Request::head(path))?;
+        (response.status != 404).then(|| self.ensure_success("examine", path, response)).transpose()
     }
 
     /// Reads part of an object into a nonempty buffer, without verifying checksums. Returns `None` if the
@@ -76,113 +180,50 @@ impl<A: Protocol> ObjectClient<A> {
         at: u64,
         into: &mut [u8],
     ) -> Result<Option<Response>, Error> {
-        let mut headers = A::range(format!("bytes={at}-{}", at + into.len() as u64 - 1));
-        headers.push(precondition(Some(entry)));
-        let build = || self.account.build_request(&Method::GET, path, &[], headers.clone(), &[]);
-        let response = self.service.read(build, into)?;
+        self.ensure_addressable(path)?;
+        let range = A::range(format!("bytes={at}-{}", at + into.len() as u64 - 1));
+        let request = Request::get(path).headers(range).header("if-match", &entry.version);
+        let response = self.service.read(|| request.prepare(&self.account), into)?;
+        let is_whole_object = response.header("content-length") == Some(&entry.size.to_string());
         match response.status {
-            200..300 => Ok(Some(response)),
-            404 | 412 | 416 => Ok(None),
-            _ => Err(self.status_error("read from", &response)),
-        }
-    }
-}
-
-/// Returns the precondition header that prevents a write from overwriting a concurrent change.
-pub(super) fn precondition(existing: Option<&Entry>) -> (&'static str, String) {
-    existing.map_or(("if-none-match", "*".to_owned()), |existing| ("if-match", existing.version.clone()))
-}
-
-pub(super) fn md5(bytes: &[u8]) -> String {
-    BASE64.encode(Md5::digest(bytes))
-}
-
-pub(super) fn child<'a, 'input>(node: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {
-    node.children().find(|child| child.tag_name().name() == name)
-}
-
-/// One page of a listing.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Page {
-    pub(super) entries: Vec<Entry>,
-    /// Continuation token, or `None` on the last page.
-    pub(super) marker: Option<String>,
-}
-
-impl Page {
-    /// Creates a page, omitting the placeholder objects that represent directories.
-    pub(super) fn new(mut entries: Vec<Entry>, marker: Option<Node<'_, '_>>) -> Page {
-        entries.retain(|entry| !entry.path.is_empty() && !entry.path.ends_with('/'));
-        let marker = marker.and_then(|node| node.text()).filter(|marker| !marker.is_empty());
-        Page { entries, marker: marker.map(str::to_owned) }
-    }
-}
-
-/// The objects that a transfer selects within a bucket or container: all objects under a prefix, or a single
-/// object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Scope {
-    /// Directory prefix of all selected objects.
-    pub(super) prefix: String,
-    /// Name of the single selected object, relative to the prefix.
-    only: Option<String>,
-}
-
-impl Scope {
-    /// Parses a path. It selects a directory if it has a trailing slash, and a single object otherwise.
-    pub(super) fn parse(path: &str) -> Scope {
-        let (prefix, only) = match path.rsplit_once('/') {
-            _ if path.is_empty() => (String::new(), None),
-            Some((parent, "")) => (format!("{parent}/"), None),
-            Some((parent, file)) => (format!("{parent}/"), Some(file.to_owned())),
-            None => (String::new(), Some(path.to_owned())),
-        };
-        Scope { prefix, only }
-    }
-
-    /// Returns the prefix for list requests.
-    pub(super) fn list_prefix(&self) -> String {
-        format!("{}{}", self.prefix, self.only.as_deref().unwrap_or_default())
-    }
-
-    /// Iterates over all entries. `page` fetches the page for a continuation token, which is empty for the
-    /// first page.
-    pub(super) fn entries<'a>(
-        &'a self,
-        page: impl Fn(&str) -> Result<Page, Error> + Send + 'a,
-    ) -> Entries<'a> {
-        let (mut entries, mut next) = (Vec::<Entry>::new().into_iter(), Some(String::new()));
-        Box::new(std::iter::from_fn(move || {
-            loop {
-                if let Some(entry) = entries.next() {
-                    // When a single object is selected, listing by its name also returns objects with longer
-                    // names. Skip those.
-                    if self.only.as_ref().is_none_or(|only| *only == entry.path) {
-                        return Some(Ok(entry));
-                    }
-                    continue;
-                }
-                match page(&next.take()?) {
-                    Ok(Page { entries: more, marker }) => (entries, next) = (more.into_iter(), marker),
-                    Err(error) => return Some(Err(error)),
-                }
+            206 => Ok(Some(response)),
+            200 if at == 0 && is_whole_object => Ok(Some(response)),
+            200 => {
+                let cause = "the service ignores byte ranges for it, or decodes its content";
+                Err(Error::new(Kind::Rejected, format!("cannot read {}: {cause}", self.object_name(path))))
             }
-        }))
+            404 | 412 | 416 => Ok(None),
+            _ => Err(self.object_error("read", path, &response)),
+        }
     }
 
-    /// Passes `entries` through, but yields an error if a single object is selected and it does not exist.
-    /// `store` names the store in that error.
-    pub(super) fn source_entries<'a>(&'a self, store: &str, mut entries: Entries<'a>) -> Entries<'a> {
-        if self.only.is_none() {
-            return entries;
-        }
-        let found = entries.next().unwrap_or_else(|| {
-            let text = format!(
-                "{store}/{} does not exist; if it is a directory, add a trailing slash",
-                self.list_prefix()
-            );
-            Err(Error::new(Kind::NotFound, text))
-        });
-        Box::new(std::iter::once(found))
+    /// Completes `properties` with the tags that `request` returns. Returns `None` if the object is gone.
+    pub(super) fn with_tags(
+        &self,
+        request: &Request<'_>,
+        mut properties: Properties,
+    ) -> Result<Option<Properties>, Error> {
+        let response = self.send(request)?;
+        properties.is_partial = false;
+        properties.tags = match response.status {
+            200..300 => xml::tags(&response.body).ok_or_else(|| self.invalid_response("read tags in"))?,
+            401 | 403 => {
+                properties.unsupported.push("tags (the source's credentials cannot read them)".to_owned());
+                BTreeMap::new()
+            }
+            404 => return Ok(None),
+            _ => return Err(self.object_error("read the tags of", request.path, &response)),
+        };
+        Ok(Some(properties))
     }
+}
+
+/// Quotes an ETag. Some responses omit the quotes that conditional headers require.
+pub(super) fn quoted(etag: &str) -> String {
+    if etag.ends_with('"') { etag.to_owned() } else { format!("\"{etag}\"") }
+}
+
+/// Parses a time such as `Tue, 22 Dec 2026 03:12:40 GMT`.
+pub(super) fn http_date(text: &str) -> Option<Timestamp> {
+    Some(jiff::fmt::rfc2822::parse(text).ok()?.timestamp())
 }

@@ -1,40 +1,42 @@
 //! PostgreSQL tables and queries, read and written with `COPY`.
 
-use std::io::{self, Read, Write};
-use std::sync::Arc;
-use std::time::Duration;
+use std::io::{self, BufRead, Read, Write};
 
-use postgres::config::SslMode;
-use postgres::{Client, Config};
-use rustls::{ClientConfig, RootCertStore};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use jiff::Timestamp;
+use postgres::Client;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
-use crate::table::{BUFFER_SIZE, Export, Import, OVERLAP_IDS, OVERLAP_MINUTES, Table};
+use crate::table::{BUFFER_SIZE, BinaryTable, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark};
+pub(crate) use connect::connect;
 
+mod catalog;
+mod connect;
 mod import;
+mod merge;
 mod types;
 
 /// The URL scheme.
 const SCHEME: &str = "pg";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// SQL that configures each session. Without the TCP keepalives, a transfer whose node lost power would hold
-/// its locks for hours. The other settings ensure that values are formatted consistently.
+/// its locks for hours. `row_security = off` makes a policy an error instead of a filter. The other settings
+/// ensure that values are formatted consistently.
 const SESSION_SETTINGS: &str = "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; \
                         SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex'; \
-                        SET extra_float_digits = 1";
-const COLUMNS: &str = "SELECT attname::text, format_type(atttypid, atttypmod), attnotnull, \
-                       coalesce(array_position(indkey::int2[], attnum), -1) \
-                       FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND indisprimary \
-                       WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum";
+                        SET extra_float_digits = 1; SET row_security = off";
 
 /// A table or query with a dedicated connection.
 pub(crate) struct Postgres {
     client: Client,
     /// The quoted, qualified name: `"public"."orders"`.
     name: String,
+    /// The name for statements that would otherwise include the tables that inherit from this one.
+    own_rows: String,
+    /// The quoted, qualified name of the table of watermarks in the same schema.
+    watermarks: String,
+    /// The binary form of each column's values is the same in every database.
+    is_portable: bool,
     /// A query to read instead of the table.
     query: Option<String>,
     /// Name used in messages: `pg://crm/public.orders`.
@@ -71,104 +73,114 @@ impl Postgres {
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(SESSION_SETTINGS).map_err(|error| convert_error(&display_name, &error))?;
         let query = query.map(|query| query.trim().trim_end_matches(';').to_owned());
-        Ok(Postgres { client, name: format!("{}.{}", quoted(schema), quoted(table)), query, display_name })
+        let name = format!("{}.{}", quoted(schema), quoted(table));
+        // A partitioned table has no rows other than those of its partitions.
+        let is_partitioned = query.is_none()
+            && catalog::is_partitioned(&mut client, &name)
+                .map_err(|error| convert_error(&display_name, &error))?;
+        Ok(Postgres {
+            client,
+            own_rows: if is_partitioned { name.clone() } else { format!("ONLY {name}") },
+            name,
+            watermarks: format!("{}.{WATERMARKS_TABLE}", quoted(schema)),
+            is_portable: false,
+            query,
+            display_name,
+        })
     }
 
     /// Returns the relation for the `FROM` clause.
     fn relation(&self) -> String {
-        self.query.as_ref().map_or_else(|| self.name.clone(), |query| format!("({query}) AS query"))
+        self.query.as_ref().map_or_else(|| self.own_rows.clone(), |query| format!("({query}) AS query"))
     }
-}
 
-/// Connects to the database named by the connection's `endpoint` setting.
-pub(crate) fn connect(connection: &Connection, display_name: &str) -> Result<Client, Error> {
-    let (host, port, database) = Connection::database(connection.require("endpoint")?, 5432)?;
-    let mut config = Config::new();
-    config
-        .host(host)
-        .port(port)
-        .dbname(database)
-        .user(connection.require("account")?)
-        .password(&connection.secret);
-    config.application_name("berth").ssl_mode(SslMode::Prefer).connect_timeout(CONNECT_TIMEOUT);
-    config.connect(tls()?).map_err(|error| convert_error(display_name, &error))
+    /// Returns the relation, followed by the `WHERE` clause of an export.
+    fn selection(&self, options: &Export<'_>) -> String {
+        let Some((name, value)) = options.since else { return self.relation() };
+        // A quoted number would have to be in the range of the column's type.
+        let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
+        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+    }
+
+    fn failed(&self, error: &postgres::Error) -> Error {
+        convert_error(&self.display_name, error)
+    }
+
+    fn execute(&mut self, statements: &str) -> Result<(), Error> {
+        self.client.batch_execute(statements).map_err(|error| self.failed(&error))
+    }
+
+    /// Runs a query that returns one count.
+    fn query_count(&mut self, query: &str) -> Result<u64, Error> {
+        let row = self.client.query_one(query, &[]).map_err(|error| self.failed(&error))?;
+        Ok(row.try_get::<_, i64>(0).map_err(|error| self.failed(&error))?.unsigned_abs())
+    }
+
+    /// Runs a `COPY TO` statement, and returns the number of rows.
+    fn copy_out(&mut self, statement: &str, to: &mut dyn Write) -> Result<u64, Error> {
+        let display_name = &self.display_name;
+        let mut stream =
+            self.client.copy_out(statement).map_err(|error| convert_error(display_name, &error))?;
+        let mut messages = 0_u64;
+        while let message @ [_, ..] =
+            stream.fill_buf().map_err(|error| convert_io_error(display_name, error))?
+        {
+            to.write_all(message).map_err(|error| Error::from_disk("write the rows", &error))?;
+            let length = message.len();
+            stream.consume(length);
+            messages += 1;
+        }
+        // The protocol has one message per row, and one for the CSV header or the binary trailer.
+        Ok(messages.saturating_sub(1))
+    }
+
+    /// Creates a table for Berth's own records, unless it exists. That requires no privilege if it does.
+    fn ensure_table(&mut self, name: &str, columns: &str) -> Result<(), Error> {
+        if catalog::exists(&mut self.client, name).map_err(|error| self.failed(&error))? {
+            return Ok(());
+        }
+        match self.client.batch_execute(&format!("CREATE TABLE {name} ({columns})")) {
+            // Another transfer has just created it.
+            Err(error)
+                if error.code().is_some_and(|code| matches!(code.code(), "23505" | "42P07" | "42710")) =>
+            {
+                Ok(())
+            }
+            result => result.map_err(|error| self.failed(&error)),
+        }
+    }
 }
 
 impl Table for Postgres {
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        let failed = |error: postgres::Error| convert_error(&self.display_name, &error);
-        if self.query.is_some() {
-            let query = format!("SELECT * FROM {}", self.relation());
-            let prepared = self.client.prepare(&query).map_err(failed)?;
-            let columns = prepared.columns().iter().map(|one| types::column(one.name(), one.type_().name()));
-            return Ok(Some(columns.collect()));
-        }
-        let rows = self.client.query(COLUMNS, &[&self.name]).map_err(failed)?;
-        if rows.is_empty() {
-            let exists = self.client.query_one("SELECT to_regclass($1) IS NOT NULL", &[&self.name]);
-            return exists.map(|row| row.get::<_, bool>(0).then(Vec::new)).map_err(failed);
-        }
-        let column = |row: &postgres::Row| Column {
-            is_required: row.get(2),
-            key_position: u16::try_from(row.get::<_, i32>(3)).ok(),
-            ..types::column(row.get(0), row.get(1))
+        let description = match &self.query {
+            Some(query) => catalog::describe_query(&mut self.client, query).map(Some),
+            None => catalog::describe_table(&mut self.client, &self.name),
         };
-        Ok(Some(rows.iter().map(column).collect()))
+        let description = description.map_err(|error| self.failed(&error))?;
+        self.is_portable = description.as_ref().is_some_and(|description| description.is_portable);
+        Ok(description.map(|description| description.columns))
     }
 
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
-        let declared = column::table_definition(&self.display_name, columns, quoted, |column| {
-            Some(types::to_sql(column)? + if column.is_required { " NOT NULL" } else { "" })
-        })?;
-        let statement = format!("CREATE TABLE {} ({declared})", self.name);
-        self.client.batch_execute(&statement).map_err(|error| convert_error(&self.display_name, &error))
+        let declared = column::table_definition(columns, quoted, |column| {
+            types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
+        });
+        self.execute(&format!("CREATE TABLE {} ({declared})", self.name))
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
-        let columns = self.columns()?.unwrap_or_default();
-        let select = columns.iter().map(|column| {
-            let name = quoted(&column.name);
-            match column.kind {
-                column::Kind::Native if options.json => format!("to_jsonb({name}) AS {name}"),
-                _ => name,
-            }
-        });
-        let select = select.collect::<Vec<_>>().join(", ");
-        let mut since = String::new();
-        if let Some((name, value)) = options.since {
-            let column = columns.iter().find(|column| column.name == name).ok_or_else(|| {
-                Error::invalid(format!("{} has no column `{name}` for `newer_by`", self.display_name))
-            })?;
-            let (name, sql_type) = (quoted(name), column.native_type_in(SCHEME).unwrap_or("text"));
-            let overlap = match column.kind {
-                kind if kind.is_time() => format!(" - interval '{OVERLAP_MINUTES} minutes'"),
-                column::Kind::Int(_) => format!("::numeric - {OVERLAP_IDS}"),
-                _ => String::new(),
-            };
-            since = format!(" WHERE {name} >= {}::{sql_type}{overlap} OR {name} IS NULL", literal(value));
-        }
-        let format = if options.binary { "binary" } else { "csv, HEADER" };
-        let query =
-            format!("COPY (SELECT {select} FROM {}{since}) TO STDOUT (FORMAT {format})", self.relation());
-        let display_name = &self.display_name;
-        let mut rows = self.client.copy_out(&query).map_err(|error| convert_error(display_name, &error))?;
-        let mut buffer = vec![0; BUFFER_SIZE];
-        loop {
-            let count = rows.read(&mut buffer).map_err(|error| convert_io_error(display_name, error))?;
-            if count == 0 {
-                return Ok(());
-            }
-            to.write_all(&buffer[..count]).map_err(|error| Error::from_disk("write the rows", &error))?;
-        }
+        let statement =
+            format!("COPY (SELECT * FROM {}) TO STDOUT (FORMAT csv, HEADER)", self.selection(options));
+        self.copy_out(&statement, to).map(drop)
     }
 
     fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
         import::import(self, from, how)
     }
 
-    fn binary_format(&self) -> Option<&'static str> {
-        // Only tables use the binary format, because a query's column types are not fully reported.
-        self.query.is_none().then_some(SCHEME)
+    fn as_binary(&mut self) -> Option<&mut dyn BinaryTable> {
+        if self.is_portable { Some(self) } else { None }
     }
 
     fn lock(&mut self) -> Result<bool, Error> {
@@ -178,31 +190,118 @@ impl Table for Postgres {
         locked.map(|row| row.get(0)).map_err(|error| convert_error(&self.display_name, &error))
     }
 
-    fn max_value(&mut self, column: &str) -> Result<Option<String>, Error> {
-        let query = format!("SELECT max({})::text FROM {}", quoted(column), self.name);
-        let found = self.client.query_one(&query, &[]);
-        found.map(|row| row.get(0)).map_err(|error| convert_error(&self.display_name, &error))
+    fn count(&mut self) -> Result<u64, Error> {
+        self.count_exported(&Export::default())
     }
 
-    fn count(&mut self) -> Result<u64, Error> {
-        let found = self.client.query_one(&format!("SELECT count(*) FROM {}", self.relation()), &[]);
-        found
-            .map(|row| row.get::<_, i64>(0).unsigned_abs())
-            .map_err(|error| convert_error(&self.display_name, &error))
+    fn accept_row_security(&mut self) -> Result<(), Error> {
+        self.execute("SET row_security = on")
+    }
+
+    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
+        self.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
+        let micros = self.query_count("SELECT (extract(epoch FROM now()) * 1000000)::bigint")?;
+        Ok(Timestamp::from_microsecond(micros.cast_signed()).unwrap_or_default())
+    }
+
+    fn as_sql(&mut self) -> Option<&mut dyn SqlTable> {
+        Some(self)
     }
 }
 
-fn tls() -> Result<MakeRustlsConnect, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    #[expect(
-        deprecated,
-        reason = "the other TLS providers add a newer key exchange but take minutes to build"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| Error::invalid(format!("cannot configure TLS: {error}")))?;
-    Ok(MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth()))
+impl BinaryTable for Postgres {
+    fn export_binary(&mut self, columns: &[Column], to: &mut dyn Write) -> Result<u64, Error> {
+        let (names, relation) = (name_list(columns), self.relation());
+        self.copy_out(&format!("COPY (SELECT {names} FROM {relation}) TO STDOUT (FORMAT binary)"), to)
+    }
+}
+
+impl SqlTable for Postgres {
+    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
+        self.query_count(&format!("SELECT count(*) FROM {}", self.selection(options)))
+    }
+
+    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
+        let column = described.map_err(|error| self.failed(&error))?.columns.pop();
+        let native_type = Some((SCHEME, sql_type.to_owned()));
+        Ok(Column { name: name.to_owned(), native_type, ..column.unwrap_or_else(|| Column::text(name)) })
+    }
+
+    fn add_column(&mut self, column: &Column) -> Result<(), Error> {
+        let (name, sql_type) = (quoted(&column.name), types::to_sql(column));
+        self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type}", self.name))
+    }
+
+    fn drop_table(&mut self) -> Result<(), Error> {
+        self.execute(&format!("DROP TABLE {}", self.name))
+    }
+
+    fn incarnation(&mut self) -> Result<String, Error> {
+        let query = "SELECT concat(oid, '/', relfilenode) FROM pg_class WHERE oid = to_regclass($1)";
+        self.client.query_one(query, &[&self.name]).map(|row| row.get(0)).map_err(|error| self.failed(&error))
+    }
+
+    fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
+        let table = self.watermarks.clone();
+        self.ensure_table(
+            &table,
+            "destination text, load_id text, source text NOT NULL, watermark text NOT NULL, incarnation text NOT NULL, \
+             source_rows bigint NOT NULL, destination_rows bigint NOT NULL, PRIMARY KEY (destination, load_id)",
+        )?;
+        let query = format!("SELECT {} FROM {table} WHERE destination = $1", Watermark::COLUMNS);
+        let watermark = |row: &postgres::Row| {
+            Ok(Watermark {
+                load_id: row.try_get(0)?,
+                source: row.try_get(1)?,
+                value: row.try_get(2)?,
+                incarnation: row.try_get(3)?,
+                source_rows: row.try_get::<_, i64>(4)?.unsigned_abs(),
+                destination_rows: row.try_get::<_, i64>(5)?.unsigned_abs(),
+            })
+        };
+        let rows = self.client.query(&query, &[&self.name]);
+        rows.and_then(|rows| rows.iter().map(watermark).collect()).map_err(|error| self.failed(&error))
+    }
+
+    fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error> {
+        let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
+        let [destination, load_id, source, value, incarnation] =
+            [&self.name, load_id, source, value, incarnation].map(|text| literal(text));
+        let (table, columns) = (&self.watermarks, Watermark::COLUMNS);
+        self.execute(&format!(
+            "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}; \
+             INSERT INTO {table} (destination, {columns}) \
+             VALUES ({destination}, {load_id}, {source}, {value}, {incarnation}, {source_rows}, {destination_rows})"
+        ))
+    }
+
+    fn forget_watermarks(&mut self) -> Result<(), Error> {
+        // An account that never loads incrementally may have no access to the table.
+        let table = literal(&self.watermarks);
+        let accessible = format!(
+            "SELECT count(*) WHERE has_table_privilege(to_regclass({table}), 'DELETE') \
+             AND has_table_privilege(to_regclass({table}), 'SELECT')"
+        );
+        if self.query_count(&accessible)? == 0 {
+            return Ok(());
+        }
+        self.execute(&format!("DELETE FROM {} WHERE destination = {}", self.watermarks, literal(&self.name)))
+    }
+
+    fn commit(&mut self) -> Result<(), Error> {
+        import::advance_sequences(self)?;
+        self.execute("COMMIT")
+    }
+
+    fn rollback(&mut self) -> Result<(), Error> {
+        self.execute("ROLLBACK")
+    }
+}
+
+/// Formats the quoted names of the columns, separated by commas.
+fn name_list<'c>(columns: impl IntoIterator<Item = &'c Column>) -> String {
+    columns.into_iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
 }
 
 /// Classifies a database error by its SQLSTATE.
@@ -222,7 +321,17 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
         _ => Kind::Invalid,
     };
     let context = db_error.where_().map(|context| format!(" ({context})")).unwrap_or_default();
-    Error::new(kind, format!("{display_name}: {}{context}", db_error.message()))
+    let detail = match code {
+        // The detail of a unique violation names the key.
+        "23505" => db_error.detail().map(|detail| format!(": {detail}")).unwrap_or_default(),
+        "42501" if db_error.routine() == Some("check_enable_rls") => {
+            "; use a role that bypasses the policy, or set `row_security` to read only the visible rows of a source"
+                .to_owned()
+        }
+        "42704" => "; create it, or choose another type with `types`".to_owned(),
+        _ => String::new(),
+    };
+    Error::new(kind, format!("{display_name}: {}{context}{detail}", db_error.message()))
 }
 
 fn convert_io_error(display_name: &str, error: io::Error) -> Error {

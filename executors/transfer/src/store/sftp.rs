@@ -1,32 +1,39 @@
 //! A store backed by an SFTP server.
 //!
-//! As on a local disk, a file is renamed into place once it is complete. It is given the source's mtime, so
-//! that the next attempt can tell that it is up to date. SFTP timestamps have a resolution of one second.
+//! As on a local disk, a file is renamed into place once it is complete. Its times record which version of
+//! the source it holds (see [`version`]).
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use super::walk::{self, PARTIAL_SUFFIX, walk};
-use super::{Entries, Entry, Parts, Sink, Source, WriteOutcome};
+use russh_sftp::protocol::StatusCode;
+
+use super::walk::{self, PARTIAL_SUFFIX};
+use super::{
+    Capabilities, Comparison, CurrentRead, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome,
+};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
-use crate::spec::options::Options;
+use crate::spec::options::{Mode, Options};
 use error::{SftpError, Status};
-use opened::{FileHandle, OpenMode};
-use packet::Attributes;
+use handle::{FileHandle, OpenMode};
 use partial::{PartialFile, hidden_sibling};
 use server::Server;
+use session::{Session, Symlinks};
+use version::{Settling, TimeSupport};
 
-mod partial;
+mod adapter;
 mod error;
-mod opened;
-mod packet;
+mod handle;
+mod list;
+mod partial;
 mod server;
 mod session;
 mod ssh;
+mod version;
 
-const SECOND_NS: u64 = 1_000_000_000;
+/// The setuid and setgid bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
 /// Capacity of the cache of directories known to exist.
 const DIR_CACHE_CAPACITY: usize = 100_000;
 
@@ -40,23 +47,18 @@ pub struct Sftp {
     only: Option<String>,
     /// Directories that are known to exist and are not symlinks.
     known_dirs: Mutex<HashSet<String>>,
-    /// Whether modification times can be set. Becomes `false` once the server rejects such a request.
-    can_set_mtime: AtomicBool,
+    /// Determined when the first file without a stamp is compared.
+    time_support: OnceLock<TimeSupport>,
+    /// False in a dry run, because determining `time_support` takes a write.
+    may_write: bool,
+    settling: Settling,
 }
 
-fn entry(path: String, found: &Attributes) -> Entry {
-    let version = found.modified.to_string();
-    Entry {
-        path,
-        size: found.size,
-        version,
-        modified_ns: u64::from(found.modified) * SECOND_NS,
-        ..Entry::default()
-    }
-}
-
-fn seconds(entry: &Entry) -> u32 {
-    u32::try_from(entry.modified_ns / SECOND_NS).unwrap_or(u32::MAX)
+/// Returns the permissions with which a copy of `source` is created. Its owner must be able to resume and
+/// replace it.
+fn mode_for(source: &Entry) -> Option<u32> {
+    let owner = if source.is_dir() { 0o700 } else { 0o600 };
+    source.file_mode().map(|mode| mode & 0o777 | owner)
 }
 
 /// Returns the parent directory without a trailing slash.
@@ -78,57 +80,36 @@ impl Sftp {
             dir: dir.to_owned(),
             only: Some(name).filter(|name| !name.is_empty()).map(str::to_owned),
             known_dirs: Mutex::default(),
-            can_set_mtime: AtomicBool::new(true),
+            time_support: OnceLock::new(),
+            may_write: options.mode == Mode::Copy,
+            settling: Settling::default(),
         })
     }
 
     /// Checks connectivity and credentials.
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
-        // List the home directory, which exists for any user who can log in.
-        Sftp::new(name, connection, "", options)?.entries().next().transpose().map(drop)
+        // The home directory exists for any user who can log in, even if it cannot be listed.
+        let server = Server::new(name, connection, options)?;
+        let found = server.run(|session| session.stat(".", Symlinks::Follow))?;
+        found.map(drop).map_err(|status| server.status_error("read", "the home directory", &status))
     }
 
-    fn entries(&self) -> Entries<'_> {
-        let Some(name) = &self.only else {
-            return walk(|path| self.names(path), |path, found| Ok(entry(path, &found)));
-        };
-        let path = format!("{}{name}", self.dir);
-        let found = self.server.run(|session| session.stat(&path, true)).and_then(|found| match found {
-            Ok(found) if found.is_dir() => {
-                Err(Error::invalid(format!("{path} is a directory; use `{path}/` to copy its contents")))
-            }
-            Ok(found) => Ok(entry(name.clone(), &found)),
-            Err(status) => Err(self.server.status_error("read", &path, &status)),
-        });
-        Box::new(std::iter::once(found))
-    }
-
-    /// Lists a subdirectory.
-    fn names(&self, path: &str) -> Result<Vec<(String, Attributes)>, Error> {
-        let dir = match format!("{}{path}", self.dir) {
-            home if home.is_empty() => ".".to_owned(),
-            dir => dir,
-        };
-        let found = self.server.run(|session| session.read_dir(&dir))?;
-        let found = found.map_err(|status| self.server.status_error("read directory", &dir, &status))?;
-        let mut names = Vec::with_capacity(found.len());
-        for (name, found) in found {
-            if found.is_dir() || found.is_file() {
-                names.extend(walk::name(&dir, name, found.is_dir())?.map(|name| (name, found)));
-            }
+    /// Converts an entry's relative path to a remote path without a trailing slash. The path is validated
+    /// first, because paths from other stores are untrusted.
+    fn remote_path(&self, entry: &Entry) -> Result<String, Error> {
+        walk::check_path(entry)?;
+        if entry.raw_path.is_some() {
+            let message =
+                format!("cannot change {} over SFTP: the name is not valid UTF-8; rename it", entry.path);
+            return Err(Error::new(Kind::Rejected, message));
         }
-        Ok(names)
+        Ok(format!("{}{}", self.dir, entry.path.trim_end_matches('/')))
     }
 
-    /// Converts a source file's relative path to a remote path and creates its parent directory. The path is
-    /// validated first, because paths from other stores are untrusted.
-    fn resolve(&self, path: &str) -> Result<String, Error> {
-        if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
-            let why = format!("`{}` is not a valid file name", path.escape_debug());
-            return Err(Error::new(Kind::Rejected, why));
-        }
-        let path = format!("{}{path}", self.dir);
-        self.create_dir_all(parent(&path))?;
+    /// Returns the remote path of a file that is about to be written, and creates its parent directory.
+    fn resolve(&self, source: &Entry) -> Result<String, Error> {
+        let path = self.remote_path(source)?;
+        self.create_dir_all(parent(&path), None)?;
         Ok(path)
     }
 
@@ -138,22 +119,23 @@ impl Sftp {
 
     /// Creates a directory and its parents if they do not exist. Rejects symlinks, so that files are never
     /// written through them.
-    fn create_dir_all(&self, dir: &str) -> Result<(), Error> {
+    fn create_dir_all(&self, dir: &str, mode: Option<u32>) -> Result<(), Error> {
         if dir.is_empty() || self.known_dirs().contains(dir) {
             return Ok(());
         }
         // Allow symlinks in the base path, since the user specified it explicitly.
         let is_user_specified = dir.len() < self.dir.len();
         if !is_user_specified {
-            self.create_dir_all(parent(dir))?;
+            self.create_dir_all(parent(dir), None)?;
         }
-        let stat = || self.server.run(|session| session.stat(dir, is_user_specified));
+        let symlinks = if is_user_specified { Symlinks::Follow } else { Symlinks::NoFollow };
+        let stat = || self.server.run(|session| session.stat(dir, symlinks));
         let found = match stat()? {
             Err(status) if status.is_not_found() => {
                 if is_user_specified {
-                    self.create_dir_all(parent(dir))?;
+                    self.create_dir_all(parent(dir), None)?;
                 }
-                match self.server.run(|session| session.create_dir(dir))? {
+                match self.server.run(|session| session.create_dir(dir, mode))? {
                     Ok(()) => stat()?,
                     // Another writer may have created it concurrently.
                     Err(status) => stat()?.map_err(|_| status),
@@ -177,25 +159,63 @@ impl Sftp {
         Ok(())
     }
 
-    /// Sets the mtime of a fully uploaded temporary file and syncs it to disk.
-    fn complete(&self, partial: &FileHandle<'_>, source: &Entry) -> Result<(), SftpError> {
-        match partial.set_mtime(seconds(source)) {
-            Err(SftpError::Status(_)) => self.can_set_mtime.store(false, Relaxed),
-            set => set?,
+    /// Finds out which times the server keeps, with an empty file next to `path`.
+    fn time_support(&self, path: &str) -> Result<TimeSupport, Error> {
+        if let Some(known) = self.time_support.get() {
+            return Ok(*known);
         }
-        partial.sync()
+        if !self.may_write {
+            return Ok(TimeSupport::Both);
+        }
+        let probe = hidden_sibling(path, "probe", PARTIAL_SUFFIX);
+        let found = self.server.run(|session| {
+            session.open_file(&probe, OpenMode::Truncate { mode: None })?.finish(TimeSupport::PROBE)?;
+            let found = session.stat(&probe, Symlinks::NoFollow);
+            session.remove(&probe)?;
+            found
+        })?;
+        let found = found.map_err(|status| self.write_error(path, &status))?;
+        Ok(*self.time_support.get_or_init(|| TimeSupport::from_probe(&found)))
+    }
+
+    /// Opens a listed file and calls `read`. Returns `None` if the file has been deleted.
+    fn with_file<T>(
+        &self,
+        entry: &Entry,
+        mut read: impl FnMut(&FileHandle<'_>) -> Result<Option<T>, SftpError>,
+    ) -> Result<Option<T>, Error> {
+        let path = format!("{}{}", self.dir, entry.path);
+        match self.server.run(|session| read(&session.open_file(&path, OpenMode::Read)?))? {
+            Ok(value) => Ok(value),
+            Err(status) if status.is_not_found() => Ok(None),
+            Err(status) => {
+                let error = self.server.status_error("read", &path, &status);
+                // One unreadable file does not stop the others.
+                Err(if self.only.is_none() { Error { kind: Kind::Rejected, ..error } } else { error })
+            }
+        }
+    }
+
+    /// Renames a finished partial file into place. The outcome has the file's version, because a server may
+    /// have rounded or ignored the time that was set.
+    fn commit(&self, session: &Session, partial: &str, path: &str) -> Result<WriteOutcome, SftpError> {
+        session.rename(partial, path)?;
+        // A drop box may forbid this, or may have moved the file away already.
+        let found = session.stat(path, Symlinks::NoFollow).ok();
+        Ok(WriteOutcome::Done { version: found.map(|found| self.server.version(path, &found)) })
     }
 
     /// Converts the status of a failed write into an error that explains the cause.
     fn write_error(&self, path: &str, status: &Status) -> Error {
-        let is_dir = self.server.run(|session| session.stat(path, false));
+        let is_dir = self.server.run(|session| session.stat(path, Symlinks::NoFollow));
         match is_dir {
             Ok(Ok(found)) if found.is_dir() => {
                 let why =
                     format!("cannot write {path}: the source has a file and a directory with the same name");
                 Error::new(Kind::Rejected, why)
             }
-            _ if status.code == Status::BAD_MESSAGE => Error::new(
+            // OpenSSH returns this status for a name that is too long.
+            _ if status.code == StatusCode::BadMessage => Error::new(
                 Kind::Rejected,
                 format!("{} rejected the file name {path}: {}", self.server.name, status.message),
             ),
@@ -205,70 +225,116 @@ impl Sftp {
 }
 
 impl Source for Sftp {
-    fn list(&self) -> Entries<'_> {
-        self.entries()
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        Box::new(self.entries(prune, Symlinks::Follow).map(|entry| {
+            let entry = Entry { copied_from: String::new(), ..entry? };
+            self.settling.record(&entry);
+            Ok(entry)
+        }))
     }
 
     fn read(&self, expected: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        let path = format!("{}{}", self.dir, expected.path);
-        let read = self.server.run(|session| {
-            let file = session.open_file(&path, OpenMode::Read)?;
+        self.settling.wait(expected);
+        self.with_file(expected, |file| {
             if !file.read(offset, buffer)? {
-                return Ok(false);
+                return Ok(None);
             }
             // The data that was read is valid only if the file has not changed in the meantime.
-            let found = entry(String::new(), &file.stat()?);
-            Ok(found.version == expected.version && found.size == expected.size)
-        })?;
-        match read {
-            Ok(is_same) => Ok(is_same.then_some(())),
-            Err(status) if status.is_not_found() => Ok(None),
-            Err(status) => Err(self.server.status_error("read", &path, &status)),
-        }
+            let found = file.stat()?;
+            let version = self.server.version(&format!("{}{}", self.dir, expected.path), &found);
+            Ok((version == expected.version && found.size == expected.size).then_some(()))
+        })
+    }
+
+    fn read_current(
+        &self,
+        entry: &Entry,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        self.with_file(entry, |file| {
+            let size = file.stat()?.size;
+            let length = buffer.len().min(size.saturating_sub(offset).try_into().unwrap_or(usize::MAX));
+            // The protocol has nothing like an inode number.
+            let current = CurrentRead { length: length as u64, size, is_replaced: false };
+            Ok(file.read(offset, &mut buffer[..length])?.then_some(current))
+        })
     }
 }
 
 impl Sink for Sftp {
-    fn list(&self) -> Entries<'_> {
-        super::empty_if_missing(self.entries())
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        walk::without_partial_files(super::empty_if_missing(self.entries(prune, Symlinks::NoFollow)))
     }
 
-    fn is_up_to_date(&self, existing: &Entry, source: &Entry) -> bool {
-        let is_current = if self.can_set_mtime.load(Relaxed) {
-            seconds(existing) == seconds(source)
-        } else {
-            seconds(existing) >= seconds(source)
-        };
-        existing.size == source.size && is_current
+    fn capabilities(&self) -> Capabilities {
+        // Servers disagree on the order of the arguments that create a symlink.
+        Capabilities { directories: true, ..Capabilities::default() }
+    }
+
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        version::compare(existing, source)
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(self.time_support(&self.remote_path(existing)?)?.is_copy(existing, source))
+    }
+
+    fn losses(&self, source: &Entry) -> Vec<String> {
+        let mut losses = source.properties.names(&source.path);
+        if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
+            losses.push("setuid or setgid bit".to_owned());
+        }
+        if self.time_support.get().is_some_and(|support| *support != TimeSupport::Both) {
+            losses.push("source version, so only sizes and times were compared".to_owned());
+        }
+        losses
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let path = self.resolve(&source.path)?;
+        let path = self.resolve(source)?;
         let partial = hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX);
         let written = self.server.run(|session| {
-            let file = session.open_file(&partial, OpenMode::Truncate)?;
+            let file = session.open_file(&partial, OpenMode::Truncate { mode: mode_for(source) })?;
             file.write(0, bytes)?;
-            self.complete(&file, source)?;
-            drop(file);
-            session.rename(&partial, &path)
-        })?;
-        match written {
-            Ok(()) => Ok(WriteOutcome::Done),
-            Err(status) => {
-                let _ = self.server.run(|session| session.remove(&partial));
-                Err(self.write_error(&path, &status))
+            if source.modified.is_none() && source.version.is_empty() {
+                // There is nothing to record, so the file keeps the server's time. Backup leases rely on that.
+                file.sync()?;
+                file.close()?;
+            } else {
+                file.finish(version::times_for(source))?;
             }
-        }
+            self.commit(session, &partial, &path)
+        })?;
+        written.map_err(|status| {
+            let _ = self.server.run(|session| session.remove(&partial));
+            self.write_error(&path, &status)
+        })
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
-        let path = self.resolve(&source.path)?;
+        let path = self.resolve(source)?;
         Ok(Box::new(PartialFile::begin(self, path, source, part)?))
     }
 
+    fn create(&self, source: &Entry) -> Result<(), Error> {
+        if !source.is_dir() {
+            let message = format!("cannot create {}: SFTP takes only files and directories", source.path);
+            return Err(Error::new(Kind::Rejected, message));
+        }
+        self.create_dir_all(&self.remote_path(source)?, mode_for(source))
+    }
+
     fn remove(&self, existing: &Entry) -> Result<(), Error> {
-        let path = format!("{}{}", self.dir, existing.path);
-        match self.server.run(|session| session.remove(&path))? {
+        let path = self.remote_path(existing)?;
+        let is_dir = existing.path.ends_with('/');
+        self.known_dirs().remove(&path);
+        match self
+            .server
+            .run(|session| if is_dir { session.remove_dir(&path) } else { session.remove(&path) })?
+        {
+            // Version 3 has no status for a directory that is not empty.
+            Err(status) if is_dir && status.code == StatusCode::Failure => Ok(()),
             Err(status) if !status.is_not_found() => Err(self.server.status_error("delete", &path, &status)),
             _ => Ok(()),
         }

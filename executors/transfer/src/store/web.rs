@@ -1,196 +1,191 @@
-//! A single file at an HTTP or HTTPS URL. It can only be a source.
+//! A single file at an HTTP or HTTPS URL. It can only be a source, and needs nothing but `GET` (RFC 9110).
+//!
+//! If the response has a length and a strong validator, its body is passed on as it arrives. Any other body is
+//! first saved to a temporary file, because its size and version are known only at its end.
 
-use jiff::Timestamp;
-use jiff::fmt::rfc2822;
-use ureq::http::Method;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::checksum::{self, Checksum};
-use super::{Entries, Entry, Source};
-use crate::error::{Error, Kind};
-use crate::http::{PreparedRequest, Response, Service, status_error};
-use crate::spec::options::Options;
+use super::checksum::Checksum;
+use super::{Entries, Entry, Properties, Prune, Source};
+use crate::copy::{PART_SIZE, RateLimiter};
+use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
+use crate::report::Report;
+use crate::spec::TransferSpec;
+use crate::task::progress;
+use download::{Client, Download, Head};
+pub(crate) use url::masked;
+
+mod download;
+mod url;
+
+/// Number of bytes that are saved to the temporary file at a time.
+const CHUNK_SIZE: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct Web {
-    service: Service,
-    url: String,
-    /// The URL without its query and fragment, which may contain secrets. Used in messages.
-    display_url: String,
+    client: Client,
     name: String,
-    /// Creation time of this source, in nanoseconds since the Unix epoch.
-    created_ns: u64,
+    report: Report,
+    rate_limiter: RateLimiter,
+    /// The version that this transfer copies. All passes see it, even if each request gives another body.
+    opened: Mutex<Option<Opened>>,
 }
 
-/// Placeholder version for a file with neither an ETag nor `Last-Modified`. Every transfer downloads such a
-/// file again.
-const UNKNOWN_VERSION: &str = "?";
-const SECOND_NS: u64 = 1_000_000_000;
+#[derive(Debug)]
+struct Opened {
+    entry: Entry,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    Streamed(Box<Download>),
+    Saved(File),
+}
 
 impl Web {
     /// Creates a source for the file at `url`.
     ///
     /// # Errors
-    /// Returns an error if the URL has no file name.
-    pub fn new(url: &str, name: &str, options: &Options) -> Result<Web, Error> {
-        let display_url = url.split(['?', '#']).next().unwrap_or_default().to_owned();
+    /// Returns an error if the URL is invalid or has no file name.
+    pub fn new(url: &str, name: &str, spec: &TransferSpec) -> Result<Web, Error> {
+        let client = Client::new(url, &spec.options)?;
         if name.is_empty() {
-            return Err(Error::invalid(format!(
-                "{display_url} has no file name, and directories cannot be listed over HTTP"
-            )));
+            let cause = "it has no file name, and directories cannot be listed over HTTP";
+            return Err(Error::invalid(format!("cannot read {}: {cause}", client.name())));
         }
-        Ok(Web {
-            service: Service::new(&display_url, options),
-            url: url.to_owned(),
-            display_url,
-            name: name.to_owned(),
-            created_ns: super::now_ns(),
-        })
+        let (report, rate_limiter) = (spec.report.clone(), RateLimiter::new(spec.options.rate));
+        Ok(Web { client, name: name.to_owned(), report, rate_limiter, opened: Mutex::default() })
     }
 
-    fn call(&self, method: Method, headers: Vec<(&'static str, String)>) -> PreparedRequest<'static> {
-        PreparedRequest { method, url: self.url.clone(), headers, body: &[] }
+    fn opened(&self) -> MutexGuard<'_, Option<Opened>> {
+        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stat(&self) -> Result<Entry, Error> {
-        let response = self.service.request(|| self.call(Method::HEAD, Vec::new()))?;
-        if !response.is_success() {
-            return Err(status_error(&self.display_url, "read", &response, ""));
-        }
-        let size = response.header("content-length").and_then(|size| size.parse().ok());
-        let size = size.ok_or_else(|| {
-            Error::new(
-                Kind::Rejected,
-                format!(
-                    "{} has no Content-Length, so a truncated download could not be detected",
-                    self.display_url
-                ),
-            )
-        })?;
-        let modified = response.header("last-modified").and_then(|text| rfc2822::parse(text).ok());
-        let modified = modified.and_then(|at| u64::try_from(at.timestamp().as_nanosecond()).ok());
-        let (version, modified_ns) = match (response.header("etag"), modified) {
-            (Some(etag), Some(at)) => (etag.to_owned(), at),
-            (None, Some(at)) => (at.to_string(), at),
-            // There is no `Last-Modified`, so derive a synthetic mtime from the ETag to tell versions apart.
-            // It falls within the first second of 1970.
-            (Some(etag), None) => {
-                let [a, b, c, d, ..] = *blake3::hash(etag.as_bytes()).as_bytes();
-                (etag.to_owned(), u64::from(u32::from_le_bytes([a, b, c, d])) % (SECOND_NS - 1) + 1)
+    fn open(&self) -> Result<Opened, Error> {
+        let (mut mismatches, mut interruptions) = (0, 0);
+        loop {
+            let mut download = Download::start(&self.client)?;
+            let head = download.head.clone();
+            // The engine checks the MD5 only of files that it copies in parts.
+            let size = head.length.filter(|size| head.checksum.is_none() || *size > PART_SIZE);
+            if let Some((size, validator)) = size.zip(head.validator.as_ref()) {
+                let entry = self.entry(&head, size, self.client.version(validator));
+                return Ok(Opened { entry, content: Content::Streamed(Box::new(download)) });
             }
-            (None, None) => (UNKNOWN_VERSION.to_owned(), self.created_ns),
-        };
-        Ok(Entry { path: self.name.clone(), size, version, modified_ns, ..Entry::default() })
+            match self.save(&mut download)? {
+                Saving::Done(opened) => return Ok(*opened),
+                Saving::Corrupted if mismatches + 1 == MAX_CORRUPTION_ATTEMPTS => {
+                    return Err(Error::checksum_mismatch(self.client.name()));
+                }
+                Saving::Corrupted => mismatches += 1,
+                Saving::Interrupted => {
+                    self.client.back_off(&mut interruptions, "the connection was closed early")?
+                }
+            }
+        }
     }
+
+    /// Saves a body to a temporary file.
+    fn save(&self, download: &mut Download) -> Result<Saving, Error> {
+        let failed = |error: io::Error| Error::from_disk("save the download in a temporary file", &error);
+        let mut file = tempfile::tempfile().map_err(failed)?;
+        let (mut digest, mut verifier) =
+            (blake3::Hasher::new(), download.head.checksum.map(Checksum::verifier));
+        let (mut chunk, mut size) = (vec![0; CHUNK_SIZE], 0);
+        loop {
+            let Some(count) = download.read(&self.client, size, &mut chunk)? else {
+                return Ok(Saving::Interrupted);
+            };
+            self.rate_limiter.acquire(count as u64)?;
+            file.write_all(&chunk[..count]).map_err(failed)?;
+            digest.update(&chunk[..count]);
+            verifier = verifier.map(|verifier| verifier.update(&chunk[..count]));
+            size += count as u64;
+            progress::bytes(size, download.head.length);
+            if count < CHUNK_SIZE {
+                break;
+            }
+        }
+        match verifier.map(|verifier| verifier.matches()) {
+            Some(false) => return Ok(Saving::Corrupted),
+            None if !download.head.is_delimited => self.report.warn(format_args!(
+                "{} has neither a length nor chunked encoding, so a truncated download would not be noticed",
+                self.client.name()
+            )),
+            Some(true) | None => {}
+        }
+        let entry = self.entry(&download.head, size, digest.finalize().to_string());
+        Ok(Saving::Done(Box::new(Opened { entry, content: Content::Saved(file) })))
+    }
+
+    fn entry(&self, head: &Head, size: u64, version: String) -> Entry {
+        let properties = Properties {
+            content_type: head.content_type.clone(),
+            // The body is never decoded: `a.tar.gz` is often served with this header, and must stay as it is.
+            content_encoding: head.content_encoding.clone(),
+            md5: head.checksum.and_then(Checksum::md5),
+            ..Properties::default()
+        };
+        Entry {
+            path: self.name.clone(),
+            size,
+            version,
+            modified: head.modified,
+            properties,
+            ..Entry::default()
+        }
+    }
+}
+
+/// The result of saving a body.
+enum Saving {
+    Done(Box<Opened>),
+    /// The body ended early and cannot be resumed.
+    Interrupted,
+    /// The body does not match its `Content-MD5`.
+    Corrupted,
 }
 
 impl Source for Web {
-    fn list(&self) -> Entries<'_> {
-        Box::new(std::iter::once_with(|| self.stat()))
+    fn list(&self, _: Prune) -> Entries<'_> {
+        Box::new(std::iter::once_with(|| {
+            let mut opened = self.opened();
+            let current = opened.take().map_or_else(|| self.open(), Ok)?;
+            Ok(opened.insert(current).entry.clone())
+        }))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        // Use the MD5 header only for whole-file responses. For a range request, some servers send the MD5 of
-        // the range and others that of the whole file.
-        let expected =
-            |response: &Response| Ok(Checksum::from_header(response).filter(|_| response.status == 200));
-        checksum::read(&self.display_url, buffer, |at, into| self.get(entry, offset + at, into), expected)
+        let mut opened = self.opened();
+        let Some(current) = opened.as_mut().filter(|opened| opened.entry.version == entry.version) else {
+            return Ok(None);
+        };
+        match &mut current.content {
+            Content::Saved(file) => file
+                .read_exact_at(buffer, offset)
+                .map_err(|error| Error::from_disk("read the saved download", &error))?,
+            Content::Streamed(download) => {
+                if download.read(&self.client, offset, buffer)? != Some(buffer.len()) {
+                    *opened = None;
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(()))
     }
 
     fn checksum(&self, _: &Entry) -> Result<Option<Checksum>, Error> {
-        let response = self.service.request(|| self.call(Method::HEAD, Vec::new()))?;
-        Ok(Checksum::from_header(&response).filter(|_| response.is_success()))
-    }
-}
-
-impl Web {
-    fn get(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Response>, Error> {
-        let is_whole = buffer.len() as u64 == entry.size;
-        let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
-        let mut headers = vec![];
-        if !is_whole {
-            headers.push(("range", range));
-        }
-        // A weak ETag cannot be used with `If-Match`.
-        if entry.version.starts_with('"') {
-            headers.push(("if-match", entry.version.clone()));
-        } else if entry.version != UNKNOWN_VERSION && entry.modified_ns >= SECOND_NS {
-            let at = Timestamp::from_nanosecond(entry.modified_ns.into()).unwrap_or_default();
-            let text = rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&at);
-            headers.push(("if-unmodified-since", text.unwrap_or_default()));
-        } else if !is_whole {
-            let why = format!(
-                "{} has no strong ETag or Last-Modified header, so a download in parts could mix two \
-            versions of the file",
-                self.display_url
-            );
-            return Err(Error::new(Kind::Rejected, why));
-        }
-        let response = self.service.read(|| self.call(Method::GET, headers.clone()), buffer)?;
-        match response.status {
-            206 => Ok(Some(response)),
-            // The server sent the whole file. Check its length, because it may have grown since it was
-            // listed.
-            200 if is_whole => {
-                let length = response.header("content-length").and_then(|length| length.parse().ok());
-                Ok(length.is_none_or(|length: u64| length == entry.size).then_some(response))
-            }
-            200 => Err(Error::new(
-                Kind::Rejected,
-                format!(
-                    "{} does not support range requests, which are needed to download large files",
-                    self.display_url
-                ),
-            )),
-            404 | 412 | 416 => Ok(None),
-            _ => Err(status_error(&self.display_url, "read", &response, "")),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::{BufRead, BufReader, Write};
-    use std::net::TcpListener;
-    use std::thread;
-
-    use super::*;
-
-    /// Serves a URL with these headers and a `Content-Length`, but no body.
-    fn serve(headers: &str) -> Web {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}/x.csv", listener.local_addr().unwrap());
-        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 99\r\nConnection: close\r\n{headers}\r\n");
-        thread::spawn(move || {
-            for stream in listener.incoming() {
-                let mut stream = BufReader::new(stream.unwrap());
-                let mut line = String::new();
-                while stream.read_line(&mut line).unwrap() > 2 {
-                    line.clear();
-                }
-                stream.get_mut().write_all(response.as_bytes()).unwrap();
-            }
-        });
-        Web::new(&url, "x.csv", &Options::default()).unwrap()
+        Ok(match self.opened().as_ref().map(|opened| &opened.content) {
+            Some(Content::Streamed(download)) => download.head.checksum,
+            Some(Content::Saved(_)) | None => None,
+        })
     }
 
-    #[test]
-    fn distinguishes_versions_by_response_headers() {
-        let stat = |headers: &str| serve(headers).stat().unwrap();
-        let dated = stat("Last-Modified: Tue, 22 Dec 2026 04:00:00 GMT\r\n");
-        assert_eq!(dated.modified_ns, 1_797_912_000 * SECOND_NS);
-        let (one, other) = (stat("ETag: \"a\"\r\n"), stat("ETag: \"b\"\r\n"));
-        assert!(one.modified_ns != other.modified_ns && one.modified_ns < SECOND_NS);
-        assert_eq!(one, stat("ETag: \"a\"\r\n"));
-
-        let unversioned = serve("");
-        let entry = unversioned.stat().unwrap();
-        assert_eq!(entry, unversioned.stat().unwrap(), "one transfer sees one version");
-        assert_ne!(
-            entry.modified_ns,
-            serve("").stat().unwrap().modified_ns,
-            "the next transfer sees a new version"
-        );
-        let error = unversioned.read(&entry, 0, &mut [0; 9]).unwrap_err();
-        assert!(error.kind == Kind::Rejected && error.message.contains("two versions"), "{error}");
+    fn is_sequential(&self) -> bool {
+        true
     }
 }

@@ -1,21 +1,56 @@
 //! Database-independent column types, and the conversion of their values to JSON.
 
+use std::ops::RangeInclusive;
+
 use serde_json::Value;
 use serde_json::value::RawValue;
-
-use crate::error::{self, Error};
 
 /// A column of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// The source database's scheme and its native type name.
+    /// The database's scheme and its native type name. Domains and enums are resolved to their base types.
     pub(crate) native_type: Option<(&'static str, String)>,
     /// The column is `NOT NULL`.
     pub(crate) is_required: bool,
     /// Position in the primary key, from 0.
     pub(crate) key_position: Option<u16>,
+    /// The type of the elements, if `kind` is [`Kind::Array`].
+    pub(crate) element: Option<Kind>,
+    pub(crate) generated: Option<Generated>,
+    pub(crate) restriction: Option<Restriction>,
+}
+
+/// How the database generates the values of a column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Generated {
+    /// The database computes the value, so it can be read but not written.
+    Computed,
+    /// `GENERATED ALWAYS AS IDENTITY`: a value can be inserted, but not updated.
+    Identity,
+}
+
+/// A limit of a native type that its [`Kind`] does not express.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Restriction {
+    /// The range of an integer type, such as an unsigned one. On a Boolean, the integers that it also holds.
+    Range(RangeInclusive<i128>),
+    /// The maximum number of digits after the point.
+    Scale(i16),
+    MaxBytes(u32),
+    /// Shorter values are padded with zero bytes.
+    ExactBytes(u32),
+    /// The labels of an enum.
+    OneOf(Vec<String>),
+    /// The members of a set, in the order in which they are stored.
+    SetOf(Vec<String>),
+    /// A JSON type that keeps only one of several members with the same name.
+    UniqueKeys,
+    /// An interval type whose smallest unit is larger than a second.
+    CoarseInterval,
+    /// An amount with two digits after the point, which may have a currency symbol and thousands separators.
+    Money,
 }
 
 impl Column {
@@ -27,13 +62,45 @@ impl Column {
             native_type: None,
             is_required: false,
             key_position: None,
+            element: None,
+            generated: None,
+            restriction: None,
         }
+    }
+
+    /// Returns `true` if both columns have the same type in the same kind of database.
+    pub(crate) fn has_type_of(&self, other: &Column) -> bool {
+        self.native_type.is_some() && self.native_type == other.native_type
+    }
+
+    /// Returns the name of the type for messages.
+    pub(crate) fn type_name(&self) -> &str {
+        let generic = match self.kind {
+            kind if kind.is_number() => "number",
+            kind if kind.is_time() => "timestamp",
+            _ => "text",
+        };
+        let name = self.native_type.as_ref().map_or(generic, |(_, name)| name);
+        name.split(" COLLATE ").next().unwrap_or(name)
+    }
+
+    /// Returns `true` if the column's strings can contain U+0000.
+    pub(crate) fn holds_nul(&self) -> bool {
+        self.native_type_in("pg").is_none()
+    }
+
+    pub(crate) fn is_computed(&self) -> bool {
+        self.generated == Some(Generated::Computed)
     }
 
     /// Returns the native type name if the column comes from `database`.
     pub(crate) fn native_type_in(&self, database: &str) -> Option<&str> {
         self.native_type.as_ref().filter(|(from, _)| *from == database).map(|(_, text)| text.as_str())
     }
+}
+
+pub(crate) fn names(columns: &[Column]) -> Vec<String> {
+    columns.iter().map(|column| column.name.clone()).collect()
 }
 
 /// Returns the primary key's column names in order.
@@ -44,26 +111,17 @@ pub(crate) fn primary_key(columns: &[Column]) -> Vec<&str> {
     key.into_iter().map(|(_, name)| name).collect()
 }
 
-/// Formats the columns and primary key for `CREATE TABLE`. `typed` returns a column's type and constraints,
-/// or `None` if the database has no matching type.
+/// Formats the columns and primary key for `CREATE TABLE`. `typed` returns a column's type and constraints.
 pub(crate) fn table_definition(
-    display_name: &str,
     columns: &[Column],
     quoted: fn(&str) -> String,
-    typed: impl Fn(&Column) -> Option<String>,
-) -> Result<String, Error> {
-    let mut parts = Vec::new();
-    for column @ Column { name, key_position, .. } in columns {
-        let Some(sql_type) = typed(column) else {
-            let context = if key_position.is_some() { " in a primary key" } else { "" };
-            let why = format!("no equivalent type for column `{name}`{context}; create the table first");
-            return Err(Error::new(error::Kind::Rejected, format!("{display_name}: {why}")));
-        };
-        parts.push(format!("{} {sql_type}", quoted(name)));
-    }
+    typed: impl Fn(&Column) -> String,
+) -> String {
+    let mut parts: Vec<String> =
+        columns.iter().map(|column| format!("{} {}", quoted(&column.name), typed(column))).collect();
     let key = primary_key(columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
     parts.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
-    Ok(parts.join(", "))
+    parts.join(", ")
 }
 
 /// The type of a column.
@@ -78,15 +136,20 @@ pub(crate) enum Kind {
     Float(u8),
     /// A string, with its maximum length in characters if it has one.
     Text(Option<u32>),
+    /// A string of this many characters, in which trailing spaces are padding.
+    Char(u32),
     Bytes,
     Date,
-    Time,
-    /// A timestamp without a time zone.
-    DateTime,
-    /// A timestamp with a time zone.
-    TimestampTz,
+    /// A time of day, with this many fractional digits.
+    Time(u8),
+    /// A timestamp without a time zone, with this many fractional digits.
+    DateTime(u8),
+    /// A timestamp with a time zone, with this many fractional digits.
+    TimestampTz(u8),
     Uuid,
     Json,
+    /// An array of [`Column::element`], written as `{1,2}`.
+    Array,
     /// A database-specific type.
     Native,
 }
@@ -94,22 +157,31 @@ pub(crate) enum Kind {
 impl Kind {
     /// Returns `true` for timestamp types, with or without a time zone.
     pub(crate) fn is_time(self) -> bool {
-        matches!(self, Kind::DateTime | Kind::TimestampTz)
+        matches!(self, Kind::DateTime(_) | Kind::TimestampTz(_))
+    }
+
+    pub(crate) fn is_number(self) -> bool {
+        matches!(self, Kind::Int(_) | Kind::Decimal(_) | Kind::Float(_))
+    }
+
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Kind::Text(_) | Kind::Char(_))
     }
 
     /// Writes a value as JSON without losing numeric precision.
     pub(crate) fn to_json(self, value: &str, into: &mut Vec<u8>) {
         let is_raw = match self {
             Kind::Int(_) | Kind::Decimal(_) | Kind::Float(_) => is_number(value),
-            Kind::Json | Kind::Native => serde_json::from_str::<&RawValue>(value).is_ok(),
+            Kind::Json => serde_json::from_str::<&RawValue>(value).is_ok(),
             _ => false,
         };
         let text = match (self, value) {
-            _ if is_raw => value.to_owned(),
+            // In valid JSON, a line break can only be white space between tokens.
+            _ if is_raw => value.replace(['\n', '\r'], " "),
             (Kind::Bool, "t" | "1") => "true".to_owned(),
             (Kind::Bool, "f" | "0") => "false".to_owned(),
-            (Kind::DateTime, _) => Value::from(value.replacen(' ', "T", 1)).to_string(),
-            (Kind::TimestampTz, _) => {
+            (Kind::DateTime(_), _) => Value::from(value.replacen(' ', "T", 1)).to_string(),
+            (Kind::TimestampTz(_), _) => {
                 let hour = value.len().checked_sub(3).and_then(|at| value.get(at..));
                 let is_short = hour.is_some_and(|hour| hour.starts_with(['+', '-']));
                 let minutes = if is_short { ":00" } else { "" };
@@ -146,8 +218,8 @@ mod tests {
             (Kind::Text(None), "a\"b", "\"a\\\"b\""),
             (Kind::Json, "{\"a\": [1]}", "{\"a\": [1]}"),
             (Kind::Native, "{1,2}", "\"{1,2}\""),
-            (Kind::DateTime, "2026-01-31 02:00:00", "\"2026-01-31T02:00:00\""),
-            (Kind::TimestampTz, "2026-01-31 02:00:00+00", "\"2026-01-31T02:00:00+00:00\""),
+            (Kind::DateTime(6), "2026-01-31 02:00:00", "\"2026-01-31T02:00:00\""),
+            (Kind::TimestampTz(6), "2026-01-31 02:00:00+00", "\"2026-01-31T02:00:00+00:00\""),
         ] {
             assert_eq!(json(kind, value), expected);
         }

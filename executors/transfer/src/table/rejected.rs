@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::rows::{self, Row};
 use crate::error::{Error, Kind};
@@ -11,13 +12,21 @@ use crate::error::{Error, Kind};
 /// The file that receives the rejected rows.
 const FILE: &str = "bad-rows.csv";
 
-#[derive(Debug, Default)]
+/// Records rejected rows. Each stage of a transfer has a clone, and all clones share the limit and the file.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RejectedRows {
     /// Maximum number of rows to skip.
     pub(crate) limit: u64,
+    /// Number of rows that were skipped through this clone.
     pub(crate) count: u64,
     /// Set if the destination is not transactional, so that accepted rows remain after a failure.
     pub(crate) is_non_atomic: bool,
+    log: Arc<Mutex<Log>>,
+}
+
+#[derive(Debug, Default)]
+struct Log {
+    total: u64,
     names: Vec<String>,
     path: PathBuf,
     file: Option<File>,
@@ -25,12 +34,18 @@ pub(crate) struct RejectedRows {
 
 impl RejectedRows {
     pub(crate) fn new(limit: u64, dir: &Path) -> RejectedRows {
-        RejectedRows { limit, path: dir.join(FILE), ..RejectedRows::default() }
+        let log = Log { path: dir.join(FILE), ..Log::default() };
+        RejectedRows { limit, log: Arc::new(Mutex::new(log)), ..RejectedRows::default() }
     }
 
     /// Sets the column names of the incoming rows.
     pub(crate) fn set_columns(&mut self, names: &[String]) {
-        self.names = names.to_vec();
+        self.log().names = names.to_vec();
+    }
+
+    /// Returns the number of rows that all clones have skipped.
+    pub(crate) fn total(&self) -> u64 {
+        self.log().total
     }
 
     /// Skips a row and records it with the reason.
@@ -39,7 +54,13 @@ impl RejectedRows {
     /// Returns an error if the limit is exceeded.
     pub(crate) fn skip(&mut self, row: &Row, reason: &str) -> Result<(), Error> {
         self.count += 1;
-        if self.count > self.limit {
+        let Log { total, names, path, file } = &mut *self.log();
+        *total += 1;
+        if self.limit == 0 {
+            let others = if self.is_non_atomic { " (other rows may have been written)" } else { "" };
+            return Err(Error::new(Kind::Rejected, format!("{reason}{others}")));
+        }
+        if *total > self.limit {
             let others =
                 if self.is_non_atomic { "some other rows were written" } else { "nothing was changed" };
             let text = format!("more than {} rows were rejected ({others}): {reason}", self.limit);
@@ -47,16 +68,21 @@ impl RejectedRows {
         }
         let failed = |error| Error::from_disk(format!("write {FILE}"), &error);
         let mut text = Vec::new();
-        let file = match &mut self.file {
+        let file = match file {
             Some(file) => file,
             None => {
-                let names = self.names.iter().map(|name| Some(name.as_str()));
-                rows::write(&mut text, names.chain([Some("reason")]));
-                self.file.insert(File::create(&self.path).map_err(failed)?)
+                rows::write(&mut text, names.iter().map(|name| Some(name.as_str())).chain([Some("reason")]));
+                file.insert(File::create(path).map_err(failed)?)
             }
         };
-        rows::write(&mut text, row.iter().map(Option::as_deref).chain([Some(reason)]));
+        // A malformed record has fewer values than there are columns.
+        let values = (0..names.len()).map(|at| row.get(at).and_then(Option::as_deref));
+        rows::write(&mut text, values.chain([Some(reason)]));
         file.write_all(&text).map_err(failed)
+    }
+
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

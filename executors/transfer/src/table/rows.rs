@@ -10,36 +10,33 @@
 use std::io::{self, BufRead, Read};
 
 use crate::error::Error;
+use crate::format::csv::{Dialect, Parser};
 
 /// Maximum number of rows per batch.
 const BATCH_ROWS: usize = 5_000;
 const BATCH_BYTES: usize = 8 << 20;
+/// Maximum size of a row, which is also the limit of PostgreSQL and MySQL.
+const MAX_ROW_BYTES: usize = 1 << 30;
 
 /// One CSV record. `None` is SQL NULL.
 pub(crate) type Row = Vec<Option<String>>;
 
-/// A CSV reader. The first record is the header.
+/// A reader of the common row format. The first record is the header.
 pub(crate) struct Reader<R> {
-    from: R,
-    line: Vec<u8>,
-    /// Number of the last line read, from 1.
-    pub(crate) line_number: u64,
+    parser: Parser<R>,
     /// Number of columns.
     width: usize,
 }
 
 impl<R: BufRead> Reader<R> {
     pub(crate) fn new(from: R) -> Reader<R> {
-        Reader { from, line: Vec::new(), line_number: 0, width: 0 }
+        Reader { parser: Parser::new(from, Dialect::STANDARD, MAX_ROW_BYTES), width: 0 }
     }
 
     /// Reads the header.
     pub(crate) fn read_header(&mut self) -> io::Result<Vec<String>> {
         let names = self.next()?.unwrap_or_default().into_iter().map(Option::unwrap_or_default);
-        let mut names: Vec<String> = names.collect();
-        if let Some(first) = names.first_mut().filter(|name| name.starts_with('\u{feff}')) {
-            first.remove(0);
-        }
+        let names: Vec<String> = names.collect();
         self.width = names.len();
         Ok(names)
     }
@@ -51,14 +48,15 @@ impl<R: BufRead> Reader<R> {
             length if length == self.width => Ok(row),
             length => Err(invalid_data(format!(
                 "line {} has {length} values for {} columns",
-                self.line_number, self.width
+                self.parser.line(),
+                self.width
             ))),
         }
     }
 
     /// Returns the underlying reader with the unread input.
     pub(crate) fn into_inner(self) -> R {
-        self.from
+        self.parser.into_inner()
     }
 
     /// Reads rows until either limit is reached. Returns an empty batch at EOF.
@@ -87,31 +85,11 @@ impl<R: BufRead> Reader<R> {
 
     /// Reads the next row, or `None` at EOF.
     pub(crate) fn next(&mut self) -> io::Result<Option<Row>> {
-        self.line.clear();
-        loop {
-            let before = self.line.len();
-            self.from.read_until(b'\n', &mut self.line)?;
-            let is_eof = self.line.len() == before;
-            self.line_number += u64::from(!is_eof);
-            // A record can span lines inside quotes.
-            let is_complete = self.line.iter().filter(|byte| **byte == b'"').count() % 2 == 0;
-            if !is_complete && is_eof {
-                return Err(invalid_data(format!(
-                    "line {} ends inside quotes; the file may be truncated",
-                    self.line_number
-                )));
-            }
-            if is_complete {
-                break;
-            }
-        }
-        if self.line.is_empty() {
+        if !self.parser.advance()? {
             return Ok(None);
         }
-        let line = std::str::from_utf8(&self.line)
-            .map_err(|_| invalid_data(format!("line {} is not valid UTF-8", self.line_number)))?;
-        let line = line.strip_suffix('\n').unwrap_or(line);
-        Ok(Some(parse(line.strip_suffix('\r').unwrap_or(line))))
+        let row = self.parser.row();
+        row.map(Some).map_err(|defect| invalid_data(format!("line {}: {defect}", self.parser.line())))
     }
 }
 
@@ -120,49 +98,29 @@ pub(crate) fn invalid_data(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-fn parse(line: &str) -> Row {
-    let (mut row, mut value) = (Vec::new(), String::new());
-    let (mut is_quoted, mut was_quoted) = (false, false);
-    let mut chars = line.chars().peekable();
-    let finish = |value: &mut String, was_quoted: &mut bool| {
-        let value = std::mem::take(value);
-        (std::mem::take(was_quoted) || !value.is_empty()).then_some(value)
-    };
-    while let Some(c) = chars.next() {
-        match c {
-            '"' if is_quoted && chars.peek() == Some(&'"') => {
-                chars.next();
-                value.push('"');
-            }
-            '"' => (is_quoted, was_quoted) = (!is_quoted, true),
-            ',' if !is_quoted => row.push(finish(&mut value, &mut was_quoted)),
-            other => value.push(other),
-        }
-    }
-    row.push(finish(&mut value, &mut was_quoted));
-    row
-}
-
 /// Appends a row as a CSV record.
 pub(crate) fn write<'a>(into: &mut Vec<u8>, values: impl IntoIterator<Item = Option<&'a str>>) {
-    for (at, value) in values.into_iter().enumerate() {
-        if at > 0 {
-            into.push(b',');
+    Dialect::STANDARD.write(into, values);
+}
+
+/// A function that returns the next row, or `None` at the end.
+pub(crate) type Rows<'a> = dyn FnMut() -> Result<Option<Row>, Error> + 'a;
+
+/// Returns the common row format of the rows that `next` returns.
+pub(crate) fn encode<'a>(
+    names: &[String],
+    mut next: impl FnMut() -> Result<Option<Row>, Error> + 'a,
+) -> impl Read + 'a {
+    let mut header = Vec::new();
+    write(&mut header, names.iter().map(|name| Some(name.as_str())));
+    io::Cursor::new(header).chain(GeneratedReader::new(move |text: &mut Vec<u8>| {
+        while text.len() < super::BUFFER_SIZE
+            && let Some(row) = next().map_err(io::Error::other)?
+        {
+            write(text, row.iter().map(Option::as_deref));
         }
-        let Some(value) = value else { continue };
-        // An unquoted `\.` would be PostgreSQL's end-of-data marker.
-        let is_plain = !value.is_empty()
-            && value != "\\."
-            && !value.bytes().any(|byte| matches!(byte, b'"' | b',' | b'\n' | b'\r'));
-        if is_plain {
-            into.extend_from_slice(value.as_bytes());
-        } else {
-            into.push(b'"');
-            into.extend_from_slice(value.replace('"', "\"\"").as_bytes());
-            into.push(b'"');
-        }
-    }
-    into.push(b'\n');
+        Ok(!text.is_empty())
+    }))
 }
 
 /// Encodes bytes in the `\x00ff` format.
@@ -230,7 +188,6 @@ mod tests {
             assert_eq!(reader.next().unwrap().as_ref(), Some(row));
         }
         assert_eq!(reader.next().unwrap(), None);
-        assert_eq!(Reader::new("\u{feff}id,x\r\n".as_bytes()).read_header().unwrap(), ["id", "x"]);
         assert!(Reader::new(&b"\xff\n"[..]).next().is_err());
         assert!(Reader::new("a,\"b".as_bytes()).next().is_err());
         let mut short = Reader::new("a,b\n1,2\n3\n".as_bytes());

@@ -1,70 +1,107 @@
-//! Backup retention, restore and error messages.
+//! Backups in generations, and restores. Trees are compared with `find` and `sha256sum`.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
-use std::process::Command;
+mod damage;
+mod retention;
+mod sources;
+mod stores;
 
-use anyhow::{Result, ensure};
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
 
-/// Runs a transfer between two paths under `home` as if it were the run scheduled for `day`, and checks that
-/// stderr contains `expected`.
-fn expect_output(home: &Path, day: u8, from: &str, to: &str, options: &str, expected: &str) -> Result<()> {
-    fs::write(home.join("order"), format!("from {0}/{from}\nto {0}/{to}\n{options}", home.display()))?;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
-    command.arg(home).env("BERTH_LOGICAL_DATE", format!("2026-01-0{day}T00:00:00Z"));
-    let stderr = String::from_utf8(command.output()?.stderr)?;
-    ensure!(stderr.contains(expected), "{options}: {stderr}");
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use crate::support::{Run, Workspace, wait_for};
+
+const BACKUP: &str = "from s/\nto bk/\ngenerations 3\n";
+const RESTORE: &str = "from bk/\nto out/\nrestore latest\n";
+
+/// Creates a workspace, in which `script` has run in the source directory `s`.
+fn source(script: &str) -> Result<Workspace> {
+    let workspace = Workspace::new()?;
+    workspace.sh(&format!("mkdir s; cd s; {script}"))?;
+    Ok(workspace)
+}
+
+/// Describes everything that a backup keeps of a tree.
+fn describe(workspace: &Workspace, dir: &str) -> Result<String> {
+    let attributes = "find . -mindepth 1 ! -type p -printf '%p %y %m %U:%G %T@ %l\\n'";
+    let contents = "find . -type f -exec sha256sum {} +";
+    workspace.sh(&format!("cd {dir}; ({attributes}; {contents}) | LC_ALL=C sort | cat -v"))
+}
+
+fn ensure_tree(workspace: &Workspace, dir: &str, expected: &str) -> Result<()> {
+    let found = describe(workspace, dir)?;
+    ensure!(found == expected, "{dir} has\n{found}instead of\n{expected}");
     Ok(())
 }
 
-#[test]
-fn empty_source_replaces_no_generation() -> Result<()> {
-    let home = tempfile::tempdir()?;
-    let (home, from, to) = (home.path(), "in/", "backup/");
-    fs::create_dir(home.join("in"))?;
-    fs::write(home.join("in/a"), "1")?;
-    expect_output(home, 1, from, to, "generations 1", "complete:")?;
-    expect_output(home, 2, from, to, "generations 1\ninclude b", "mirror: 100")?;
-    fs::remove_file(home.join("in/a"))?;
-    expect_output(home, 1, from, to, "generations 1", "mirror: 100")?;
-    expect_output(home, 3, from, to, "generations 1", "mirror: 100")?;
-    expect_output(home, 3, "backup/", "out/", "restore latest", "complete: 1 file")?;
-    expect_output(home, 3, from, to, "generations 1\nmirror 100", "1 deleted")
+/// Returns what `berth transfer generations` receives for a location.
+fn generations(workspace: &Workspace, location: &str) -> Result<Vec<Value>> {
+    let run = workspace.run(&format!("from {location}\nto \nonly generations\nallow_empty true\n"))?;
+    Ok(run.expect(0, "")?.stdout.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
 }
 
-#[test]
-fn preserves_permission_bits() -> Result<()> {
-    let home = tempfile::tempdir()?;
-    let home = home.path();
-    fs::create_dir(home.join("in"))?;
-    let files = [("key", 1, 0o600, 0o600), ("script", 1, 0o4775, 0o755), ("large", 9 << 20, 0o440, 0o640)];
-    for (name, size, mode, _) in files {
-        let file = File::create(home.join("in").join(name))?;
-        file.set_len(size)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-    }
-    expect_output(home, 1, "in/", "backup/", "generations 1", "complete:")?;
-    expect_output(home, 1, "backup/", "out/", "restore latest", "complete:")?;
-    expect_output(home, 1, "in/", "a.tar", "archive pack", "complete:")?;
-    expect_output(home, 1, "a.tar", "unpacked/", "archive unpack", "complete:")?;
-    for (name, _, mode, unpacked) in files {
-        let found = |dir| home.join(dir).join(name).metadata().map(|found| found.mode() & 0o7777);
-        ensure!((found("out")?, found("unpacked")?) == (mode & 0o777, unpacked), "{name}");
-    }
-    Ok(())
+/// Returns the contents of the objects in `bk`, sorted and separated by spaces.
+fn objects(workspace: &Workspace) -> Result<String> {
+    let contents = workspace.sh("find bk/objects -type f -exec awk 1 {} + | sort | xargs")?;
+    Ok(contents.trim().to_owned())
 }
 
-#[test]
-fn suggested_remedy_repairs_differing_file() -> Result<()> {
-    let home = tempfile::tempdir()?;
-    let (home, from, to) = (home.path(), "a", "b");
-    for name in ["a", "b"] {
-        fs::write(home.join(name), name)?;
-        File::open(home.join(name))?.set_modified(std::time::UNIX_EPOCH)?;
+/// A transfer in the background, which is killed on drop.
+struct Background(Child);
+
+impl Background {
+    fn start(workspace: &Workspace, spec: &str) -> Result<Background> {
+        Ok(Background(workspace.command(spec)?.stderr(Stdio::piped()).spawn()?))
     }
-    expect_output(home, 1, from, to, "only verify\ndata_version 0", "at least one file was changed")?;
-    expect_output(home, 1, from, to, "verify read_back", "delete them at the destination")?;
-    fs::remove_file(home.join("b"))?;
-    expect_output(home, 1, from, to, "verify read_back", "and read back")
+
+    fn finish(mut self, code: i32) -> Result<String> {
+        let stderr = std::io::read_to_string(self.0.stderr.take().context("stderr is piped")?)?;
+        ensure!(self.0.wait()?.code() == Some(code), "expected exit code {code}: {stderr}");
+        Ok(stderr)
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Backups that have listed their source, and wait for what looks like a deletion of objects on another host.
+struct Paused {
+    backups: Vec<Background>,
+    lease: PathBuf,
+}
+
+impl Paused {
+    /// Starts backups to `dir`, as the workspace sees their destination.
+    fn start(workspace: &Workspace, dir: &str, specs: &[&str]) -> Result<Paused> {
+        let lease = workspace.write(format!("{dir}/leases/sweep.elsewhere.1.0"), "\n")?;
+        let mut backups = Vec::new();
+        for spec in specs {
+            backups.push(Background::start(workspace, spec)?);
+            wait_for("the backup's lease", || {
+                let names = fs::read_dir(lease.parent()?).ok()?.flatten().map(|file| file.file_name());
+                let leases = names.filter(|name| name.to_string_lossy().starts_with("backup."));
+                (leases.count() == backups.len()).then_some(())
+            })?;
+        }
+        Ok(Paused { backups, lease })
+    }
+
+    /// Lets the backups run to their end, and returns their logs.
+    fn finish(self, code: i32) -> Result<String> {
+        fs::remove_file(self.lease)?;
+        self.backups.into_iter().map(|backup| backup.finish(code)).collect()
+    }
+}
+
+/// Runs a spec as the run for a day in January 2026.
+fn run_on(workspace: &Workspace, day: u8, spec: &str) -> Result<Run> {
+    let date = format!("2026-01-{day:02}T03:00:00Z");
+    Run::of(workspace.command(spec)?.env("BERTH_RUN_ID", &date).env("BERTH_LOGICAL_DATE", &date))
 }

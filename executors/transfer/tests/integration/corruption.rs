@@ -1,18 +1,18 @@
-//! Data corruption in transit. The tests with Azurite and moto run when `BERTH_TEST_AZURITE` and `BERTH_TEST_MOTO` are
-//! set.
+//! Data corruption in transit.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-use std::{env, fs, thread};
+use std::{fs, thread};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use md5::{Digest, Md5};
 use tempfile::TempDir;
+
+use crate::support::{Azurite, FakeGcs, ObjectStore, SeaweedFs, Server};
 
 const SIZES: [usize; 2] = [16 << 10, 20 << 20];
 const ALWAYS: u32 = u32::MAX;
@@ -61,10 +61,8 @@ impl CorruptingProxy {
                 stream.get_mut().write_all(&response)?;
             }
         });
-        for (kind, path) in [("az", "/acme"), ("s3", "")] {
-            let text = format!("kind={kind}\naccount=acme\nendpoint={}{path}\n\na2V5", proxy.url);
-            fs::write(proxy.home.path().join(format!("{kind}.connection")), text)?;
-        }
+        let connection = format!("kind=s3\naccount=acme\nendpoint={}\n\nsecret", proxy.url);
+        fs::write(proxy.home.path().join("s3.connection"), connection)?;
         Ok(proxy)
     }
 
@@ -101,29 +99,9 @@ impl CorruptingProxy {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "reports skipped tests")]
-fn env_or_skip(variable: &str) -> Result<Option<String>> {
-    let found = env::var(variable).ok();
-    if found.is_none() {
-        let ci = env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "{variable} is not set, and CI must not skip tests");
-        eprintln!("SKIPPED: run `cargo xtask setup` and set {variable}");
-    }
-    Ok(found)
-}
-
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts a server that takes its port as the last argument.
-fn start(program: &str, arguments: &[&str]) -> Result<(Server, CorruptingProxy)> {
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+/// Starts a proxy in front of `server`, and points the connection `name` to it.
+fn proxy_for(server: &Server, name: &str, store: &dyn ObjectStore) -> Result<CorruptingProxy> {
+    let address = ("127.0.0.1", server.port);
     let proxy = CorruptingProxy::start(move |head, body| {
         let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
         stream.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
@@ -131,23 +109,15 @@ fn start(program: &str, arguments: &[&str]) -> Result<(Server, CorruptingProxy)>
         stream.read_to_end(&mut response)?;
         Ok(response)
     })?;
-    let mut command = Command::new(program);
-    command.args(arguments).arg(address.port().to_string()).env("AZURITE_ACCOUNTS", "acme:a2V5");
-    let server =
-        Server(command.current_dir(&proxy.home).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-    for _ in 0..1200 {
-        if TcpStream::connect(address).is_ok() {
-            return Ok((server, proxy));
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
-    bail!("{program} is not listening")
+    let connection = store.connection().replace(&format!("http://127.0.0.1:{}", server.port), &proxy.url);
+    fs::write(proxy.home.path().join(format!("{name}.connection")), connection)?;
+    Ok(proxy)
 }
 
 #[test]
 fn verifies_blob_uploads_and_downloads() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(()) };
-    let (_server, proxy) = start(&program, &["--skipApiVersionCheck", "--disableTelemetry", "--blobPort"])?;
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let proxy = proxy_for(&azurite.server, "az", azurite.account())?;
     let stderr = proxy.upload(SIZES[0], "az://az/raw/never", ALWAYS)?;
     ensure!(stderr.contains("corrupted data") && !stderr.contains("loopback"), "{stderr}");
     for size in SIZES {
@@ -160,10 +130,24 @@ fn verifies_blob_uploads_and_downloads() -> Result<()> {
 }
 
 #[test]
+fn verifies_gcs_objects_by_crc32c() -> Result<()> {
+    let Some(gcs) = FakeGcs::start()? else { return Ok(()) };
+    let proxy = proxy_for(&gcs.server, "gs", &gcs)?;
+    let stderr = proxy.upload(SIZES[0], "gs://gs/raw/never", ALWAYS)?;
+    ensure!(stderr.contains("corrupted data") && gcs.objects("")?.is_empty(), "{stderr}");
+    for size in [SIZES[0], 9 << 20] {
+        let location = format!("gs://gs/raw/{size}");
+        let stderr = proxy.upload(size, &location, 1)?;
+        ensure!(stderr.contains("complete"), "{stderr}");
+        proxy.assert_downloads_correct_or_absent(&location, size)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn verifies_s3_objects_by_etag() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_MOTO")? else { return Ok(()) };
-    let (_server, proxy) = start(&program, &["--port"])?;
-    ureq::put(format!("{}/raw", proxy.url)).send("")?;
+    let Some(s3) = SeaweedFs::start()? else { return Ok(()) };
+    let proxy = proxy_for(&s3.server, "s3", &s3)?;
     for size in SIZES {
         let (location, other) = (format!("s3://s3/raw/{size}"), format!("s3://s3/raw/other-{size}"));
         proxy.upload(size, &location, 0)?;

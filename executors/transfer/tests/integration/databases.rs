@@ -8,10 +8,12 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use servers::{Databases, wait_for};
+use crate::support::wait_for;
+use servers::Databases;
 
 mod aztable;
-mod servers;
+pub(crate) mod servers;
+mod tls;
 
 const ROWS: &str = "12002";
 
@@ -64,27 +66,24 @@ fn round_trips_common_types_between_databases() -> Result<()> {
     databases.copy("from pg://crm/from_maria\nto mysql://shop/back\n", 0, &complete)?;
     databases.copy("from mysql://shop/wide\nto mysql://shop/shop.same\n", 0, &complete)?;
     let columns = "SELECT group_concat(column_name, ' ', column_type, ' ', ifnull(collation_name, ''), is_nullable, column_key ORDER BY ordinal_position) \
-                   FROM information_schema.columns WHERE table_schema = 'shop' AND extra NOT LIKE '%GENERATED%' AND table_name = ";
+                   FROM information_schema.columns WHERE table_schema = 'shop' AND table_name = ";
     ensure!(databases.maria(&format!("{columns}'wide'"))? == databases.maria(&format!("{columns}'same'"))?);
     let names = databases.maria("SELECT group_concat('a.', column_name, ' <=> b.', column_name SEPARATOR ' AND ') FROM information_schema.columns WHERE table_schema = 'shop' AND table_name = 'same'")?;
     for other in ["back", "same"] {
         let same = databases.maria(&format!("SELECT count(*) FROM wide a JOIN {other} b ON {names}"))?;
         ensure!(same == ROWS, "{other}: {same}");
     }
-    databases.pg("CREATE TABLE odd (id int, place point); CREATE TABLE texts (id text PRIMARY KEY)")?;
-    databases.copy("from pg://crm/odd\nto mysql://shop/odd\n", 79, "`place`; create the table first")?;
-    databases.copy(
-        "from pg://crm/texts\nto mysql://shop/texts\n",
-        79,
-        "in a primary key; create the table first",
-    )
+    databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\nonly verify\n", 0, "verified")?;
+    databases.copy("from mysql://shop/from_pg\nto pg://crm/back\nonly verify\n", 0, "verified")
 }
 
 #[test]
 fn verify_detects_changed_value_in_masked_table() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     databases.pg("CREATE TABLE people (id int, mail text, age int); INSERT INTO people VALUES (1, 'a@b', 30), (2, NULL, 40)")?;
-    let spec = "from pg://crm/people\nto pg://crm/masked\nmask mail\n";
+    let spec = "from pg://crm/people\nto pg://crm/masked\nmask mail\nmask_key key\n";
+    fs::create_dir(databases.home.path().join("order"))?;
+    fs::write(databases.home.path().join("order/mask_key"), "secret")?;
     let verify_spec = format!("{spec}only verify\n");
     databases.copy(&format!("{spec}verify read_back\n"), 0, "and read back")?;
     databases.copy(&verify_spec, 0, "verified: 2 rows")?;
@@ -115,13 +114,13 @@ fn imports_are_atomic() -> Result<()> {
     load("id,name\n1,a\n2,b\n", "", 0, "complete: 2 rows")?;
     // A failed `replace` import leaves the table unchanged and reports the offending row.
     load("id,name\n3,c\n4,12345678901\n", "", 79, "(row 2)")?;
-    load("id,name\n3,c\n4.5,d\n", "", 79, "an integer, not `4.5` (row 2)")?;
+    load("id,name\n3,c\n4.5,d\n", "", 79, "`4.5` would lose digits")?;
     load("id,nam\n3,c\n", "", 64, "no column `nam`")?;
     expect_rows("1a,2b")?;
     load("id,name\n3,c\n4,12345678901\n3,d\nx,e\n5,\n", "bad_rows 3\n", 0, "complete: 2 rows written")?;
     expect_rows("3c,5-")?;
     let bad = fs::read_to_string(databases.home.path().join("bad-rows.csv"))?;
-    ensure!(bad.lines().count() == 4 && bad.contains("Data too long for column 'name'"), "{bad}");
+    ensure!(bad.lines().count() == 4 && bad.contains("`12345678901` is too long"), "{bad}");
     load("id,name\n6,x\n7,12345678901\n8,12345678901\n", "bad_rows 1\n", 79, "more than 1 rows")?;
 
     fs::write(&file, "id,name\n9,i\n")?;
@@ -137,7 +136,7 @@ fn imports_are_atomic() -> Result<()> {
 
     // A merge updates matching rows and preserves omitted columns. Other unique columns do not act as keys.
     databases.maria("UPDATE orders SET extra = 7, at = '2026-01-31 10:00:00'")?;
-    load("id,name\n3,z\n10,j\n10,k\n", "rows merge\n", 0, "complete: 2 rows")?;
+    load("id,name\n3,z\n10,k\n", "rows merge\n", 0, "complete: 2 rows")?;
     expect_rows("3z7,5-7,9i7,10k")?;
     load("id,name\n11,z\n", "rows merge\n", 79, "Duplicate entry")?;
     databases.copy(
@@ -148,16 +147,18 @@ fn imports_are_atomic() -> Result<()> {
     databases.pg("CREATE TABLE orders (id int, name text, at timestamp); \
                   INSERT INTO orders VALUES (3, 'old', '2026-01-31 09:49:59'), (5, 'late', '2026-01-31 09:50:00'), (12, 'new', '2026-02-01')")?;
     let newer = "from pg://crm/orders\nto mysql://shop/orders\nrows merge\nnewer_by at\n";
-    databases.copy(newer, 0, "complete: 2 rows")?;
-    expect_rows("3z7,5late7,9i7,10k,12new")?;
+    databases.copy(newer, 0, "complete: 3 rows")?;
+    databases.copy(newer, 0, "complete: 1 rows")?;
+    expect_rows("3old7,5late7,9i7,10k,12new")?;
     databases.pg("CREATE TABLE back (id int PRIMARY KEY, name text, at timestamp); INSERT INTO back VALUES (1, 'x', '2026-02-01 00:10')")?;
     let newer = "from mysql://shop/orders\nto pg://crm/back\ndrop extra\nrows merge\nnewer_by at\n";
+    databases.copy(newer, 0, "complete: 5 rows")?;
     // Rows with a NULL timestamp are always copied.
     databases.copy(newer, 0, "complete: 2 rows")?;
     let query = "from mysql://shop\nto pg://crm/counted\nquery SELECT name, count(*) AS n, sum(extra) AS s FROM orders WHERE id < 6 GROUP BY name;\n";
     databases.copy(query, 0, "complete: 2 rows")?;
     ensure!(
-        databases.pg("SELECT string_agg(name || n || s, ',' ORDER BY name) FROM counted")? == "late17,z17"
+        databases.pg("SELECT string_agg(name || n || s, ',' ORDER BY name) FROM counted")? == "late17,old17"
     );
 
     databases.maria("CREATE TABLE details (id int REFERENCES orders (id) ON DELETE CASCADE)")?;
@@ -190,6 +191,7 @@ fn killed_transfer_leaves_old_rows() -> Result<()> {
 #[test]
 fn stopped_transfer_does_not_drain_source() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
+    databases.pg("CREATE TABLE numbers (n bigint)")?;
     let spec = "from mysql://shop\nto pg://crm/numbers\nquery SELECT seq AS n FROM seq_1_to_1000000000\n";
     let mut copy = databases.command(spec)?.spawn()?;
     let started = wait_for("the first rows", || {

@@ -51,7 +51,8 @@ fn transfer_reports_summary() -> Result<()> {
         Ok(())
     };
     let spec = format!("from {shown}/in/\nto {shown}/out/\n");
-    expect_status(&spec, 0, "nothing to copy")?;
+    expect_status(&spec, 66, "allow_empty")?;
+    expect_status(&format!("{spec}allow_empty true\n"), 0, "nothing to copy")?;
     fs::write(home.path().join("in/a"), "1")?;
     expect_status(&spec, 0, "1 file")?;
     expect_status(&spec, 0, "already up to date")?;
@@ -103,7 +104,7 @@ fn remote_job_reports_final_state() -> Result<()> {
     fs::create_dir(&settings)?;
     let url = format!("http://{address}/");
     for (name, text) in
-        [("keys", "k"), ("submit", &url), ("status", &url), ("succeeded", "DONE"), ("failed", "KILLED")]
+        [("key", "k"), ("submit", &url), ("status", &url), ("succeeded", "DONE"), ("failed", "KILLED")]
     {
         fs::write(settings.join(name), text)?;
     }

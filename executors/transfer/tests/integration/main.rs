@@ -1,8 +1,21 @@
 //! Integration tests for `berth-transfer`, built as one executable. Each module that needs an external server
 //! documents the environment variable that enables it.
 
+mod archives;
 mod backups;
 mod corruption;
+mod credentials;
 mod databases;
+mod file_formats;
+mod files;
 mod final_status;
+mod http_sources;
+mod objects;
+mod remote;
+mod round_trip_files;
+mod round_trip_tables;
+mod search;
 mod sftp;
+mod support;
+mod table_stores;
+mod tables;

@@ -1,264 +1,217 @@
-//! Transfers to and from a real SSH server. `BERTH_TEST_SSHD` is the path of `sshd`.
+//! Transfers to and from OpenSSH, checked in the server's directory.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, ensure};
-use tempfile::TempDir;
+use anyhow::{Result, ensure};
 
-const LARGE: usize = 40 << 20;
+use crate::support::{Sshd, Workspace, random_bytes, stdout_of, wait_for};
+
 const PART: u64 = 8 << 20;
-/// Timeout for anything that these tests wait for.
-const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The exit code for rejected credentials.
-const ACCESS: i32 = 77;
+const UPLOAD: &str = "from $DIR/in/\nto sftp://server/there/\n";
+const DOWNLOAD: &str = "from sftp://server/there/\nto $DIR/back/\n";
 
-/// Returns the path of `sshd`, or `None` if the test must be skipped.
-#[expect(clippy::print_stderr, reason = "reports skipped tests")]
-fn sshd() -> Result<Option<PathBuf>> {
-    let found = std::env::var_os("BERTH_TEST_SSHD").map(PathBuf::from);
-    if found.is_none() {
-        let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "BERTH_TEST_SSHD is not set, and CI must not skip tests");
-        eprintln!("SKIPPED: no SSH server: run `cargo xtask setup` and set BERTH_TEST_SSHD");
-    }
-    Ok(found)
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !condition()? {
-        ensure!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-/// A child process that is killed on drop.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// An SSH server that accepts logins from the current user, with a scratch directory.
-struct Server {
-    dir: TempDir,
-    address: SocketAddr,
-    host_key: String,
-    _process: Process,
-}
-
-impl Server {
-    fn start() -> Result<Option<Server>> {
-        let Some(program) = sshd()? else { return Ok(None) };
-        let dir = tempfile::tempdir()?;
-        let path = |name: &str| dir.path().join(name).display().to_string();
-        for name in ["host", "user", "stranger"] {
-            generate_key(&path(name))?;
-        }
-        // As root, sshd requires its privilege separation directory.
-        let _ = fs::create_dir_all("/run/sshd");
-        fs::create_dir(path("home"))?;
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let settings = format!(
-            "ListenAddress {address}\nHostKey {}\nAuthorizedKeysFile {}\nPidFile none\nStrictModes no\nUsePAM no\n\
-             PermitRootLogin prohibit-password\nPasswordAuthentication no\nSubsystem sftp internal-sftp -d {}\n",
-            path("host"),
-            path("user.pub"),
-            path("home"),
-        );
-        fs::write(path("settings"), settings)?;
-        let mut command = Command::new(program);
-        command.args(["-D", "-f", &path("settings"), "-E", &path("log")]).stdin(Stdio::null());
-        let process = Process(command.spawn()?);
-        wait_until("the server starts", || Ok(TcpStream::connect(address).is_ok()))?;
-        let shown = Command::new("ssh-keygen").args(["-lf", &path("host.pub")]).output()?.stdout;
-        let shown = String::from_utf8(shown)?;
-        let host_key = shown.split(' ').nth(1).context("a fingerprint")?.to_owned();
-        Ok(Some(Server { dir, address, host_key, _process: process }))
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Starts a transfer. The spec refers to this server as `sftp://server/`.
-    fn begin(&self, spec: &str, address: SocketAddr, host_key: &str, key: &str) -> Result<Child> {
-        let dir = self.path("order");
-        fs::create_dir_all(&dir)?;
-        fs::write(dir.join("order"), spec)?;
-        let user = String::from_utf8(Command::new("id").arg("-un").output()?.stdout)?;
-        let key = fs::read_to_string(self.path(key))?;
-        let connection =
-            format!("kind=sftp\nendpoint={address}\naccount={}\nhost_key={host_key}\n\n{key}", user.trim());
-        fs::write(dir.join("server.connection"), connection)?;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
-        command.arg(&dir).env("BERTH_OUTPUT", self.path("outputs")).stderr(Stdio::piped());
-        Ok(command.spawn()?)
-    }
-
-    /// Runs a transfer and returns the number of files copied.
-    fn copy(&self, spec: &str) -> Result<u64> {
-        let child = self.begin(spec, self.address, &self.host_key, "user")?;
-        self.copied(child)
-    }
-
-    fn copied(&self, child: Child) -> Result<u64> {
-        let output = output(child)?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let outputs = fs::read_to_string(self.path("outputs"))?;
-        let copied = outputs.lines().rev().find_map(|line| line.strip_prefix("copied="));
-        Ok(copied.context("an output")?.parse()?)
-    }
-
-    /// Runs a transfer that must be denied, and returns its stderr.
-    fn rejection(&self, host_key: &str, key: &str) -> Result<String> {
-        let started = Instant::now();
-        let spec = format!("from sftp://server/\nto {}\n", self.path("none/").display());
-        let output = output(self.begin(&spec, self.address, host_key, key)?)?;
-        ensure!(output.status.code() == Some(ACCESS), "{output:?}");
-        ensure!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
-        Ok(String::from_utf8(output.stderr)?)
-    }
-}
-
-fn generate_key(path: &str) -> Result<()> {
-    let status = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", path]).status()?;
-    ensure!(status.success(), "ssh-keygen");
-    Ok(())
-}
-
-/// Waits for a transfer to exit.
-fn output(child: Child) -> Result<Output> {
-    let mut process = Process(child);
-    wait_until("the transfer exits", || Ok(process.0.try_wait()?.is_some()))?;
-    let (status, mut stderr) = (process.0.wait()?, Vec::new());
-    process.0.stderr.take().context("an output")?.read_to_end(&mut stderr)?;
-    Ok(Output { status, stdout: Vec::new(), stderr })
-}
-
-/// Returns pseudorandom bytes, so that no two parts of a file are equal.
-fn noise(length: usize) -> Vec<u8> {
-    let mut state = 1_u64;
-    let mut next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        state.to_be_bytes()
-    };
-    (0..length.div_ceil(8)).flat_map(|_| next()).take(length).collect()
-}
-
-/// Reads all files under a directory.
-fn tree(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
-    let (mut found, mut dirs) = (BTreeMap::new(), vec![dir.to_owned()]);
-    while let Some(next) = dirs.pop() {
-        for entry in fs::read_dir(next)? {
-            let path = entry?.path();
-            if path.is_dir() {
-                dirs.push(path);
-            } else {
-                found.insert(path.strip_prefix(dir)?.to_owned(), fs::read(&path)?);
-            }
-        }
-    }
-    Ok(found)
+fn workspace_for(sshd: &Sshd) -> Result<Workspace> {
+    let workspace = Workspace::new()?;
+    workspace.connect("server", &sshd.connection()?)?;
+    Ok(workspace)
 }
 
 fn ensure_same(one: &Path, other: &Path) -> Result<()> {
-    let (one, other) = (tree(one)?, tree(other)?);
-    ensure!(one.keys().eq(other.keys()), "{:?} and {:?}", one.keys(), other.keys());
-    one.iter().try_for_each(|(path, bytes)| {
-        ensure!(other[path] == *bytes, "{} differs", path.display());
-        Ok(())
-    })
+    stdout_of(Command::new("diff").arg("-r").args([one, other])).map(drop)
+}
+
+fn ensure_copied(workspace: &Workspace, spec: &str, files: u64) -> Result<()> {
+    workspace.run(spec)?.expect(0, "complete")?.expect_output("copied", files).map(drop)
+}
+
+/// Writes a file whose modification time is `millis` after a moment in 2023.
+fn write_at(path: &Path, content: &str, millis: u64) -> Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    fs::write(path, content)?;
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_000 + millis);
+    Ok(File::options().write(true).open(path)?.set_modified(time)?)
 }
 
 #[test]
 fn round_trips_directory_and_copies_only_changes() -> Result<()> {
-    let Some(server) = Server::start()? else { return Ok(()) };
-    let (from, there, back) = (server.path("from"), server.path("home/there"), server.path("back"));
-    let long = "ü".repeat(120);
-    let odd = ["a b", "ä'\"$x", "new\nline", ".hidden", "-f", "%41", "*", "a.b", "a/z", "a0", &long, "c\\d"];
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    let long = "ü".repeat(127);
+    let odd =
+        ["a b", "ä'\"$x", "new\nline", ".hidden", "-f", "%41", "*", "a.b", "a/z", "\u{fffd}", &long, "c\\d"];
     for name in odd {
-        let path = from.join("odd").join(name);
-        fs::create_dir_all(path.parent().context("a parent directory")?)?;
-        fs::write(path, name)?;
+        workspace.write(format!("in/odd/{name}"), name)?;
     }
-    for number in 0..300 {
-        let dir = from.join(format!("{}/{}", number % 7, number % 3));
-        fs::create_dir_all(&dir)?;
-        fs::write(dir.join(number.to_string()), noise(number * 100))?;
+    for number in 0..150 {
+        workspace.write(format!("in/{}/{number}", number % 2), random_bytes(number * 100))?;
     }
-    fs::write(from.join("large"), noise(LARGE))?;
+    let large = workspace.write("in/large", random_bytes(9 << 20))?;
+    fs::set_permissions(&large, fs::Permissions::from_mode(0o600))?;
+    fs::create_dir(workspace.path("in/empty"))?;
 
-    let spec = format!("from {}/\nto sftp://server/there/\nmirror 50\n", from.display());
-    assert_eq!(server.copy(&spec)?, 313);
-    ensure_same(&from, &there)?;
-    assert_eq!(server.copy(&spec)?, 0);
-    std::os::unix::fs::symlink("/etc", there.join("link"))?;
-    let return_spec = format!("from sftp://server/{}/\nto {}/\n", there.display(), back.display());
-    assert_eq!(server.copy(&return_spec)?, 313, "links are not followed");
-    ensure_same(&from, &back)?;
-    assert_eq!(server.copy(&return_spec)?, 0);
+    let mirror = format!("{UPLOAD}mirror 50\n");
+    ensure_copied(&workspace, &format!("{mirror}verify read_back\n"), 163)?;
+    ensure_same(&workspace.path("in"), &there)?;
+    let copy = fs::metadata(there.join("large"))?;
+    ensure!(copy.mode() & 0o777 == 0o600 && copy.mtime() == fs::metadata(&large)?.mtime(), "{copy:?}");
+    ensure_copied(&workspace, DOWNLOAD, 163)?;
+    ensure_same(&workspace.path("in"), &workspace.path("back"))?;
+    ensure_copied(&workspace, DOWNLOAD, 0)?;
 
-    fs::remove_file(there.join("link"))?;
-    fs::write(from.join("odd/a b"), "a c")?;
-    let later = SystemTime::now() + Duration::from_secs(2);
-    fs::File::options().write(true).open(from.join("odd/a b"))?.set_modified(later)?;
-    fs::remove_file(from.join("odd/*"))?;
-    assert_eq!(server.copy(&spec)?, 1);
-    ensure_same(&from, &there)?;
+    workspace.write("in/odd/a b", "a c")?;
+    fs::remove_dir_all(workspace.path("in/odd/a"))?;
+    workspace.run(&mirror)?.expect(0, "complete")?;
+    ensure_same(&workspace.path("in"), &there)?;
 
-    let one = format!("from {}/large\nto sftp://server/one/other name\n", from.display());
-    assert_eq!((server.copy(&one)?, server.copy(&one)?), (1, 0));
-    assert_eq!(fs::read(server.path("home/one/other name"))?, noise(LARGE));
+    let one = "from $DIR/in/large\nto sftp://server/one/other name\n";
+    ensure_copied(&workspace, one, 1)?;
+    ensure_copied(&workspace, one, 0)?;
+    ensure_same(&large, &sshd.home().join("one/other name"))
+}
+
+#[test]
+fn detects_changes_that_keep_the_size() -> Result<()> {
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let (workspace, copy) = (workspace_for(&sshd)?, sshd.home().join("there/a"));
+    // Later within the same second, and then older than the copy.
+    for (content, millis) in [("1111", 5_000), ("2222", 5_500), ("3333", 0)] {
+        write_at(&workspace.path("in/a"), content, millis)?;
+        ensure_copied(&workspace, UPLOAD, 1)?;
+        ensure_copied(&workspace, UPLOAD, 0)?;
+        ensure!(fs::read_to_string(&copy)? == content);
+    }
+    fs::write(&copy, "4444")?;
+    ensure_copied(&workspace, UPLOAD, 1)?;
+    ensure!(fs::read_to_string(&copy)? == "3333");
+
+    // Different files with the same size and time.
+    for dir in ["old", "new"] {
+        write_at(&sshd.home().join(dir).join("a"), dir, 0)?;
+        ensure_copied(&workspace, &format!("from sftp://server/{dir}/\nto $DIR/back/\n"), 1)?;
+        ensure_copied(&workspace, &format!("from sftp://server/{dir}/a\nto sftp://server/copy\n"), 1)?;
+        ensure!(workspace.read("back/a")? == dir.as_bytes());
+        ensure!(fs::read(sshd.home().join("copy"))? == dir.as_bytes());
+    }
+
+    // The server reports whole seconds, and these changes follow each download at once.
+    for content in ["5555", "6666", "7777"] {
+        fs::write(&copy, content)?;
+        ensure_copied(&workspace, DOWNLOAD, 1)?;
+        ensure!(workspace.read("back/a")? == content.as_bytes());
+    }
     Ok(())
 }
 
-/// A slow TCP proxy whose connection can be cut.
-#[derive(Default)]
-struct SlowProxy {
-    sent: AtomicU64,
-    is_cut: AtomicBool,
+#[test]
+fn reports_symlinks_special_files_and_invalid_names() -> Result<()> {
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    write_at(&workspace.path("in/a"), "1", 0)?;
+    symlink("a", workspace.path("in/current"))?;
+    workspace.run(UPLOAD)?.expect(0, "skipped current")?.expect_output("skipped", 1)?;
+    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(79, "current")?;
+
+    symlink("/etc", there.join("link"))?;
+    stdout_of(Command::new("mkfifo").arg(there.join("control")))?;
+    workspace.run(DOWNLOAD)?.expect(0, "skipped control: it is a FIFO")?.expect_output("skipped", 1)?;
+    ensure!(fs::read_link(workspace.path("back/link"))? == Path::new("/etc"));
+
+    fs::write(there.join(OsStr::from_bytes(b"caf\xe9")), "2")?;
+    write_at(&there.join("z"), "3", 0)?;
+    workspace.run(DOWNLOAD)?.expect(79, "not valid UTF-8")?;
+    ensure!(workspace.read("back/z")? == b"3");
+
+    // A symlink at the destination is never written through.
+    fs::create_dir(sshd.home().join("outside"))?;
+    symlink(sshd.home().join("outside"), there.join("dir"))?;
+    workspace.write("in/dir/b", "4")?;
+    workspace.run(UPLOAD)?.expect(79, "dir")?;
+    ensure!(fs::read_dir(sshd.home().join("outside"))?.next().is_none());
+    Ok(())
 }
 
-impl SlowProxy {
-    fn start(server: SocketAddr) -> Result<(Arc<SlowProxy>, SocketAddr)> {
+#[test]
+fn reports_a_weaker_comparison_if_the_server_keeps_no_times() -> Result<()> {
+    let Some(sshd) = Sshd::start_with("internal-sftp -P fsetstat,posix-rename")? else { return Ok(()) };
+    let workspace = workspace_for(&sshd)?;
+    write_at(&workspace.path("in/a"), "1", 0)?;
+    ensure_copied(&workspace, UPLOAD, 1)?;
+    workspace.run(UPLOAD)?.expect(0, "only sizes and times were compared")?.expect_output("copied", 0)?;
+    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(79, "only sizes and times")?;
+    workspace.write("in/a", "22")?;
+    ensure_copied(&workspace, UPLOAD, 1)?;
+    ensure_same(&workspace.path("in"), &sshd.home().join("there"))
+}
+
+#[test]
+fn works_with_binary_handles_and_unknown_status_codes() -> Result<()> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/sftp/odd_server.py");
+    let Some(sshd) = Sshd::start_with(&format!("python3 {script} -P posix-rename"))? else { return Ok(()) };
+    let workspace = workspace_for(&sshd)?;
+    // Replacing a file without `posix-rename` fails at first.
+    for length in [300_000, 600_000] {
+        workspace.write("in/dir/a", random_bytes(length))?;
+        ensure_copied(&workspace, UPLOAD, 1)?;
+    }
+    ensure_copied(&workspace, DOWNLOAD, 1)?;
+    ensure_same(&workspace.path("in"), &workspace.path("back"))?;
+
+    fs::write(sshd.home().join("there/no size"), [0; 13])?;
+    workspace.run(DOWNLOAD)?.expect(79, "reports no size")?;
+    ensure!(!workspace.path("back/no size").exists());
+    Ok(())
+}
+
+/// A TCP proxy that counts the bytes sent to the server, and can stall or cut the connections.
+struct Proxy {
+    port: u16,
+    sent: AtomicU64,
+    /// Nothing more is forwarded once this many bytes were sent.
+    stall_at: AtomicU64,
+    /// One connection is closed once this many bytes were sent.
+    cut_at: AtomicU64,
+}
+
+impl Proxy {
+    fn start(server_port: u16) -> Result<Arc<Proxy>> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let (address, line) = (listener.local_addr()?, Arc::new(SlowProxy::default()));
-        let own = line.clone();
-        thread::spawn(move || {
-            for client in listener.incoming() {
-                let (client, server) = (client?, TcpStream::connect(server)?);
-                let (line, ends) = (own.clone(), (client.try_clone()?, server.try_clone()?));
-                thread::spawn(move || line.forward(client, server));
-                thread::spawn(move || SlowProxy::default().forward(ends.1, ends.0));
+        let (port, stall_at, cut_at) = (listener.local_addr()?.port(), u64::MAX.into(), u64::MAX.into());
+        let proxy = Arc::new(Proxy { port, sent: 0.into(), stall_at, cut_at });
+        let shared = proxy.clone();
+        thread::spawn(move || -> std::io::Result<()> {
+            loop {
+                let (client, server) =
+                    (listener.accept()?.0, TcpStream::connect((Ipv4Addr::LOCALHOST, server_port))?);
+                let (proxy, mut from, mut to) = (shared.clone(), server.try_clone()?, client.try_clone()?);
+                thread::spawn(move || proxy.forward(client, server));
+                thread::spawn(move || std::io::copy(&mut from, &mut to));
             }
-            Ok::<(), std::io::Error>(())
         });
-        Ok((line, address))
+        Ok(proxy)
     }
 
     fn forward(&self, mut from: TcpStream, mut to: TcpStream) {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
-            if self.is_cut.swap(false, Relaxed) || to.write_all(&buffer[..length]).is_err() {
+            let sent = self.sent.fetch_add(length as u64, Relaxed);
+            if sent >= self.stall_at.load(Relaxed) {
+                continue;
+            }
+            let is_cut = sent >= self.cut_at.load(Relaxed) && self.cut_at.swap(u64::MAX, Relaxed) != u64::MAX;
+            if is_cut || to.write_all(&buffer[..length]).is_err() {
                 break;
             }
-            self.sent.fetch_add(length as u64, Relaxed);
-            thread::sleep(Duration::from_millis(2));
         }
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     }
@@ -266,52 +219,52 @@ impl SlowProxy {
 
 #[test]
 fn resumes_killed_upload_over_broken_connection() -> Result<()> {
-    let Some(server) = Server::start()? else { return Ok(()) };
-    let (line, address) = SlowProxy::start(server.address)?;
-    fs::write(server.path("large"), noise(LARGE))?;
-    let spec = format!("from {}\nto sftp://server/in/\nat_once 1\n", server.path("large").display());
-    let begin = || server.begin(&spec, address, &server.host_key, "user");
-    let first = Process(begin()?);
-    let lists = || fs::read_dir(server.path("home/in")).into_iter().flatten().flatten();
-    let parts = || {
-        let list = lists().find(|file| file.path().to_string_lossy().ends_with(".berth-parts"));
-        // Each line of the manifest records one part, except for the header line.
-        let lines = list.and_then(|list| fs::read_to_string(list.path()).ok());
-        lines.map_or(0, |text| (text.lines().count() as u64).saturating_sub(1))
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    let connect = || -> Result<Arc<Proxy>> {
+        let proxy = Proxy::start(sshd.server.port)?;
+        let [direct, proxied] = [sshd.server.port, proxy.port].map(|port| format!("127.0.0.1:{port}"));
+        workspace.connect("server", &sshd.connection()?.replace(&direct, &proxied))?;
+        Ok(proxy)
     };
-    wait_until("two parts are uploaded", || Ok(parts() >= 2))?;
-    drop(first);
-    let uploaded = parts();
-    assert!((2..5).contains(&uploaded), "{uploaded}");
-    assert!(!server.path("home/in/large").exists());
+    workspace.write("in/large", random_bytes(usize::try_from(3 * PART)?))?;
+    let spec = format!("{UPLOAD}at_once 1\n");
+    let proxy = connect()?;
+    proxy.stall_at.store(2 * PART + (1 << 20), Relaxed);
+    let mut first = workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
+    let is_stalled = || proxy.sent.load(Relaxed) >= proxy.stall_at.load(Relaxed);
+    let stalled = wait_for("the third part", || is_stalled().then_some(()));
+    first.kill()?;
+    first.wait()?;
+    stalled?;
+    ensure!(!sshd.home().join("there/large").exists());
 
-    line.sent.store(0, Relaxed);
-    let second = begin()?;
-    wait_until("some data is sent", || Ok(line.sent.load(Relaxed) > 1 << 20))?;
-    line.is_cut.store(true, Relaxed);
-    assert_eq!(server.copied(second)?, 1);
-    let sent = line.sent.load(Relaxed);
-    // Data in flight when the connection broke is sent twice.
-    assert!(
-        sent < LARGE as u64 - uploaded * PART + PART + (1 << 20),
-        "{sent} bytes sent with {uploaded} parts already uploaded"
-    );
-    assert_eq!(fs::read(server.path("home/in/large"))?, noise(LARGE));
-    assert_eq!(lists().count(), 1, "no partial file is left");
-    Ok(())
+    let proxy = connect()?;
+    proxy.cut_at.store(1 << 20, Relaxed);
+    ensure_copied(&workspace, &spec, 1)?;
+    let sent = proxy.sent.load(Relaxed);
+    ensure!((PART + (1 << 20)..2 * PART).contains(&sent), "{sent} bytes were sent for the last part");
+    // No partial file is left.
+    ensure_same(&workspace.path("in"), &sshd.home().join("there"))
 }
 
 #[test]
-fn rejects_unknown_host_key_and_fails_fast_on_wrong_key() -> Result<()> {
-    let Some(server) = Server::start()? else { return Ok(()) };
+fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let workspace = workspace_for(&sshd)?;
+    workspace.test_connection("server")?.expect(0, "")?;
     for host_key in ["", "SHA256:AAAA"] {
-        let stderr = server.rejection(host_key, "user")?;
-        assert!(stderr.contains(&format!("--host-key {}", server.host_key)), "{stderr}");
+        workspace.connect("server", &sshd.connection()?.replace(&sshd.host_key()?, host_key))?;
+        workspace.run(DOWNLOAD)?.expect(77, &format!("--host-key {}", sshd.host_key()?))?;
     }
-    let stderr = server.rejection(&server.host_key, "stranger")?;
-    assert!(stderr.contains("private key"), "{stderr}");
-    let attempts =
-        fs::read_to_string(server.path("log"))?.matches("Connection closed by authenticating").count();
-    assert!(attempts <= 1, "{attempts}");
+    stdout_of(
+        Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(workspace.path("key")),
+    )?;
+    let connection = sshd.connection()?;
+    let settings = connection.split("\n\n").next().unwrap_or_default();
+    workspace.connect("server", &format!("{settings}\n\n{}", fs::read_to_string(workspace.path("key"))?))?;
+    workspace.run(DOWNLOAD)?.expect(77, "private key")?;
+    let log = sshd.log()?;
+    ensure!(log.matches("by authenticating user").count() <= 1, "{log}");
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! inputs.
 
 use berth_types::job_spec::address::{directory, overlaps};
+use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Condition, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait};
 
 use crate::build::implicit_tasks::Conditional;
@@ -9,7 +10,7 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::fields::{EventsFields, JobFields, TaskFields};
 use crate::reader::{Reader, Slot};
-use crate::shape::builtin::Location;
+
 use crate::shape::collection::OneOrMore;
 use crate::syntax::source::Span;
 
@@ -21,7 +22,7 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     // Explicit outputs take precedence over those inferred from transfers, because they may carry more
     // settings.
     let explicit = values(&job.outputs).chain(tasks().flat_map(|task| values(&task.outputs)));
-    let inferred = tasks().filter_map(|task| windowed(&task.transfer.value()?.to));
+    let inferred = tasks().filter_map(|task| windowed(&task.transfer.value()?.0.to));
     for output in explicit.map(|output| output.0.clone()).chain(inferred.map(Output::new)) {
         if !outputs.iter().any(|existing| address(&existing.uri) == address(&output.uri)) {
             outputs.push(output);
@@ -116,15 +117,14 @@ fn values<T>(slot: &Slot<OneOrMore<T>>) -> impl Iterator<Item = &T> {
 }
 
 fn task_inputs(task: &TaskFields) -> impl Iterator<Item = Input> {
-    let inferred = task.transfer.value().and_then(|transfer| windowed(&transfer.from));
+    let inferred = task.transfer.value().and_then(|transfer| windowed(&transfer.0.from));
     values(&task.inputs).map(|input| input.0.clone()).chain(inferred.map(Input::new))
 }
 
 /// Returns the URI of a transfer location if it depends on the run's time window. Such a location is an
 /// implicit input or output.
-fn windowed(location: &Slot<Location>) -> Option<Uri> {
-    Some(Uri(location.value()?.0.clone()))
-        .filter(|uri| uri.size().is_some() && uri.validation_error().is_none())
+fn windowed(location: &Template) -> Option<Uri> {
+    Some(Uri(location.clone())).filter(|uri| uri.size().is_some() && uri.validation_error().is_none())
 }
 
 fn address(uri: &Uri) -> String {

@@ -2,12 +2,12 @@
 
 use berth_types::job_spec::StopOptions;
 
-use super::{DAY, DockerFields, ExecFields, FakeFields, HOUR, RightsFields, Timeout, TransferFields};
+use super::{DAY, DockerFields, ExecFields, FakeFields, HOUR, RightsFields, Timeout};
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::OnDisconnectShape;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::builtin::{RemoteShape, WaitShape};
+use crate::shape::builtin::{RemoteShape, TransferShape, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::{DisconnectTimeout, DurationIn};
@@ -50,7 +50,7 @@ object! {
         /// Runs a Docker container.
         executor docker: DockerFields, aka "container", aka "image", aka "podman";
         /// Copies files between stores and nodes. An interrupted transfer resumes where it stopped.
-        executor transfer: TransferFields, aka "copy", aka "cp", aka "sync";
+        executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
         /// as `az://lake/in/_SUCCESS`, a list of conditions, or a map with `for` and `timeout`.
         executor wait: WaitShape, aka "sensor", aka "wait_for", aka "until";

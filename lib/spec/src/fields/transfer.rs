@@ -8,7 +8,10 @@ use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::duration::DurationIn;
 use crate::shape::number::IntIn;
 use crate::shape::template::TemplateText;
-use crate::shape::text::{ArchiveWord, Flag, FreeText, OnTimeoutWord, OverwriteWord, RowsWord, VerifyWord};
+use crate::shape::text::{
+    ArchiveWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord,
+    ServerSideWord, VerifyWord,
+};
 
 object! {
     /// Copies a directory or a single file. Files that are already up to date at the destination are skipped.
@@ -36,26 +39,45 @@ object! {
         /// changed. `never` leaves them as they are.
         optional overwrite: OverwriteWord = "changed", aka "if_exists";
         /// Archive handling. `unpack` extracts the archive in `from`. `pack` writes `to` as an archive, in
-        /// the format given by its extension: .zip, .tar, .tar.gz or .tar.zst.
+        /// the format given by its extension: .zip, .tar, .tar.gz, .tar.bz2 or .tar.zst.
         optional archive: ArchiveWord, aka "compress", aka "zip", aka "extract";
-        /// Field to use as the document ID when writing to a search index. By default, the ID is derived from
-        /// the content.
+        /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
+        /// key.
         optional id: FreeText, aka "key", aka "document_id", aka "primary_key";
-        /// Write mode for a database table. `replace` replaces the existing rows. `append` adds the rows,
+        /// Writes to a data stream instead of a search index.
+        optional data_stream: Flag = "false";
+        /// Write mode for a table or search index. `replace` replaces the existing rows. `append` adds the rows,
         /// once per run. `merge` upserts them by primary key.
         optional rows: RowsWord = "replace", aka "write_disposition", aka "mode";
         /// SQL query to read rows from, instead of the table in `from`.
         optional query: TemplateText, aka "sql", aka "select";
         /// Watermark column for incremental loads. Copies only rows whose value in this column is newer than
-        /// the latest value at the destination. Requires `rows: merge`.
+        /// the watermark that the previous load stored at the destination. Requires `rows: merge`.
         optional newer_by: FreeText, aka "watermark", aka "cursor", aka "incremental", aka "updated_at";
+        /// How far before the watermark a load starts, to catch rows that were committed late: a duration such
+        /// as `3d`, or a number for a numeric column.
+        optional lookback: FreeText, aka "overlap";
+        /// Conversions to permit, by column: `cast: { rate: round }`. Any other conversion that would change a
+        /// value is an error.
+        optional cast: Pairs, aka "casts", aka "convert";
+        /// SQL types for the columns that the transfer creates: `types: { rate: "numeric(12,6)" }`.
+        optional types: Pairs, aka "column_types";
+        /// What to do with a source column that the destination table lacks.
+        optional new_columns: NewColumnsWord = "fail", aka "schema_change", aka "on_schema_change";
+        /// Copies only the rows that a PostgreSQL row-level security policy shows, instead of failing.
+        optional row_security: Flag = "false";
+        /// Dialect and encoding of CSV files.
+        optional csv: CsvFields, aka "format", aka "dialect";
         /// Maximum number of invalid rows to skip. Skipped rows are written to `work/bad-rows.csv` with the
         /// reason.
         optional bad_rows: IntIn<0, 1_000_000>, aka "max_errors", aka "quarantine", aka "max_bad";
         /// Adds columns by joining with another table or a CSV file.
         optional lookup: OneOrMore<LookupFields>, aka "lookups", aka "join", aka "enrich";
-        /// Columns whose values are replaced with hashes. Equal values have equal hashes.
+        /// Columns whose values are replaced with keyed hashes. Equal values have equal hashes. Requires
+        /// `mask_key`.
         optional mask: OneOrMore<FreeText>, aka "hash", aka "anonymize";
+        /// Name of the secret that keys the hashes of `mask`.
+        optional mask_key: FreeText, aka "salt";
         /// Columns to omit.
         optional drop: OneOrMore<FreeText>, aka "remove", aka "omit";
         /// Columns to rename: `rename: { cust_name: name }`.
@@ -66,16 +88,44 @@ object! {
         /// compares their contents and writes a digest of all files to the `data_version` output. `none`
         /// skips verification.
         optional verify: VerifyWord = "listed", aka "check";
-        /// Number of backup generations to retain. Each transfer writes to a new directory under `to`.
+        /// Fails the transfer if anything is skipped or altered, instead of reporting it.
+        optional exact: Flag = "false", aka "strict";
+        /// Accepts a source without files or rows, even if that empties the destination.
+        optional allow_empty: Flag = "false";
+        /// Discards the uncommitted blocks that another program has left under the name of an Azure blob.
+        optional take_over: Flag = "false";
+        /// `auto` lets Azure or S3 copy objects without sending them through the node. `never` streams them.
+        optional server_side: ServerSideWord = "auto";
+        /// Number of backup generations to retain in `to`. Unchanged files are stored only once.
         optional generations: IntIn<1, 10_000>, aka "retention", aka "versions";
-        /// Restores a backup generation: `latest`, or the newest one as of a point in time, such as
-        /// `2026-01-31`.
+        /// Restores a backup generation: `latest`, a generation's name, or the newest one as of a point in
+        /// time, such as `2026-01-31`.
         optional restore: TemplateText, aka "as_of", aka "generation";
         /// Bandwidth limit in bytes per second, shared by all tasks of an array.
         optional max_rate: Memory, aka "bandwidth", aka "rate", aka "bwlimit";
         /// Deletes files that exist only at the destination, provided they make up at most this percentage of
         /// the destination's files.
         optional mirror: IntIn<0, 100>, aka "delete", aka "max_delete";
+    }
+}
+
+object! {
+    /// The dialect of CSV files, for both reading and writing.
+    CsvFields, "csv" {
+        /// Field separator: one character, or `tab`. Defaults to a comma, or a tab for `.tsv` files.
+        optional delimiter: FreeText, aka "separator", aka "sep";
+        /// Quote character. Defaults to a double quote.
+        optional quote: FreeText, aka "quotechar";
+        /// Character that escapes a quote inside a quoted field. By default, quotes are doubled.
+        optional escape: FreeText, aka "escapechar";
+        /// Character encoding, such as `latin1` or `utf-16`. Defaults to UTF-8.
+        optional encoding: FreeText, aka "charset";
+        /// Whether the first line holds the column names.
+        optional header: Flag = "true", aka "headers";
+        /// Unquoted text that stands for NULL, such as `NULL`. Defaults to an empty field.
+        optional null: FreeText, aka "null_value", aka "na";
+        /// Column names of a file without a header.
+        optional columns: OneOrMore<FreeText>, aka "names";
     }
 }
 
@@ -137,33 +187,44 @@ object! {
 }
 
 object! {
-    /// A job that runs on an external system, controlled over HTTP. Requests are written as `https://...` or
-    /// `POST https://...`. In a request, `{key}` expands to a unique idempotency key and `{id}` to the job ID
-    /// assigned by the service.
+    /// A job that runs on an external system, controlled over HTTP. The kinds `livy` and `yarn` need only `url`
+    /// and `body`. For `http`, the fields from `submit` to `cancel_body` describe the API. Requests are written
+    /// as `https://...` or `POST https://...`. In a request, `{key}` expands to a unique idempotency key and
+    /// `{id}` to the job ID assigned by the service.
     RemoteFields, "remote" {
-        /// Request that submits the job. The method defaults to `POST`.
-        required submit: TemplateText, aka "url", aka "start", aka "create";
-        /// Body of the `submit` request, usually JSON that contains `{key}`.
+        /// Type of service: `livy` (Apache Livy), `yarn` (Hadoop YARN) or `http` (any other JSON API).
+        optional kind: RemoteKindWord = "http", aka "type", aka "service";
+        /// Address of the Livy server or the YARN ResourceManager: `https://livy:8998`.
+        optional url: TemplateText, aka "server", aka "endpoint";
+        /// Body of the request that submits the job. For `livy` and `yarn`, a JSON object to which Berth adds
+        /// the key. For `http`, usually JSON that contains `{key}`.
         optional body: TemplateText, aka "data", aka "json", aka "payload";
         /// Headers sent with every request: `"Authorization: Bearer ${secrets.spark}"`.
         optional headers: OneOrMore<TemplateText>, aka "header";
+        /// PEM certificates of the private CA that signed the service's certificate: `${secrets.ca}`.
+        optional ca: TemplateText, aka "ca_cert", aka "cacert";
+        /// Request that submits the job. The method defaults to `POST`. Required for `http`.
+        optional submit: TemplateText, aka "start", aka "create";
         /// Response field that contains the job ID. Defaults to `id`. Use dots for nested fields: `job.id`.
         optional id: TemplateText, aka "id_field", aka "job_id";
-        /// Request that returns the job's status.
-        required status: TemplateText, aka "poll", aka "get";
+        /// Request that returns the job's status. Required for `http`.
+        optional status: TemplateText, aka "poll", aka "get";
         /// Field of the status response that contains the state. Defaults to `state`.
         optional state: TemplateText, aka "state_field";
-        /// States that mean the job succeeded.
-        required succeeded: OneOrMore<TemplateText>, aka "success", aka "done", aka "ok";
-        /// States that mean the job failed.
-        required failed: OneOrMore<TemplateText>, aka "failure", aka "error", aka "errors";
+        /// States that mean the job succeeded. Required for `http`.
+        optional succeeded: OneOrMore<TemplateText>, aka "success", aka "done", aka "ok";
+        /// States that mean the job failed. Required for `http`.
+        optional failed: OneOrMore<TemplateText>, aka "failure", aka "error", aka "errors";
         /// Field of the status response that contains the progress, in percent.
         optional progress: TemplateText, aka "percent";
-        /// Request that lists recent jobs. If the response to `submit` is lost, Berth searches this list for
-        /// `{key}` before resubmitting.
+        /// Request that fetches the job by `{key}`, or lists jobs. Berth submits the job only if it is not
+        /// found. In a paged list, `{offset}` expands to the number of jobs on the earlier pages.
         optional find: TemplateText, aka "list", aka "search";
         /// Body of the `find` request.
         optional find_body: TemplateText;
+        /// Field of the `find` response that contains the URL of the next page, or a token that replaces
+        /// `{page}` in the request.
+        optional next_page: TemplateText, aka "next", aka "page_token";
         /// Declares `submit` idempotent: the service starts at most one job per `{key}`.
         optional idempotent: Flag = "false";
         /// Request that cancels the job when the task is stopped. The method defaults to `DELETE`.

@@ -3,7 +3,7 @@
 use std::convert::identity;
 
 use berth_types::job_spec::{
-    Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind, StopScope, StopSignal,
+    Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind, Remote, StopScope, StopSignal,
     Trigger, UpstreamResult,
 };
 use berth_types::name::{NAME_MAX, NameKind};
@@ -124,11 +124,14 @@ word!(NetworkWord(Network), Network::ALL, Network::as_str);
 word!(StopSignalWord(StopSignal), StopSignal::ALL, StopSignal::as_str);
 word!(StopScopeWord(StopScope), StopScope::ALL, StopScope::as_str);
 word!(DistinctWord(&'static str), ["node"], identity);
+word!(RemoteKindWord(&'static str), Remote::KINDS, identity);
 word!(OnTimeoutWord(&'static str), ["fail", "run", "skip"], identity);
 
 word!(OverwriteWord(&'static str), ["changed", "never"], identity);
 word!(VerifyWord(&'static str), ["listed", "read_back", "none"], identity);
 word!(RowsWord(&'static str), ["replace", "append", "merge"], identity);
+word!(NewColumnsWord(&'static str), ["fail", "add", "ignore"], identity);
+word!(ServerSideWord(&'static str), ["auto", "never"], identity);
 word!(ArchiveWord(&'static str), ["unpack", "pack"], identity);
 
 /// Returns the keyword for a trigger rule. `None` is written as `always`, meaning that the task does not wait

@@ -1,6 +1,6 @@
 //! Serializes transfers, waits and remote jobs.
 
-use berth_types::job_spec::template::Template;
+use berth_types::job_spec::template::{Piece, Template};
 use berth_types::job_spec::{Condition, Remote, Transfer, Wait};
 use berth_types::time::Millis;
 
@@ -9,7 +9,9 @@ use super::{bytes, double_quote, list, map, template};
 /// Options whose value is a list.
 const LISTS: [&str; 4] = ["include", "exclude", "mask", "drop"];
 /// Options whose value is a map.
-const PAIRS: [&str; 2] = ["rename", "add"];
+const PAIRS: [&str; 4] = ["rename", "add", "cast", "types"];
+/// The prefix of the options that describe the CSV dialect.
+const CSV: &str = "csv.";
 /// The transfer options that together describe one lookup. `take` is a list.
 const LOOKUP: [&str; 3] = ["lookup", "by", "take"];
 
@@ -39,14 +41,35 @@ pub(super) fn transfer(transfer: &Transfer) -> String {
     if !lookups.is_empty() {
         fields.push(format!("lookup: {}", list(lookups.into_iter())));
     }
-    let is_single = |name: &str| !LISTS.iter().chain(&PAIRS).chain(&LOOKUP).any(|known| *known == name);
+    fields.extend(csv(options));
+    let is_single = |name: &str| {
+        !name.starts_with(CSV) && !LISTS.iter().chain(&PAIRS).chain(&LOOKUP).any(|known| *known == name)
+    };
     fields.extend(options.iter().filter(|(name, _)| is_single(name)).map(
         |(name, value)| match name.as_str() {
-            "id" | "query" | "newer_by" | "restore" => format!("{name}: {}", template(value)),
+            "id" | "query" | "newer_by" | "lookback" | "mask_key" | "restore" => {
+                format!("{name}: {}", template(value))
+            }
             _ => setting(name, &value.to_string()),
         },
     ));
     map(fields)
+}
+
+/// Formats the `csv` field, if the transfer has any of its settings.
+fn csv(options: &[(String, Template)]) -> Option<String> {
+    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    for (name, value) in options {
+        let text: String = value.pieces().iter().filter_map(Piece::text).collect();
+        match name.strip_prefix(CSV) {
+            None => {}
+            Some("columns") => columns.push(double_quote(&text)),
+            Some("header") => fields.push(format!("header: {text}")),
+            Some(name) => fields.push(format!("{}: {}", double_quote(name), double_quote(&text))),
+        }
+    }
+    fields.extend((!columns.is_empty()).then(|| format!("columns: {}", list(columns.into_iter()))));
+    (!fields.is_empty()).then(|| format!("csv: {}", map(fields)))
 }
 
 /// Formats a lookup from the options that follow its `lookup` entry.
@@ -63,7 +86,7 @@ pub(super) fn remote(remote: &Remote) -> String {
         "headers" | "succeeded" | "failed" => {
             format!("{name}: {}", list(value.to_string().lines().map(double_quote)))
         }
-        "idempotent" => format!("{name}: {value}"),
+        "kind" | "idempotent" => format!("{name}: {value}"),
         "every" => format!("{name}: {}", Millis(value.to_string().parse().unwrap_or_default())),
         _ => format!("{name}: {}", template(value)),
     };

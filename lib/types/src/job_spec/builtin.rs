@@ -1,6 +1,7 @@
-//! Built-in task types that `berth-transfer` runs: transfers, waits for external conditions, and remote jobs.
-//!
-//! A remote job runs in another system; the node submits and polls it over HTTP.
+//! Built-in task types that `berth-transfer` runs: transfers and waits for external conditions.
+
+use berth_transfer_spec::options::Options;
+use berth_transfer_spec::{Store, rules};
 
 use super::{
     Container, Count, FailureKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, SecurityOptions,
@@ -15,12 +16,12 @@ use crate::time::Millis;
 
 /// Connections are stored as secrets whose names have this prefix.
 pub const CONNECTION_PREFIX: &str = "connections/";
-/// The URI schemes that require a connection, as in `az://CONNECTION/CONTAINER/PATH`.
-pub const STORES: [&str; 7] = ["az", "s3", "sftp", "pg", "mysql", "aztable", "es"];
 /// The prefix of a location that pipes to or from a command.
 const COMMAND: &str = "pipe:";
 /// The option that names a lookup table.
 const LOOKUP: &str = "lookup";
+/// The option that names the secret with which columns are masked.
+const MASK_KEY: &str = "mask_key";
 /// The schemes whose stores always support conditional writes.
 const FENCED: [&str; 1] = ["az"];
 /// The schemes of HTTP sources.
@@ -46,9 +47,14 @@ fn store(location: &Template) -> Option<(&str, Option<&str>)> {
     Some((store, rest.split_once('/').map(|(connection, _)| connection)))
 }
 
+/// Returns whether URIs with this scheme name a connection, as in `az://CONNECTION/CONTAINER/PATH`.
+pub(super) fn has_connections(scheme: &str) -> bool {
+    Store::from_scheme(scheme).is_some()
+}
+
 /// Returns the name of the connection that a location uses.
 pub(super) fn connection_of(location: &Template) -> Option<&str> {
-    store(location).filter(|(store, _)| STORES.contains(store)).and_then(|(_, connection)| connection)
+    store(location).filter(|(store, _)| has_connections(store)).and_then(|(_, connection)| connection)
 }
 
 impl Transfer {
@@ -60,6 +66,21 @@ impl Transfer {
         names.sort_unstable();
         names.dedup();
         names.into_iter()
+    }
+
+    /// Returns the name of the secret that keys the hashes of masked columns.
+    pub fn mask_key(&self) -> Option<String> {
+        self.options.iter().find(|(name, _)| name == MASK_KEY).map(|(_, secret)| secret.to_string())
+    }
+
+    /// Checks that every option is valid and has an effect with these stores.
+    ///
+    /// # Errors
+    /// Returns the first option at fault.
+    pub fn check_options(&self) -> Result<(), berth_transfer_spec::Error> {
+        let mut options = Options::default();
+        self.options.iter().try_for_each(|(name, value)| options.set(name, &value.to_string()))?;
+        rules::check(&self.from.to_string(), &self.to.to_string(), &options)
     }
 
     /// Returns whether a location is a shell command.
@@ -138,19 +159,19 @@ impl Transfer {
     /// Returns an error message if the location is invalid.
     pub fn location_error(location: &Template) -> Option<String> {
         let text = location.to_string();
-        let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, https://... or pipe:COMMAND";
+        let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, gs://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, https://... or pipe:COMMAND";
         match store(location) {
             _ if text.is_empty() || text == COMMAND => Some(format!("is empty: {hint}")),
             _ if text.starts_with(COMMAND) => None,
             None => {
                 let scheme = text.split(':').next().unwrap_or_default();
                 let has_known_scheme =
-                    text.contains(':') && STORES.iter().chain(&WEB).any(|known| *known == scheme);
+                    text.contains(':') && (has_connections(scheme) || WEB.contains(&scheme));
                 has_known_scheme.then(|| format!("is missing `//` after `{scheme}:`: {hint}"))
             }
             Some(("file", _)) => None,
             Some((scheme, _)) if WEB.contains(&scheme) => None,
-            Some((known, Some(connection))) if STORES.contains(&known) => {
+            Some((known, Some(connection))) if has_connections(known) => {
                 let fits = NameKind::Object.is_valid(connection);
                 (!fits).then(|| {
                     format!(
@@ -159,7 +180,7 @@ impl Transfer {
                     )
                 })
             }
-            Some((known, None)) if STORES.contains(&known) => {
+            Some((known, None)) if has_connections(known) => {
                 Some(format!("must contain a literal connection name: {hint}"))
             }
             Some((other, _)) => Some(format!("has the unsupported scheme `{other}://`: {hint}")),
@@ -353,62 +374,6 @@ impl TaskSpec {
     }
 }
 
-/// The placeholder in a remote job's HTTP requests that expands to the job's unique name.
-const KEY: &str = "{key}";
-
-/// A job that runs in an external system.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
-    /// The HTTP requests and the rules for interpreting their responses, keyed by spec field. Keys are
-    /// unique, and lists are newline-separated.
-    pub settings: Vec<(String, Template)>,
-}
-
-canonical!(Remote { 1: settings });
-
-impl Remote {
-    fn get(&self, key: &str) -> Option<String> {
-        self.settings.iter().find(|(name, _)| name == key).map(|(_, value)| value.to_string())
-    }
-
-    /// Returns an error message if the settings are invalid.
-    pub fn validation_error(&self) -> Option<String> {
-        for name in ["submit", "status", "find", "cancel"] {
-            let Some(request) = self.get(name) else { continue };
-            let address = request.split_once(' ').map_or(request.as_str(), |(_, address)| address);
-            if !address.starts_with("http://") && !address.starts_with("https://") {
-                return Some(format!(
-                    "`{name}` is not a valid request: use `https://...` or `POST https://...`"
-                ));
-            }
-        }
-        if let Some(missing) =
-            ["submit", "status", "succeeded", "failed"].into_iter().find(|name| self.get(name).is_none())
-        {
-            return Some(format!("`{missing}` is missing"));
-        }
-        let has_key =
-            ["submit", "body"].into_iter().filter_map(|name| self.get(name)).any(|text| text.contains(KEY));
-        if !has_key {
-            return Some(format!(
-                "`body` must contain {KEY}, which expands to a unique name that identifies the job if the \
-            response to `submit` is lost"
-            ));
-        }
-        (self.get("find").is_none() && self.get("idempotent").is_none()).then(|| {
-            "the job could be submitted twice if a response is lost; set `find` to a request that lists \
-            jobs by name, or set `idempotent: true` if the service deduplicates jobs by name"
-                .to_owned()
-        })
-    }
-
-    /// Returns the default retry policy: that of a transfer, except that a failure of the remote job itself
-    /// is not retried. Permanent errors are not retried either (`executors/transfer/src/error.rs`).
-    pub fn default_retry() -> Retry {
-        Retry { not_on: [1, 64, 77].map(FailureKind::Exit).into(), ..Transfer::default_retry() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -467,32 +432,5 @@ mod tests {
         {
             assert_eq!(Transfer::destination_error(&location(text)).is_none(), is_valid, "{text}");
         }
-    }
-
-    #[test]
-    fn remote_job_must_be_identifiable() {
-        let remote = |settings: &[(&str, &str)]| {
-            let setting =
-                |(name, value): &(&str, &str)| ((*name).to_owned(), Template::parse(value).unwrap());
-            Remote { settings: settings.iter().map(setting).collect() }.validation_error()
-        };
-        let good = [
-            ("submit", "https://h/jobs"),
-            ("body", r#"{"name": "{key}"}"#),
-            ("status", "https://h/jobs/{id}"),
-            ("succeeded", "success"),
-            ("failed", "dead\nkilled"),
-            ("find", "POST https://h/jobs"),
-        ];
-        assert_eq!(remote(&good), None);
-        for (omitted, expected) in
-            [(0, "`submit`"), (1, "{key}"), (2, "`status`"), (4, "`failed`"), (5, "idempotent")]
-        {
-            let mut settings = good.to_vec();
-            settings.remove(omitted);
-            let diagnostic = remote(&settings).unwrap();
-            assert!(diagnostic.contains(expected), "{diagnostic}");
-        }
-        assert!(remote(&[("submit", "h/jobs")]).unwrap().contains("not a valid request"));
     }
 }

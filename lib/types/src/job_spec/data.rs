@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::builtin::connection_of;
 use super::{
-    Condition, ConditionKind, JobSpec, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence, STORES,
-    Schedule, TaskSpec, Transfer, Wait,
+    Condition, ConditionKind, JobSpec, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence, Schedule,
+    TaskSpec, Transfer, Wait,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
@@ -133,7 +133,7 @@ impl Uri {
             return Some(format!("has no `%{letter}`, so later time windows would overwrite earlier ones"));
         }
         match text.split_once("://") {
-            Some((store, _)) if STORES.contains(&store) => Transfer::location_error(&self.0),
+            Some((store, _)) if super::builtin::has_connections(store) => Transfer::location_error(&self.0),
             Some((store, _)) if store.chars().all(char::is_alphanumeric) => None,
             _ if text.starts_with('/') => None,
             _ => Some(

@@ -97,11 +97,13 @@ fn transfer_from_proto(transfer: v1::TransferProgram) -> Result<Transfer, Error>
             None => Ok(location),
         }
     };
-    Ok(Transfer {
+    let transfer = Transfer {
         from: location(&transfer.from, "from", Transfer::location_error)?,
         to: location(&transfer.to, "to", Transfer::destination_error)?,
         options: settings_from_proto(transfer.options, "options")?,
-    })
+    };
+    transfer.check_options().map_err(|error| Error::at("options", ErrorKind::Custom(error.message)))?;
+    Ok(transfer)
 }
 
 fn settings_from_proto(

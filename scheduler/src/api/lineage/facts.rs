@@ -55,11 +55,11 @@ pub(in crate::api) fn changed_store(
 fn store_address(settings: &BTreeMap<String, String>) -> Option<String> {
     const AZURE_SUFFIXES: [&str; 2] = [".blob.core.windows.net", ".table.core.windows.net"];
     let Some(endpoint) = settings.get("endpoint") else {
-        // Ignore `account` for S3, where it is only an access key and bucket names are global.
-        return if settings.get("kind")? == "s3" {
-            Some("aws".to_owned())
-        } else {
-            settings.get("account").cloned()
+        // Ignore `account` for S3, where it is only an access key. Bucket names are global.
+        return match settings.get("kind")?.as_str() {
+            "s3" => Some("aws".to_owned()),
+            "gs" => Some("google".to_owned()),
+            _ => settings.get("account").cloned(),
         };
     };
     let host =

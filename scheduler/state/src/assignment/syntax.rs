@@ -21,8 +21,9 @@ impl Syntax {
     /// Returns the syntax of a remote job's setting.
     pub(super) fn of_remote_setting(name: &str) -> Syntax {
         match name {
-            "submit" | "status" | "find" | "cancel" => Syntax::Url,
+            "url" | "submit" | "status" | "find" | "cancel" => Syntax::Url,
             "body" | "find_body" | "cancel_body" => Syntax::Body,
+            "ca" => Syntax::Plain,
             _ => Syntax::Lines,
         }
     }

@@ -1,13 +1,15 @@
 use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, Registration, RetryRun};
+use berth_types::command::{AttemptUpdate, Command, Registration, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{RunHandle, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, TaskSpec, Transfer,
+    Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
+    Transfer,
 };
-use berth_types::reason::EndReason;
+use berth_types::model::{Progress, Usage};
+use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
@@ -365,31 +367,54 @@ fn parameter_uses_run_value_or_default() {
 }
 
 #[test]
-fn remote_job_names_cover_only_own_attempts() {
+fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     let remote = |name| {
         let settings = vec![("submit".to_owned(), Template::parse("https://h/{key}").unwrap())];
-        TaskSpec { program: ProgramSpec::Remote(Remote { settings }), ..test_task(name, &[]) }
+        let retry = Retry { max_attempts: 10, initial: Millis(0), ..Retry::default() };
+        TaskSpec { program: ProgramSpec::Remote(Remote { settings }), retry, ..test_task(name, &[]) }
     };
     let mut scenario = Scenario::of(vec![remote("a"), remote("b")]);
-    let names = |scenario: &mut Scenario, position: u16, end: EndReason| {
+    // Runs an attempt that ends with a reason and a status. Returns its key, and whether it may not submit.
+    let attempt = |scenario: &mut Scenario, position: u16, reason: EndReason, note: Option<&str>| {
+        scenario.cluster.advance_all();
         let attempt = scenario.start(position, 0);
-        let assignment = resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap();
-        scenario.cluster.end(attempt, end);
-        let keys =
-            launch_of(assignment).files.into_iter().find(|file| file.path.ends_with("remote/keys")).unwrap();
-        let FileSource::Text(text) = keys.source else { panic!("{keys:?}") };
-        text.lines().map(str::to_owned).collect::<Vec<_>>()
+        let files = launch_of(resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap()).files;
+        let at = scenario.cluster.now;
+        let end = AttemptUpdate::Ended {
+            reason,
+            started: Some(at),
+            at,
+            output: Vec::new(),
+            usage: Usage::default(),
+            failure_source: FailureSource::Task,
+            stopped: false,
+            progress: note.map(|note| Progress { note: note.to_owned(), ..Progress::default() }),
+        };
+        scenario.cluster.report(attempt, end);
+        (files[0].source.clone(), files.iter().any(|file| file.path.ends_with("remote/submitted")))
     };
-    let first = names(&mut scenario, 0, EndReason::NodeLost);
-    let second = names(&mut scenario, 0, EndReason::Succeeded);
-    assert_eq!((first.len(), second.len(), &second[1]), (1, 2, &first[0]));
-    let other = names(&mut scenario, 1, EndReason::Succeeded);
-    assert!(other.len() == 1 && !second.contains(&other[0]));
+    let mut keys = Vec::new();
+    for (expected, reason, note) in [
+        ((0, false), EndReason::FailedExit(69), Some("cannot look up the job: timeout")),
+        ((0, false), EndReason::FailedSignal(9), Some("job 7: running")),
+        ((0, true), EndReason::FailedExit(69), Some("cannot look up the job: timeout")),
+        ((0, true), EndReason::FailedExit(1), Some("job 7 finished: dead")),
+        ((1, false), EndReason::FailedExit(75), Some("cancelled job 8")),
+        ((2, false), EndReason::NodeLost, None),
+        ((2, true), EndReason::Succeeded, None),
+    ] {
+        let (key, is_submitted) = attempt(&mut scenario, 0, reason, note);
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+        assert_eq!((keys.len() - 1, is_submitted), expected, "{note:?}");
+    }
+    assert!(!keys.contains(&attempt(&mut scenario, 1, EndReason::Succeeded, None).0));
     let run = scenario.cluster.state.run(scenario.run).id;
     let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false, repair: None };
     assert_eq!(scenario.cluster.execute(Command::RetryRun(retry)), Reply::Done);
-    let repeated = names(&mut scenario, 0, EndReason::Succeeded);
-    assert!(repeated.len() == 1 && !second.contains(&repeated[0]), "it is a new job: {repeated:?}");
+    let (key, is_submitted) = attempt(&mut scenario, 0, EndReason::Succeeded, None);
+    assert!(!keys.contains(&key) && !is_submitted, "it is a new job: {key:?}");
 }
 
 /// Returns a run of `task` in which `${params.p}` is `value`.

@@ -3,15 +3,19 @@
 
 use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR, format_setting};
 use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Transfer, Wait};
-use berth_types::model::Attempt;
+use berth_types::model::{Attempt, AttemptState};
+use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 
 use super::syntax::Syntax;
 use super::{Error, LaunchContext};
 
-/// Maximum number of a task's most recent attempts whose remote job names are checked when looking for an
-/// existing remote job.
-const NAMES_MAX: usize = 20;
+/// How the status of `berth-transfer` starts once a remote job exists (`executors/transfer/src/remote_job.rs`).
+const JOB_EXISTS: &str = "job ";
+/// How its status starts once it has cancelled the remote job.
+const JOB_CANCELLED: &str = "cancelled job ";
+/// Its result if the remote job failed.
+const JOB_FAILED: EndReason = EndReason::FailedExit(1);
 
 impl LaunchContext<'_> {
     /// Returns the files for a transfer: the transfer spec, with one line per setting, and one file per
@@ -29,7 +33,10 @@ impl LaunchContext<'_> {
         if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
             spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
         }
-        Ok(transfer_dir("order", spec, transfer.connections()))
+        let mut files = transfer_dir("order", spec, transfer.connections());
+        let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
+        files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));
+        Ok(files)
     }
 
     /// Returns the files for a task that waits for conditions.
@@ -64,17 +71,36 @@ impl LaunchContext<'_> {
     }
 
     /// Returns the input files for a remote job. Each setting gets its own file, because settings may contain
-    /// secrets. One more file lists the job names used by this attempt and earlier ones, newest first.
+    /// secrets. `key` names the job, and `submitted` is present if the job must not be submitted again.
     pub(super) fn remote_files(&mut self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
-        let (run, task) = (self.run.id, u64::from(self.attempt.task));
-        let name = |attempt: &Attempt| format!("berth-{run}-{task}-{}\n", attempt.number);
-        let names: String = self.attempts().take(NAMES_MAX).map(name).collect();
-        let mut files = vec![file("remote/keys", FileSource::Text(names))];
+        let (first, is_submitted) = self.remote_job_history();
+        let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.attempt.task));
+        let mut files = vec![file("remote/key", FileSource::Text(key))];
+        files.extend(is_submitted.then(|| file("remote/submitted", FileSource::Text("true".to_owned()))));
         for (name, value) in &remote.settings {
             let source = self.render_file(value, Syntax::of_remote_setting(name))?;
             files.push(file(&format!("remote/{name}"), source));
         }
         Ok(files)
+    }
+
+    /// Returns the number of the first attempt that shares this attempt's remote job, and whether one of them
+    /// has submitted it. Attempts share a job until it has failed or been cancelled (ADR 71).
+    fn remote_job_history(&self) -> (u32, bool) {
+        let (mut first, mut is_submitted) = (self.attempt.number, false);
+        for (later, earlier) in self.attempts().zip(self.attempts().skip(1)) {
+            let AttemptState::Ended { reason, .. } = &earlier.state else { continue };
+            let progress = later.previous.get().and_then(|handle| self.state.tables().progress.get(&handle));
+            let note = progress.map(|progress| progress.note.as_str());
+            if *reason == JOB_FAILED || note.is_some_and(|note| note.starts_with(JOB_CANCELLED)) {
+                break;
+            }
+            first = earlier.number;
+            // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
+            let is_unreported = *reason == EndReason::NodeLost && earlier.started.is_some();
+            is_submitted |= note.map_or(is_unreported, |note| note.starts_with(JOB_EXISTS));
+        }
+        (first, is_submitted)
     }
 
     /// Iterates over this attempt and its predecessors, back to the last manual rerun of the task.

@@ -73,7 +73,8 @@ impl SecureServer {
         self.node_with(name, &[("BERTH_AGENT_SHARED_DIR", &shared)]).await
     }
 
-    async fn node_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<Node> {
+    /// Starts an agent with settings from environment variables.
+    pub(crate) async fn node_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<Node> {
         let data_dir = self.dir.join(format!("agent-{name}"));
         let cgroup = format!("berth-test-{}-secure-{name}", std::process::id());
         let mut agent = programs::command("berth");
@@ -104,6 +105,11 @@ impl Node {
         self.daemon.stop().await?;
         attempts::kill_all(&self.data_dir);
         Ok(())
+    }
+
+    /// Kills the agent, and leaves its tasks running.
+    pub(crate) fn kill_agent(&mut self) -> Result<()> {
+        self.daemon.kill()
     }
 
     /// Kills the agent and its tasks, simulating a power failure.

@@ -1,4 +1,5 @@
-//! Remote jobs, against a fake Livy server.
+//! Remote jobs, from the spec to the service. The service is a fake Livy server that injects a fault; the
+//! tests of `berth-transfer` use the real one.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -29,8 +30,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct LivyState {
     /// The name and state of each job, indexed by job ID.
     jobs: Vec<(String, &'static str)>,
-    /// Number of list requests received.
-    listed: u32,
+    /// Number of status requests received for existing jobs.
+    polled: u32,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -56,27 +57,20 @@ impl FakeLivy {
                 count => Ok(json!({ "id": count - 1 }).to_string()),
             }
         };
-        let list = async |State(service): State<FakeLivy>| {
+        let get_job = async |State(service): State<FakeLivy>, Path(name): Path<String>| {
             let mut livy = service.livy();
-            livy.listed += 1;
-            let jobs = livy.jobs.iter().enumerate();
-            let jobs: Vec<Value> =
-                jobs.map(|(id, (name, state))| json!({ "id": id, "name": name, "state": state })).collect();
-            json!({ "sessions": jobs }).to_string()
+            let id = livy.jobs.iter().position(|job| job.0 == name).ok_or(StatusCode::NOT_FOUND)?;
+            livy.polled += 1;
+            Ok::<_, StatusCode>(json!({ "id": id, "name": name, "state": livy.jobs[id].1 }).to_string())
         };
-        let get_job = async |State(service): State<FakeLivy>, Path(id): Path<usize>| {
-            let livy = service.livy();
-            livy.jobs
-                .get(id)
-                .map(|(_, state)| json!({ "id": id, "state": state }).to_string())
-                .ok_or(StatusCode::NOT_FOUND)
-        };
-        let delete_job = async |State(service): State<FakeLivy>, Path(id): Path<usize>| {
-            service.livy().jobs[id].1 = "killed";
+        let delete_job = async |State(service): State<FakeLivy>, Path(name): Path<String>| {
+            for job in service.livy().jobs.iter_mut().filter(|job| job.0 == name) {
+                job.1 = "killed";
+            }
         };
         let router = Router::new()
-            .route("/batches", post(submit).get(list))
-            .route("/batches/{id}", get(get_job).delete(delete_job))
+            .route("/batches", post(submit))
+            .route("/batches/{name}", get(get_job).delete(delete_job))
             .with_state(self.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
@@ -128,14 +122,14 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
 
         let first = run()?;
         until("the first job to be looked up", TIMEOUT, async || {
-            Ok((service.livy().listed > 0).then_some(()))
+            Ok((service.livy().polled > 0).then_some(()))
         })
         .await?;
         until("the polling process to be killed", TIMEOUT, async || Ok(kill_watcher(address)?.then_some(())))
             .await?;
-        let listed = service.livy().listed;
+        let polled = service.livy().polled;
         until("the next attempt to look up the job", TIMEOUT, async || {
-            Ok((service.livy().listed > listed).then_some(()))
+            Ok((service.livy().polled > polled).then_some(()))
         })
         .await?;
         service.livy().jobs[0].1 = "success";
@@ -148,6 +142,19 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         check_output(&secure.local(&["run", "cancel", "livy"])?, 0, &[])?;
         ensure!(!second.wait_with_output()?.status.success(), "the run was not cancelled");
         ensure!(service.livy().jobs[1].1 == "killed", "{:?}", service.livy().jobs);
+
+        // Livy forgets the job between two attempts. The third request shows that the first one has seen it.
+        let (third, polled) = (run()?, service.livy().polled);
+        until("the third job to be polled", TIMEOUT, async || {
+            Ok((service.livy().polled > polled + 2).then_some(()))
+        })
+        .await?;
+        until("the polling process to be killed", TIMEOUT, async || Ok(kill_watcher(address)?.then_some(())))
+            .await?;
+        service.livy().jobs.clear();
+        ensure!(!third.wait_with_output()?.status.success(), "the forgotten job succeeded");
+        ensure!(service.livy().jobs.is_empty(), "{:?}", service.livy().jobs);
+        check_output(&secure.local(&["logs", "livy"])?, 0, &["is unknown to the service"])?;
         Ok(())
     });
 }

@@ -1,9 +1,9 @@
-//! Runs each `berth job example` spec against real stores.
+//! Runs each `berth job example` spec against real stores. `index-table` needs a search server, and runs
+//! with the search example.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
-use std::sync::{Arc, PoisonError};
 
 use anyhow::{Result, ensure};
 use axum::Router;
@@ -15,7 +15,7 @@ use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::stores::transfers::{Documents, StoreServer, fake_search_index, path_from_env};
+use crate::stores::transfers::{StoreServer, path_from_env};
 
 /// The initial contents of the databases.
 const TABLES: [(&str, &str); 2] = [
@@ -33,11 +33,9 @@ const TABLES: [(&str, &str); 2] = [
 fn job_examples_work_against_real_stores() {
     with_cluster(0, async |cluster| {
         let Some(blobs) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
-        let Some(objects) = StoreServer::moto(cluster.path()).await? else { return Ok(()) };
+        let Some(objects) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
         let database = StoreServer::postgres(&tools, cluster.path()).await?;
-        let documents = Documents::default();
-        let search = fake_search_index(Arc::clone(&documents)).await?;
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;
         let dir = secure.dir.clone();
@@ -54,9 +52,7 @@ fn job_examples_work_against_real_stores() {
         blobs.connect(&secure, &[])?;
         blobs.connect(&secure, &["--local"])?;
         objects.create_bucket("raw")?;
-        let endpoint = |at: &dyn std::fmt::Display| format!("http://{at}");
-        let mut connections =
-            vec![("archive", "s3", endpoint(&objects.address)), ("search", "es", endpoint(&search))];
+        let mut connections = vec![("archive", "s3", format!("http://{}", objects.address))];
         for (name, tables) in TABLES {
             sql("postgres", &format!("CREATE DATABASE {name}"))?;
             sql(name, tables)?;
@@ -70,6 +66,7 @@ fn job_examples_work_against_real_stores() {
         }
         fs::write(dir.join("url"), format!("postgresql://postgres@127.0.0.1:{port}/crm"))?;
         check_output(&secure.local(&["secret", "set", "crm-url", "--file", "url"])?, 0, &[])?;
+        check_output(&secure.local(&["secret", "set", "mask-key", "--file", "key"])?, 0, &[])?;
 
         fs::create_dir_all(dir.join("data/orders/deep"))?;
         (0..40).try_for_each(|n| fs::write(dir.join(format!("data/orders/deep/{n}.json")), n.to_string()))?;
@@ -98,7 +95,6 @@ fn job_examples_work_against_real_stores() {
             "load-table",
             "export-table",
             "unpack",
-            "index-table",
             "dump-database",
         ] {
             let spec = fs::read_to_string(programs::repository().join(format!("examples/jobs/{name}.yaml")))?
@@ -120,10 +116,9 @@ fn job_examples_work_against_real_stores() {
         let summary = "SELECT count(*), count(DISTINCT mail), bool_or(mail LIKE '%@%') FROM customers";
         ensure!(sql("dwh", summary)? == "500|500|f", "the email addresses were not hashed");
         ensure!(sql("dwh", "SELECT sum(id), sum(amount) FROM payments")? == "4|9.50");
-        ensure!(documents.lock().unwrap_or_else(PoisonError::into_inner).len() == 500);
         let bad =
             secure.local(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
-        check_output(&bad, 0, &["2,many", "invalid input syntax"])?;
+        check_output(&bad, 0, &["2,many", "is not a number"])?;
         for (from, expected) in [("reports", "Norway"), ("dumps", "CREATE TABLE public.customers")] {
             check_output(
                 &secure.local(&["cp", &format!("az://lake/{from}/"), from])?,

@@ -1,21 +1,15 @@
-//! Transfers between stores. `BERTH_TEST_AZURITE` and `BERTH_TEST_MOTO` give the paths of the Azure Blob
-//! Storage and S3 emulators.
+//! Transfers between stores. `BERTH_TEST_AZURITE` is the path of the Azure Blob Storage emulator, and
+//! `BERTH_TEST_SEAWEEDFS` that of the S3 server.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use axum::Router;
-use axum::extract::State;
-use axum::routing::post;
-use berth_daemon::tasks::{OnFailure, Tasks};
 use nix::unistd::{Uid, User, chown};
 use serde_json::Value;
 
@@ -111,11 +105,47 @@ impl StoreServer {
         StoreServer::spawn(&mut server, address, &dir.join("database.log")).await
     }
 
-    pub(crate) async fn moto(dir: &Path) -> Result<Option<StoreServer>> {
+    /// Starts an S3 server that accepts any credentials.
+    pub(crate) async fn seaweedfs(dir: &Path) -> Result<Option<StoreServer>> {
+        let data = dir.join("objects");
+        fs::create_dir(&data)?;
+        let fixed = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
+                     -master.electionTimeout=200ms -master.volumeSizeLimitMB=256 -volume.max=1000 \
+                     -volume.minFreeSpace=0 -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3 \
+                     -s3.iam=false -s3.port.iceberg=0";
         let flags = |address: SocketAddr| {
-            ["-H", "127.0.0.1", "-p", &address.port().to_string()].map(str::to_owned).into()
+            let mut flags: Vec<String> = fixed.split(' ').map(str::to_owned).collect();
+            for component in ["master", "volume", "filer", "s3"] {
+                let http = if component == "s3" { address } else { ports::free() };
+                flags.push(format!("-{component}.port={}", http.port()));
+                flags.push(format!("-{component}.port.grpc={}", ports::free().port()));
+            }
+            flags
         };
-        StoreServer::start("BERTH_TEST_MOTO", dir, flags).await
+        StoreServer::start("BERTH_TEST_SEAWEEDFS", &data, flags).await
+    }
+
+    /// Starts OpenSearch with the script of `berth-transfer`'s own tests.
+    async fn opensearch(dir: &Path) -> Result<Option<StoreServer>> {
+        let Some(distribution) = path_from_env("BERTH_TEST_OPENSEARCH")? else { return Ok(None) };
+        let address = ports::free();
+        let script = "executors/transfer/tests/integration/search/start-server.sh";
+        let mut command = Command::new("sh");
+        command.arg(programs::repository().join(script)).arg(distribution).arg(dir.join("opensearch"));
+        command.arg(address.port().to_string()).stdout(Stdio::null());
+        let daemon = Daemon::start("OpenSearch", &mut command, &dir.join("opensearch.log"))?;
+        let server = StoreServer { address, _daemon: daemon };
+        let health = "/_cluster/health?wait_for_status=yellow";
+        until("OpenSearch", TRANSFER_TIMEOUT, async || server.get(health).map(Some)).await?;
+        Ok(Some(server))
+    }
+
+    /// Fetches a JSON document with `curl`.
+    fn get(&self, path: &str) -> Result<Value> {
+        let url = format!("http://{}{path}", self.address);
+        let output = Command::new("curl").args(["--silent", "--show-error", "--fail", &url]).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(serde_json::from_slice(&output.stdout)?)
     }
 
     /// Creates an S3 bucket.
@@ -220,7 +250,7 @@ fn transfer_resumes_on_another_node_after_node_loss() {
 #[test]
 fn cp_round_trips_directory_through_s3() {
     with_cluster(0, async |cluster| {
-        let Some(service) = StoreServer::moto(cluster.path()).await? else { return Ok(()) };
+        let Some(service) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         service.create_bucket("raw")?;
         let dir = cluster.directory("in")?;
         fs::create_dir(dir.join("deep"))?;
@@ -349,15 +379,19 @@ fn table_transfer_is_atomic() {
             check_output(&berth(&["cp", "pg://crm/orders", "pg://dwh/orders"])?, 0, &["20000 rows"])?;
             ensure!(sql("dwh", summary)? == expected, "the rows must be replaced, not appended");
         }
-        check_output(&berth(&["cp", "pg://crm/public.orders", "out/"])?, 0, &["complete: 1 file"])?;
+        check_output(&berth(&["cp", "pg://crm/public.orders", "out/"])?, 0, &["complete: 20000 rows"])?;
         check_output(&berth(&["cp", "out/orders.csv", "pg://dwh/orders", "--append"])?, 0, &["20000 rows"])?;
         ensure!(sql("dwh", "SELECT count(*), count(DISTINCT id) FROM orders")? == "40000|20000");
         let csv = fs::read_to_string(cluster.path().join("out/orders.csv"))?;
         fs::write(cluster.path().join("bad.csv"), csv + "x,y,z\n")?;
-        check_output(&berth(&["cp", "bad.csv", "pg://dwh/orders"])?, 1, &["invalid input syntax", "line"])?;
+        check_output(
+            &berth(&["cp", "bad.csv", "pg://dwh/orders"])?,
+            1,
+            &["`x` is not a number", "row 20001"],
+        )?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "the failed load changed the table");
         for file in ["orders.csv.gz", "orders.ndjson.zst"] {
-            check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 1 file"])?;
+            check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 20000 rows"])?;
             check_output(&berth(&["cp", file, "pg://dwh/orders"])?, 0, &["20000 rows"])?;
             let bytes = fs::read(cluster.path().join(file))?;
             fs::write(cluster.path().join(file), &bytes[..bytes.len() / 2])?;
@@ -371,35 +405,13 @@ fn table_transfer_is_atomic() {
     });
 }
 
-/// The documents that the fake search index has received, by ID.
-pub(crate) type Documents = Arc<Mutex<BTreeMap<String, Value>>>;
-
-/// Starts a fake search index that implements the bulk API.
-pub(crate) async fn fake_search_index(documents: Documents) -> Result<SocketAddr> {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let address = listener.local_addr()?;
-    let bulk = async |State(documents): State<Documents>, body: String| {
-        let lines: Vec<Value> = body.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-        let items = lines.chunks(2).map(|pair| {
-            let id = pair[0]["index"]["_id"].as_str().unwrap_or_default().to_owned();
-            documents.lock().unwrap_or_else(PoisonError::into_inner).insert(id.clone(), pair[1].clone());
-            serde_json::json!({ "index": { "_id": id, "status": 201 } })
-        });
-        serde_json::json!({ "errors": false, "items": items.collect::<Vec<_>>() }).to_string()
-    };
-    let router = Router::new().route("/{index}/_bulk", post(bulk)).with_state(documents);
-    Tasks::new().spawn("search", OnFailure::Log, async move { axum::serve(listener, router).await });
-    Ok(address)
-}
-
 #[test]
 fn search_example_indexes_directory_archive_and_table() {
     with_cluster(0, async |cluster| {
         let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
         let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
         let database = StoreServer::postgres(&programs, cluster.path()).await?;
-        let documents = Documents::default();
-        let search = fake_search_index(Arc::clone(&documents)).await?;
+        let Some(search) = StoreServer::opensearch(cluster.path()).await? else { return Ok(()) };
         let secure = SecureServer::start(cluster).await?;
         let mut first = secure.node_with_shared_dir("a").await?;
 
@@ -421,7 +433,9 @@ fn search_example_indexes_directory_archive_and_table() {
         check_output(&secure.local(&["cp", "more.zip", "az://lake/web/"])?, 0, &[])?;
         let mut psql = Command::new(programs.join("psql"));
         psql.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &database.address.port().to_string(), "-c"]);
-        let table = "CREATE TABLE authors AS SELECT * FROM (VALUES (0, 'Ann'), (1, 'Bo')) AS a (id, name)";
+        let table = "CREATE TABLE authors AS SELECT * FROM (VALUES (0, 'Ann'), (1, 'Bo')) AS a (id, name);
+                     CREATE TABLE customers (id int PRIMARY KEY, name text);
+                     INSERT INTO customers SELECT * FROM authors";
         until("the table", READY_TIMEOUT, async || {
             Ok(psql.arg(table).output()?.status.success().then_some(()))
         })
@@ -442,7 +456,7 @@ fn search_example_indexes_directory_archive_and_table() {
             check_output(&command.stdin(fs::File::open(secure.dir.join("key"))?).output()?, 0, &[])
         };
         connect("crm", "pg", &format!("{}/postgres", database.address))?;
-        connect("search", "es", &format!("http://{search}"))?;
+        connect("search", "es", &format!("http://{}", search.address))?;
 
         // Give the tasks host networking, because the stores run on this host, which tasks cannot reach by
         // default.
@@ -472,13 +486,18 @@ fn search_example_indexes_directory_archive_and_table() {
         })
         .await?;
         check_output(&secure.local(&["run", "wait", "search"])?, 0, &["succeeded"])?;
-        let documents = documents.lock().unwrap_or_else(PoisonError::into_inner);
-        ensure!(documents.len() == 250, "{} documents", documents.len());
-        let last = &documents["more/249.html"];
+        ensure!(search.get("/pages/_count")?["count"] == 250);
+        let last = search.get("/pages/_source/more%2F249.html")?;
         ensure!(
             last["author"] == "Bo" && last["title"] == "Page 249" && last["text"] == "It is \"number\" 249 .",
             "{last}"
         );
+
+        let spec = fs::read_to_string(examples.join("jobs/index-table.yaml"))?
+            .replace("    transfer:", "    network: host\n    transfer:");
+        fs::write(secure.dir.join("index-table.yaml"), spec)?;
+        check_output(&secure.local(&["job", "run", "index-table.yaml", "--wait"])?, 0, &["succeeded"])?;
+        ensure!(search.get("/customers/_source/1")?["name"] == "Bo");
         Ok(())
     });
 }
@@ -492,7 +511,7 @@ fn killed_cp_leaves_no_process_or_credentials() {
         let mut command = programs::command("berth");
         command
             .args(["cp", &format!("http://{}/x.csv", unresponsive.local_addr()?), "out/"])
-            .current_dir(&work_dir);
+            .current_dir(cluster.directory("destination")?);
         let mut child = command.env("TMPDIR", &work_dir).spawn()?;
         let files = || Ok::<_, anyhow::Error>(fs::read_dir(&work_dir)?.count());
         let (_request, _) = unresponsive.accept()?;

@@ -12,6 +12,9 @@ use super::{MountOp, RootKind};
 /// `/proc` files that expose or control the whole host. They are masked with `/dev/null`.
 const MASKED: [&str; 7] =
     ["kcore", "key-users", "keys", "latency_stats", "sched_debug", "sysrq-trigger", "timer_list"];
+/// `/proc` files about the whole host that only their permissions protect.
+const ROOT_ONLY: [&str; 7] =
+    ["kmsg", "kpagecgroup", "kpagecount", "kpageflags", "pagetypeinfo", "slabinfo", "vmallocinfo"];
 /// `/proc` directories that configure the host. They are mounted read-only.
 const READ_ONLY: [&str; 4] = ["bus", "fs", "irq", "sys"];
 /// The devices available to every task.
@@ -34,6 +37,19 @@ pub(super) fn shared_memory(at: CString) -> MountOp {
 }
 
 impl Plan {
+    /// Masks the `/proc` files that a task could read if it can bypass file permissions.
+    pub(super) fn mask_root_only_proc_files(&mut self) -> io::Result<()> {
+        self.mask_proc_files(&ROOT_ONLY)
+    }
+
+    fn mask_proc_files(&mut self, names: &[&str]) -> io::Result<()> {
+        for path in names.iter().map(|name| Path::new("/proc").join(name)).filter(|path| path.exists()) {
+            let op = MountOp::Bind { from: c"/dev/null".into(), at: self.staged_path(&path)? };
+            self.root.read_only.push(op);
+        }
+        Ok(())
+    }
+
     /// Mounts a private `/tmp`, `/dev/shm` and `/proc`. `/tmp` is backed by the attempt's `tmp` directory,
     /// and the host-wide entries of `/proc` are masked.
     pub(super) fn private_file_systems(&mut self, tmp: &Path) -> io::Result<()> {
@@ -62,13 +78,7 @@ impl Plan {
         let proc = Path::new("/proc");
         let at = writable_mount_point(self, proc)?;
         self.root.read_only.push(MountOp::Mount { kind: c"proc", at, flags: DATA_ONLY_FLAGS, options });
-        for name in MASKED {
-            let path = proc.join(name);
-            if path.exists() {
-                let op = MountOp::Bind { from: c"/dev/null".into(), at: self.staged_path(&path)? };
-                self.root.read_only.push(op);
-            }
-        }
+        self.mask_proc_files(&MASKED)?;
         for name in READ_ONLY {
             let path = proc.join(name);
             if path.exists() {

@@ -1,62 +1,145 @@
-//! Loads the tables and files used by `lookup` into memory.
+//! The tables and files that `lookup` joins, held in memory.
 
-use std::io::{BufRead, BufReader};
+use std::cell::Cell;
+use std::collections::HashMap;
 
-use super::transform::LookupTable;
-use super::{columns_of, file, stream};
-use crate::error::Error;
-use crate::spec::TransferSpec;
-use crate::spec::location;
+use berth_transfer_spec::csv::Csv;
+
+use super::{columns_of, feed, stream};
+use crate::error::{self, Error};
+use crate::format::FileRows;
+use crate::report::Report;
 use crate::spec::options::Lookup;
-use crate::table::Export;
-use crate::table::rows::Reader;
+use crate::spec::{TransferSpec, filter, location};
+use crate::table::column::{Column, Kind};
+use crate::table::rows::{Reader, Row, Rows};
+use crate::table::{Export, value};
 
-/// Loads one in-memory table for each `lookup` in the spec.
-pub(super) fn load_lookups(spec: &TransferSpec) -> Result<Vec<LookupTable>, Error> {
-    let max = spec.options.memory / 4;
-    let load = |lookup: &Lookup| {
-        let mut table = LookupTable::new();
-        let mut bytes = 0;
-        read(spec, &lookup.location, |rows| {
-            let mut rows = Reader::new(rows);
-            let names = rows.read_header().map_err(Error::from_read)?;
-            let find = |name: &String| {
-                let missing = || Error::invalid(format!("{} has no column `{name}`", lookup.location));
-                names.iter().position(|known| known == name).ok_or_else(missing)
-            };
-            let by = find(&lookup.by)?;
-            let take = lookup.take.iter().map(find).collect::<Result<Vec<usize>, Error>>()?;
-            while let Some(mut row) = rows.next().map_err(Error::from_read)? {
-                row.resize(names.len(), None);
-                let Some(key) = row[by].clone() else { continue };
-                let values: Vec<Option<String>> = take.iter().map(|at| row[*at].clone()).collect();
-                bytes +=
-                    100 + key.len() + values.iter().flatten().map(|value| 24 + value.len()).sum::<usize>();
-                if bytes as u64 > max {
-                    let why =
-                        format!("lookup table {} is too large; increase the task's memory", lookup.location);
-                    return Err(Error::invalid(why));
-                }
-                table.insert(key, values);
-            }
-            Ok(())
-        })?;
-        Ok(table)
-    };
-    spec.options.transforms.lookups.iter().map(load).collect()
+/// A lookup table may take this fraction of the task's memory.
+const TABLES_PER_MEMORY: u64 = 4;
+/// Estimated memory of a row and of a value, apart from their text.
+const ROW_OVERHEAD: usize = 100;
+const VALUE_OVERHEAD: usize = 24;
+
+/// The rows of one `lookup`, by join key.
+pub(crate) struct LookupTable {
+    lookup: Lookup,
+    /// The columns that are taken.
+    pub(super) columns: Vec<Column>,
+    /// The type under which the keys of both sides are compared.
+    key: Column,
+    rows: HashMap<String, Row>,
+    /// Number of rows whose key was not found.
+    pub(super) unmatched: Cell<u64>,
 }
 
-/// Passes the rows of a table or of CSV files to `consume`.
-fn read<T>(
+impl LookupTable {
+    /// Loads the table. `by` is the source's join column.
+    ///
+    /// # Errors
+    /// Returns an error if the table is too large, lacks a column, or has different values for one key.
+    pub(super) fn load(spec: &TransferSpec, lookup: &Lookup, by: &Column) -> Result<LookupTable, Error> {
+        let mut table = LookupTable {
+            lookup: lookup.clone(),
+            columns: Vec::new(),
+            key: by.clone(),
+            rows: HashMap::new(),
+            unmatched: Cell::new(0),
+        };
+        let max_bytes = spec.options.memory / TABLES_PER_MEMORY;
+        read(spec, &lookup.location, |columns, next| table.fill(columns, next, max_bytes))?;
+        Ok(table)
+    }
+
+    fn fill(&mut self, columns: &[Column], next: &mut Rows<'_>, max_bytes: u64) -> Result<(), Error> {
+        let Lookup { location, by, take } = &self.lookup;
+        let failed =
+            |kind, cause: &str| Error::new(kind, format!("cannot look up values in {location}: {cause}"));
+        let find = |name: &String| {
+            let missing = || failed(error::Kind::Invalid, &format!("it has no column `{name}`"));
+            columns.iter().position(|column| column.name == *name).ok_or_else(missing)
+        };
+        let (by, take) = (find(by)?, take.iter().map(find).collect::<Result<Vec<usize>, Error>>()?);
+        // As in an SQL join, plain text takes the type of the other side.
+        if !matches!(columns[by].kind, Kind::Text(_)) {
+            self.key = columns[by].clone();
+        }
+        let optional = |at: &usize| Column {
+            is_required: false,
+            key_position: None,
+            generated: None,
+            ..columns[*at].clone()
+        };
+        self.columns = take.iter().map(optional).collect();
+        let mut bytes = 0;
+        while let Some(row) = next()? {
+            let Some(key) = &row[by] else { continue };
+            let values: Row = take.iter().map(|at| row[*at].clone()).collect();
+            bytes += ROW_OVERHEAD
+                + key.len()
+                + values.iter().flatten().map(|value| VALUE_OVERHEAD + value.len()).sum::<usize>();
+            if bytes as u64 > max_bytes {
+                return Err(failed(error::Kind::Invalid, "it is too large; increase the task's memory"));
+            }
+            if *self
+                .rows
+                .entry(value::canonical(&self.key, key).into_owned())
+                .or_insert_with(|| values.clone())
+                != values
+            {
+                let cause =
+                    format!("the key `{key}` has several rows with different values; remove all but one");
+                return Err(failed(error::Kind::Rejected, &cause));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the values for a key, or counts it as unmatched.
+    pub(crate) fn get(&self, key: &str) -> Option<&Row> {
+        let found = self.rows.get(&*value::canonical(&self.key, key));
+        self.unmatched.update(|count| count + u64::from(found.is_none()));
+        found
+    }
+
+    pub(super) fn report(&self, report: &Report) {
+        let (count, Lookup { location, by, .. }) = (self.unmatched.get(), &self.lookup);
+        let reason = format!("`{by}` has no match in {location}, so the looked-up values are NULL");
+        report.altered_many(count, format_args!("{count} rows"), reason);
+    }
+}
+
+/// Passes the columns and rows of a table or of files to `consume`.
+fn read(
     spec: &TransferSpec,
     location: &str,
-    consume: impl FnOnce(&mut dyn BufRead) -> Result<T, Error>,
-) -> Result<T, Error> {
-    if let Some(mut table) = location::table(&spec.dir, location, None)? {
-        columns_of(&mut *table, location)?;
-        return stream::export(&mut *table, &Export::default(), consume);
+    consume: impl FnOnce(&[Column], &mut Rows<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    if let Some(mut table) = feed::open_table(spec, location, None)? {
+        let described = columns_of(&mut *table, location)?;
+        return stream::pipe(
+            |to| table.export(&Export::default(), to),
+            |from| {
+                let mut from = Reader::new(from);
+                let describe = |name: &String| {
+                    described
+                        .iter()
+                        .find(|column| column.name == *name)
+                        .cloned()
+                        .unwrap_or_else(|| Column::text(name))
+                };
+                let columns: Vec<Column> =
+                    from.read_header().map_err(Error::from_read)?.iter().map(describe).collect();
+                consume(&columns, &mut || from.next_checked().map_err(Error::from_read))
+            },
+        );
     }
-    let source = location::source(&TransferSpec { from: location.to_owned(), ..spec.clone() })?;
-    let entries = file::entries(source.list())?;
-    consume(&mut BufReader::new(file::rows(&*source, entries, &[])))
+    // The `csv` settings and the filters describe the transfer's own files.
+    let mut spec = TransferSpec { from: location.to_owned(), to: String::new(), ..spec.clone() };
+    spec.options.csv = Csv::default();
+    let source = location::source(&spec)?;
+    let entries = filter::all_files(&*source).collect::<Result<_, Error>>()?;
+    let mut files = FileRows::open(&spec, &*source, entries, &[])?;
+    let columns: Vec<Column> = files.names().iter().map(|name| Column::text(name)).collect();
+    consume(&columns, &mut || files.next(&mut |_, error| Err(error)))
 }

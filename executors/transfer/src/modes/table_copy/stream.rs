@@ -6,22 +6,21 @@ use std::time::{Duration, Instant};
 
 use crate::copy::RateLimiter;
 use crate::error::Error;
-use crate::table::{BUFFER_SIZE, Export, Table};
+use crate::table::BUFFER_SIZE;
 use crate::task::{progress, shutdown};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Streams the rows of a table to `consume`.
-pub(super) fn export<T>(
-    from: &mut dyn Table,
-    options: &Export<'_>,
+/// Runs `export` in another thread, and passes what it writes to `consume`.
+pub(super) fn pipe<T>(
+    export: impl FnOnce(&mut dyn Write) -> Result<(), Error> + Send,
     consume: impl FnOnce(&mut dyn BufRead) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let (reader, writer) = io::pipe().map_err(|error| Error::from_disk("create a pipe", &error))?;
     thread::scope(|scope| {
         let exporter = scope.spawn(move || {
             let mut writer = BufWriter::with_capacity(BUFFER_SIZE, writer);
-            from.export(options, &mut writer)?;
+            export(&mut writer)?;
             writer.flush().map_err(Error::from_read)
         });
         // If the consumer stops reading, the pipe breaks and the export stops.
@@ -49,40 +48,48 @@ impl Read for ExportReader<'_> {
     }
 }
 
-/// A reader that reports progress, applies the rate limit and fails on shutdown.
-pub(super) struct ProgressReader<R> {
-    from: R,
-    pub(super) done: u64,
+/// Counts the bytes that are read, reports progress, applies the rate limit and fails on shutdown.
+pub(super) struct Meter {
+    pub(super) bytes: u64,
     total: Option<u64>,
     last_report: Instant,
     rate_limiter: RateLimiter,
 }
 
-impl<R> ProgressReader<R> {
-    /// Creates a reader that is limited to `rate` bytes per second, or unlimited if `rate` is 0.
-    pub(super) fn new(from: R, total: Option<u64>, rate: u64) -> ProgressReader<R> {
-        ProgressReader {
-            from,
-            done: 0,
-            total,
-            last_report: Instant::now(),
-            rate_limiter: RateLimiter::new(rate),
+impl Meter {
+    /// `rate` is the limit in bytes per second, or 0 for none.
+    pub(super) fn new(total: Option<u64>, rate: u64) -> Meter {
+        Meter { bytes: 0, total, last_report: Instant::now(), rate_limiter: RateLimiter::new(rate) }
+    }
+
+    pub(super) fn add(&mut self, bytes: usize) -> Result<(), Error> {
+        if shutdown::is_requested() {
+            return Err(Error::stopped());
         }
+        self.rate_limiter.acquire(bytes as u64)?;
+        self.bytes += bytes as u64;
+        if self.last_report.elapsed() >= REPORT_INTERVAL {
+            self.last_report = Instant::now();
+            progress::bytes(self.bytes.min(self.total.unwrap_or(u64::MAX)), self.total);
+        }
+        Ok(())
+    }
+
+    /// Returns a reader that adds what it reads to this meter.
+    pub(super) fn reader(&mut self, from: impl Read) -> impl BufRead {
+        BufReader::with_capacity(BUFFER_SIZE, MeteredReader { from, meter: self })
     }
 }
 
-impl<R: Read> Read for ProgressReader<R> {
+struct MeteredReader<'a, R> {
+    from: R,
+    meter: &'a mut Meter,
+}
+
+impl<R: Read> Read for MeteredReader<'_, R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if shutdown::is_requested() {
-            return Err(io::Error::other(Error::stopped()));
-        }
         let count = self.from.read(into)?;
-        self.rate_limiter.acquire(count as u64).map_err(io::Error::other)?;
-        self.done += count as u64;
-        if self.last_report.elapsed() >= REPORT_INTERVAL {
-            self.last_report = Instant::now();
-            progress::bytes(self.done, self.total);
-        }
+        self.meter.add(count).map_err(io::Error::other)?;
         Ok(count)
     }
 }

@@ -1,116 +1,246 @@
-//! Verifies a table transfer by comparing the checksum of the rows sent with the checksum of the rows read
-//! back.
+//! Compares the values of all rows of the source with those in a table or an exported file, in any order and
+//! in bounded memory.
+//!
+//! Each row is reduced to the digest of its values in canonical form. The digests of both sides are partitioned
+//! into temporary files, and matched one file at a time.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, Write};
 
-use super::{columns_of, copy_stream, load_lookups, stream};
+use super::feed::{self, Feed, TableFeed};
+use super::mapping::{self, Mapping};
+use super::{columns_of, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
-use crate::spec::TransferSpec;
-use crate::spec::location;
-use crate::table::column::{self, Column};
-use crate::table::rows::{self, GeneratedReader, Reader, Row};
-use crate::table::{Export, Table};
+use crate::format::{ExportedRows, edm};
+use crate::spec::options::{NewColumns, RowsMode};
+use crate::spec::{TransferSpec, location};
+use crate::table::column::Column;
+use crate::table::rows::Reader;
+use crate::table::{Export, Table, value};
 
-/// A row count and an order-independent sum of row digests.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct RowChecksum {
-    names: Vec<String>,
-    count: u64,
-    sum: DigestSum,
+/// Number of temporary files. Matching takes 32 bytes of memory per row, divided by this number.
+const PARTITIONS: usize = 128;
+/// The property that Azure Table Storage sets itself.
+const SERVICE_TIMESTAMP: &str = "Timestamp";
+
+/// How a table differs from the source.
+#[derive(Debug, Default)]
+pub(super) struct Difference {
+    /// Number of rows that both sides have.
+    matching: u64,
+    /// Number of the source's rows that the table lacks, or has with other values.
+    missing: u64,
+    /// Number of the table's rows that equal no row of the source.
+    surplus: u64,
+    /// Why the first row that the table cannot hold does not fit.
+    first_misfit: Option<String>,
+    /// A digest of the table's content.
+    pub(super) data_version: String,
 }
 
-impl RowChecksum {
-    /// Adds a row whose values are in the order of `names`.
-    fn add(&mut self, row: &Row) {
-        let mut text = Vec::new();
-        rows::write(&mut text, row.iter().map(Option::as_deref));
-        self.sum.add(&blake3::hash(&text));
-        self.count += 1;
-    }
-}
-
-/// Passes rows through while adding them to `sum`.
-pub(super) fn with_checksum<'a>(from: impl BufRead + 'a, sum: &'a mut RowChecksum) -> impl Read + 'a {
-    let (mut from, mut is_first) = (Reader::new(from), true);
-    GeneratedReader::new(move |text: &mut Vec<u8>| {
-        if std::mem::take(&mut is_first) {
-            sum.names = from.read_header()?;
-            rows::write(text, sum.names.iter().map(|name| Some(name.as_str())));
-            return Ok(true);
+impl Difference {
+    /// Fails if more than `tolerated` rows are missing or, with `rows: replace`, if the table has other rows.
+    pub(super) fn ensure_match(&self, spec: &TransferSpec, tolerated: u64) -> Result<(), Error> {
+        let Difference { missing, surplus, first_misfit, .. } = self;
+        if *missing <= tolerated && (*surplus == 0 || spec.options.rows != RowsMode::Replace) {
+            return Ok(());
         }
-        let Some(row) = from.next_checked()? else { return Ok(false) };
-        sum.add(&row);
-        rows::write(text, row.iter().map(Option::as_deref));
-        Ok(true)
-    })
-}
-
-/// Reads back the table and compares it with the rows that were sent. Returns the rows' data version (content
-/// digest) if the values were compared. If the column types differ, equal values can be formatted
-/// differently, so only the row count is compared.
-pub(super) fn check(
-    table: &mut dyn Table,
-    location: &str,
-    expected: &RowChecksum,
-    columns: &[Column],
-) -> Result<Option<String>, Error> {
-    let actual = table.columns()?.unwrap_or_default();
-    let find = |columns: &[Column], name: &str| columns.iter().find(|column| column.name == name).cloned();
-    let is_same = |name: &String| match (find(&actual, name), find(columns, name)) {
-        (Some(actual), Some(sent)) => match (&actual.native_type, &sent.native_type) {
-            // Azure Table Storage values are never compared, because the service sets one column itself.
-            (Some((database, _)), Some(_)) => {
-                actual.native_type == sent.native_type && *database != "aztable"
-            }
-            // Masked and looked-up values are text, which a text column stores unchanged.
-            (_, None) => matches!((actual.kind, sent.kind), (column::Kind::Text(_), column::Kind::Text(_))),
-            (None, Some(_)) => false,
-        },
-        _ => false,
-    };
-    let found = stream::export(table, &Export::default(), |from| {
-        let mut from = Reader::new(from);
-        let names = from.read_header().map_err(Error::from_read)?;
-        let indexes: Vec<Option<usize>> =
-            expected.names.iter().map(|name| names.iter().position(|known| known == name)).collect();
-        let mut found = RowChecksum { names: expected.names.clone(), ..RowChecksum::default() };
-        while let Some(row) = from.next_checked().map_err(Error::from_read)? {
-            found.add(&indexes.iter().map(|at| row.get((*at)?).cloned().flatten()).collect());
-        }
-        Ok(found)
-    })?;
-    let by_value = expected.names.iter().all(is_same);
-    if found.count != expected.count || (by_value && found.sum != expected.sum) {
-        let (count, expected) = (found.count, expected.count);
-        let text = format!(
-            "{location} does not match the copied rows ({count} found, {expected} copied); another \
-             writer may have changed them"
+        let example = first_misfit.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+        let counts = format!(
+            "{missing} rows are missing or have other values, and {surplus} are only in the destination"
         );
-        return Err(Error::new(Kind::Rejected, text));
+        Err(mismatch(spec, &(counts + &example)))
     }
-    Ok(by_value.then(|| found.sum.to_string()))
 }
 
-/// Reads both sides of a transfer and compares their rows. Returns the row count, and whether the values were
-/// also compared.
+fn mismatch(spec: &TransferSpec, cause: &str) -> Error {
+    Error::new(Kind::Rejected, format!("{} does not match the copied rows: {cause}", spec.to))
+}
+
+/// Verifies an earlier transfer, regardless of its watermark, and returns the number of matching rows. If the
+/// spec has that transfer's data version, the destination is compared with it instead of with the source.
 ///
 /// # Errors
 /// Returns an error if the rows differ.
-pub(crate) fn verify(spec: &TransferSpec) -> Result<(u64, bool), Error> {
-    let TransferSpec { from, to, options, dir } = spec;
-    let (Some(mut table), Some(mut into)) =
-        (location::table(dir, from, options.query.as_deref())?, location::table(dir, to, None)?)
-    else {
-        return Err(Error::invalid("only table-to-table transfers can be verified after they have finished"));
+pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
+    let table = location::table(&spec.dir, &spec.to, None)?;
+    let mut table =
+        table.ok_or_else(|| Error::invalid("cannot verify the destination: it is not a table"))?;
+    let (files, existing) = (feed::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
+    let mut feed = Feed::open(spec, files.as_deref(), &existing)?;
+    let mut mapping = match table.as_sql() {
+        None => schemaless_mapping(feed.columns(), &existing),
+        Some(table) => {
+            let absent =
+                feed.columns().iter().find(|column| mapping::find(table, &existing, &column.name).is_none());
+            if let Some(column) = absent.filter(|_| spec.options.new_columns != NewColumns::Ignore) {
+                return Err(mismatch(spec, &format!("it has no column `{}`", column.name)));
+            }
+            Mapping::new(spec, table, feed.columns(), &existing)?
+        }
     };
-    let known = load_lookups(spec)?;
-    let columns = options.transforms.columns(&columns_of(&mut *table, from)?)?;
-    let mut sum = RowChecksum::default();
-    stream::export(&mut *table, &Export::default(), |rows| {
-        let changed = options.transforms.apply(rows, &known)?;
-        copy_stream(with_checksum(BufReader::new(changed), &mut sum), &mut io::sink())
+    if let Some(expected) = &spec.options.data_version {
+        let mut count = 0;
+        let found = read_digests(&mut *table, &mapping.columns(), |_| {
+            count += 1;
+            Ok(())
+        })?;
+        return if found == *expected {
+            Ok(count)
+        } else {
+            Err(mismatch(spec, "it has changed since the transfer"))
+        };
+    }
+    let difference = compare(&mut feed, &mut mapping, &mut *table)?;
+    difference.ensure_match(spec, spec.options.bad_rows)?;
+    let Difference { matching, missing, .. } = difference;
+    spec.report.skipped_many(
+        missing,
+        format_args!("{missing} rows"),
+        "they differ, and `bad_rows` permits it",
+    );
+    mapping.report(&spec.report);
+    Ok(matching)
+}
+
+/// Returns the mapping under which the values of a store without a schema are compared.
+pub(super) fn schemaless_mapping(source: &[Column], existing: &[Column]) -> Mapping {
+    Mapping::schemaless(source, existing, |name| name != SERVICE_TIMESTAMP && edm::annotated(name).is_none())
+}
+
+/// Reads the source and the table, and compares them.
+pub(super) fn compare(
+    feed: &mut Feed<'_>,
+    mapping: &mut Mapping,
+    table: &mut dyn Table,
+) -> Result<Difference, Error> {
+    let (columns, mut digests) = (mapping.columns(), Digests::new()?);
+    let (mut difference, mut malformed) = (Difference::default(), 0);
+    let mut count_malformed = |_: &_, _| {
+        malformed += 1;
+        Ok(())
+    };
+    mapping.reset();
+    feed.with_rows(&mut count_malformed, |next| {
+        while let Some(row) = next()? {
+            match mapping.convert(row) {
+                Ok(row) => digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)?,
+                Err(misfit) => {
+                    difference.missing += 1;
+                    difference.first_misfit.get_or_insert(misfit.reason);
+                }
+            }
+        }
+        Ok(())
     })?;
-    let data_version = check(&mut *into, to, &sum, &columns)?;
-    Ok((into.count()?, data_version.is_some()))
+    difference.missing += malformed;
+    difference.data_version = read_digests(table, &columns, |digest| digests.add(digest, Side::Destination))?;
+    digests.count(&mut difference).map_err(spool_error)?;
+    Ok(difference)
+}
+
+/// Reads the source again, and compares it with the file that it was exported to.
+pub(super) fn compare_export(
+    feed: &mut TableFeed<'_>,
+    mut file: ExportedRows<'_>,
+) -> Result<Difference, Error> {
+    let (indexes, mut digests) = (file.indexes(), Digests::new()?);
+    let columns: Vec<Column> = indexes.iter().map(|index| feed.columns()[*index].clone()).collect();
+    feed.with_rows(|next| {
+        while let Some(row) = next()? {
+            digests
+                .add(&digest(&columns, indexes.iter().map(|index| row[*index].as_deref())), Side::Source)?;
+        }
+        Ok(())
+    })?;
+    let mut meter = stream::Meter::new(None, 0);
+    while let Some(row) = file.next()? {
+        meter.add(row.iter().flatten().map(String::len).sum())?;
+        digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Destination)?;
+    }
+    let mut difference = Difference::default();
+    digests.count(&mut difference).map_err(spool_error)?;
+    Ok(difference)
+}
+
+/// Calls `visit` with the digest of each of the table's rows, and returns their sum.
+fn read_digests(
+    table: &mut dyn Table,
+    columns: &[Column],
+    mut visit: impl FnMut(&blake3::Hash) -> Result<(), Error>,
+) -> Result<String, Error> {
+    stream::pipe(
+        |to| table.export(&Export::default(), to),
+        |from| {
+            let mut meter = stream::Meter::new(None, 0);
+            let (mut from, mut sum) = (Reader::new(meter.reader(from)), DigestSum::default());
+            let names = from.read_header().map_err(Error::from_read)?;
+            let indexes: Vec<Option<usize>> =
+                columns.iter().map(|column| names.iter().position(|name| *name == column.name)).collect();
+            while let Some(row) = from.next_checked().map_err(Error::from_read)? {
+                let digest = digest(columns, indexes.iter().map(|index| row[(*index)?].as_deref()));
+                sum.add(&digest);
+                visit(&digest)?;
+            }
+            Ok(sum.to_string())
+        },
+    )
+}
+
+fn digest<'v>(columns: &[Column], values: impl Iterator<Item = Option<&'v str>>) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    for (column, value) in columns.iter().zip(values) {
+        let value = value.map(|value| value::canonical(column, value));
+        hasher.update(&value.as_ref().map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
+        hasher.update(value.unwrap_or_default().as_bytes());
+    }
+    hasher.finalize()
+}
+
+#[derive(Clone, Copy)]
+enum Side {
+    Source,
+    Destination,
+}
+
+/// The digests of both sides. Each entry has 15 bytes of a digest, and a byte for its [`Side`].
+struct Digests {
+    partitions: Vec<BufWriter<File>>,
+}
+
+impl Digests {
+    fn new() -> Result<Digests, Error> {
+        let files = (0..PARTITIONS).map(|_| tempfile::tempfile().map(BufWriter::new));
+        Ok(Digests { partitions: files.collect::<io::Result<_>>().map_err(spool_error)? })
+    }
+
+    fn add(&mut self, digest: &blake3::Hash, side: Side) -> Result<(), Error> {
+        let mut bytes = *digest.as_bytes();
+        bytes[15] = side as u8;
+        self.partitions[usize::from(bytes[31]) % PARTITIONS].write_all(&bytes[..16]).map_err(spool_error)
+    }
+
+    /// Adds the numbers of matching and unmatched rows to `difference`.
+    fn count(self, difference: &mut Difference) -> io::Result<()> {
+        for partition in self.partitions {
+            let (mut file, mut bytes) = (partition.into_inner()?, Vec::new());
+            file.rewind()?;
+            file.read_to_end(&mut bytes)?;
+            let (entries, _) = bytes.as_chunks_mut::<16>();
+            entries.sort_unstable();
+            for equal in entries.chunk_by(|one, other| one[..15] == other[..15]) {
+                let source = equal.partition_point(|entry| entry[15] == Side::Source as u8) as u64;
+                let destination = equal.len() as u64 - source;
+                difference.matching += source.min(destination);
+                difference.missing += source.saturating_sub(destination);
+                difference.surplus += destination.saturating_sub(source);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn spool_error(error: io::Error) -> Error {
+    Error::from_disk("keep row digests in a temporary file", &error)
 }

@@ -5,6 +5,7 @@ use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::aztable::AzTable;
 use crate::store::azure::Azure;
+use crate::store::gcs::Gcs;
 use crate::store::mysql::{self, Mysql};
 use crate::store::postgres::{self, Postgres};
 use crate::store::s3::S3;
@@ -40,7 +41,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 7] = [
+pub(super) static KINDS: [Kind; 8] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -56,6 +57,14 @@ pub(super) static KINDS: [Kind; 7] = [
             Ok(Box::new(S3::new(name, connection, path, options)?))
         }),
         check: S3::check,
+    },
+    Kind {
+        scheme: "gs",
+        syntax: "CONNECTION/BUCKET/PATH",
+        open: Open::Files(|name, connection, path, options| {
+            Ok(Box::new(Gcs::new(name, connection, path, options)?))
+        }),
+        check: Gcs::check,
     },
     Kind {
         scheme: "sftp",

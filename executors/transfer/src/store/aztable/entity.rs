@@ -1,15 +1,19 @@
 //! Converts between rows and Azure Table Storage entities.
+//!
+//! A property whose values have different types in different entities becomes two columns: the values, and
+//! an annotation (see [`edm`]) with the type of each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::format::edm::{self, EdmType};
 use crate::table::column::{Column, Kind};
-use crate::table::rows;
+use crate::table::rows::Row;
+use crate::table::value::number::Decimal;
 
 /// The system property that holds the first part of an entity's key.
 pub(super) const PARTITION: &str = "PartitionKey";
@@ -17,125 +21,223 @@ pub(super) const PARTITION: &str = "PartitionKey";
 pub(super) const ROW: &str = "RowKey";
 /// The system property that holds the modification time, which the service sets.
 pub(super) const TIMESTAMP: &str = "Timestamp";
+const SYSTEM_PROPERTIES: [&str; 3] = [PARTITION, ROW, TIMESTAMP];
 /// Maximum length of each key part, in characters.
 const MAX_KEY_LEN: u32 = 1024;
-/// Suffix of a property's type annotation.
-const TYPE_SUFFIX: &str = "@odata.type";
+/// The first year that `Edm.DateTime` can hold.
+const FIRST_YEAR: i16 = 1601;
 
 /// An entity as returned by the service.
 pub(super) type Entity<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Returns the system columns that every entity has.
-pub(super) fn system_columns() -> Vec<Column> {
-    let key = |name, position| Column {
-        kind: Kind::Text(Some(MAX_KEY_LEN)),
-        is_required: true,
-        key_position: Some(position),
-        ..Column::text(name)
-    };
-    let changed = Column { kind: Kind::TimestampTz, is_required: true, ..Column::text(TIMESTAMP) };
-    vec![key(PARTITION, 0), key(ROW, 1), changed]
-}
-
-/// Returns the non-null properties and their types.
-pub(super) fn properties<'a>(entity: &'a Entity<'_>) -> impl Iterator<Item = (&'a str, Kind)> {
-    let named = entity.iter().filter(|(name, value)| !name.contains("odata.") && value.get() != "null");
-    named.map(|(name, value)| {
-        let edm_type = entity
-            .get(&format!("{name}{TYPE_SUFFIX}"))
-            .map_or("", |edm_type| edm_type.get().trim_matches('"'));
-        let kind = match (edm_type, value.get()) {
-            ("Edm.Int64", _) => Kind::Int(8),
-            ("Edm.Double", _) => Kind::Float(8),
-            ("Edm.DateTime", _) => Kind::TimestampTz,
-            ("Edm.Guid", _) => Kind::Uuid,
-            ("Edm.Binary", _) => Kind::Bytes,
-            (_, "true" | "false") => Kind::Bool,
-            (_, text) if text.starts_with('"') => Kind::Text(None),
-            (_, number) if number.contains(['.', 'e', 'E']) => Kind::Float(8),
-            _ => Kind::Int(4),
-        };
-        (name.as_str(), kind)
+/// Returns the non-null properties with their types and values.
+fn properties<'a>(entity: &'a Entity<'_>) -> impl Iterator<Item = (&'a str, EdmType, &'a RawValue)> {
+    entity.iter().filter(|(name, _)| !name.contains("odata.")).filter_map(|(name, value)| {
+        let annotation = entity.get(&edm::annotation(name));
+        let annotated = annotation.and_then(|text| EdmType::parse(text.get().trim_matches('"')));
+        let implied = EdmType::of_json(value.get())?;
+        Some((
+            name.as_str(),
+            if name == TIMESTAMP { EdmType::DateTime } else { annotated.unwrap_or(implied) },
+            *value,
+        ))
     })
 }
 
-/// Returns a type that can represent the values of both given types.
-pub(super) fn widest(one: Kind, other: Kind) -> Kind {
-    match (one, other) {
-        _ if one == other => one,
-        (Kind::Int(_), Kind::Int(_)) => Kind::Int(8),
-        (Kind::Int(4), Kind::Float(8)) | (Kind::Float(8), Kind::Int(4)) => Kind::Float(8),
-        _ => Kind::Text(None),
-    }
+/// The types that each property has in the entities seen so far.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Schema {
+    types: BTreeMap<String, Vec<EdmType>>,
+    /// The properties that every entity has, or `None` before the first one.
+    universal: Option<BTreeSet<String>>,
 }
 
-/// Converts a property value to the common row format.
-pub(super) fn read(kind: Kind, value: &RawValue) -> Option<String> {
-    let text = match serde_json::from_str(value.get()) {
-        Ok(Value::String(text)) => text,
-        Ok(Value::Bool(value)) => return Some(if value { "t" } else { "f" }.to_owned()),
-        Ok(Value::Null) | Err(_) => return None,
-        // Use the raw text to preserve all digits.
-        Ok(_) => return Some(value.get().to_owned()),
-    };
-    Some(match kind {
-        Kind::TimestampTz => text.replacen('T', " ", 1).trim_end_matches('Z').to_owned() + "+00",
-        Kind::Bytes => match BASE64.decode(&text) {
-            Ok(bytes) => rows::hex(&bytes),
-            Err(_) => text,
-        },
-        _ => text,
-    })
-}
-
-/// Serializes a row as an entity. Types with no equivalent in the service's Entity Data Model become strings.
-///
-/// # Errors
-/// Returns an error if a value is invalid for its column's type.
-pub(super) fn write(columns: &[Column], row: &[Option<String>]) -> Result<String, String> {
-    let mut entity = serde_json::Map::new();
-    for (column, value) in columns.iter().zip(row) {
-        let Some(value) = value.as_deref().filter(|_| column.name != TIMESTAMP) else { continue };
-        let invalid = || format!("invalid value `{value}` for column `{}`", column.name);
-        let (edm_type, value) = match column.kind {
-            Kind::Bool => match value {
-                "t" | "true" | "1" => (None, json!(true)),
-                "f" | "false" | "0" => (None, json!(false)),
-                _ => return Err(invalid()),
-            },
-            Kind::Int(2 | 4) => (None, json!(value.parse::<i32>().map_err(|_| invalid())?)),
-            Kind::Int(_) => {
-                (Some("Edm.Int64"), json!(value.parse::<i64>().map_err(|_| invalid())?.to_string()))
+impl Schema {
+    pub(super) fn add(&mut self, entity: &Entity<'_>) {
+        for (name, edm_type, _) in properties(entity).filter(|(name, ..)| !SYSTEM_PROPERTIES.contains(name)) {
+            let types = self.types.entry(name.to_owned()).or_default();
+            if !types.contains(&edm_type) {
+                types.push(edm_type);
             }
-            Kind::Float(_) => {
-                let number: f64 = value.parse().map_err(|_| invalid())?;
-                (Some("Edm.Double"), if number.is_finite() { json!(number) } else { json!(value) })
-            }
-            Kind::TimestampTz => {
-                let time: Timestamp = value.parse().map_err(|_| invalid())?;
-                (Some("Edm.DateTime"), json!(time.to_string()))
-            }
-            Kind::Uuid => (Some("Edm.Guid"), json!(value)),
-            Kind::Bytes => {
-                let bytes = rows::bytes(value).ok_or_else(invalid)?;
-                (Some("Edm.Binary"), json!(BASE64.encode(bytes)))
-            }
-            _ => (None, json!(value)),
-        };
-        if let Some(edm_type) = edm_type {
-            entity.insert(format!("{}{TYPE_SUFFIX}", column.name), json!(edm_type));
         }
-        entity.insert(column.name.clone(), value);
+        let universal = self.universal.get_or_insert_with(|| entity.keys().cloned().collect());
+        universal.retain(|name| entity.get(name).is_some_and(|value| value.get() != "null"));
     }
-    Ok(Value::Object(entity).to_string())
+
+    /// Returns `true` if every entity has the property, with the same type. A filter on any other property never
+    /// matches some of the entities.
+    pub(super) fn is_uniform(&self, name: &str) -> bool {
+        self.universal.as_ref().is_some_and(|names| names.contains(name))
+            && self.types.get(name).is_none_or(|types| types.len() == 1)
+    }
+
+    /// Returns the system columns, and then the other properties by name.
+    pub(super) fn columns(&self) -> Vec<Column> {
+        let system =
+            |name, kind, key_position| Column { kind, key_position, is_required: true, ..Column::text(name) };
+        let mut columns = vec![
+            system(PARTITION, Kind::Text(Some(MAX_KEY_LEN)), Some(0)),
+            system(ROW, Kind::Text(Some(MAX_KEY_LEN)), Some(1)),
+            system(TIMESTAMP, EdmType::DateTime.kind(), None),
+        ];
+        for (name, types) in &self.types {
+            let kind = match types[..] {
+                [only] => {
+                    let native_type = Some((edm::SCHEME, only.name().to_owned()));
+                    columns.push(Column { kind: only.kind(), native_type, ..Column::text(name) });
+                    continue;
+                }
+                [EdmType::Int32, wider @ (EdmType::Int64 | EdmType::Double)]
+                | [wider @ (EdmType::Int64 | EdmType::Double), EdmType::Int32] => wider.kind(),
+                _ => Kind::Text(None),
+            };
+            columns.extend([Column { kind, ..Column::text(name) }, Column::text(&edm::annotation(name))]);
+        }
+        columns
+    }
+
+    /// Converts an entity to a row with [`Schema::columns`]. Fails with the name of a property that does not
+    /// fit them.
+    pub(super) fn row(&self, entity: &Entity<'_>) -> Result<Row, String> {
+        let mut values: BTreeMap<&str, (EdmType, &RawValue)> =
+            properties(entity).map(|(name, edm_type, value)| (name, (edm_type, value))).collect();
+        let mut row: Row = SYSTEM_PROPERTIES
+            .iter()
+            .map(|name| values.remove(name).and_then(|(edm_type, value)| read(edm_type, value)))
+            .collect();
+        for (name, types) in &self.types {
+            let found = values.remove(name.as_str());
+            row.push(match found {
+                None => None,
+                Some((edm_type, _)) if !types.contains(&edm_type) => return Err(name.clone()),
+                Some((EdmType::Boolean, value)) if types.len() > 1 => Some(value.get().to_owned()),
+                Some((edm_type, value)) => Some(read(edm_type, value).ok_or_else(|| name.clone())?),
+            });
+            if types.len() > 1 {
+                row.push(found.map(|(edm_type, _)| edm_type.name().to_owned()));
+            }
+        }
+        values.into_keys().next().map_or(Ok(row), |name| Err(name.to_owned()))
+    }
+}
+
+/// Converts a property value to the common row format. Returns `None` if it is malformed.
+fn read(edm_type: EdmType, value: &RawValue) -> Option<String> {
+    // Numbers keep their text, to preserve all digits.
+    let text: String = if value.get().starts_with('"') {
+        serde_json::from_str(value.get()).ok()?
+    } else {
+        value.get().to_owned()
+    };
+    Some(match edm_type {
+        EdmType::Boolean => if text == "true" { "t" } else { "f" }.to_owned(),
+        EdmType::DateTime => utc_time(&text)?.to_string().replacen('T', " ", 1) + "+00",
+        EdmType::Binary => edm::from_base64(&text)?,
+        EdmType::Double => text.replace("INF", "Infinity"),
+        EdmType::Guid | EdmType::Int32 | EdmType::Int64 | EdmType::String => text,
+    })
+}
+
+/// Parses a time with an offset. The result is civil, because `jiff::Timestamp` ends before 9999-12-31.
+fn utc_time(text: &str) -> Option<jiff::civil::DateTime> {
+    let pieces = Pieces::parse(text).ok()?;
+    let offset = pieces.to_numeric_offset()?.duration_since(Offset::UTC);
+    pieces.date().to_datetime(pieces.time()?).checked_sub(offset).ok()
+}
+
+/// Serializes rows as entities.
+pub(super) struct EntityWriter {
+    properties: Vec<Property>,
+}
+
+struct Property {
+    name: String,
+    /// The index of its value in a row.
+    index: usize,
+    /// The index of its type annotation in a row.
+    annotation: Option<usize>,
+    /// The type of a value without an annotation.
+    edm_type: EdmType,
+}
+
+impl EntityWriter {
+    /// Types with no equivalent become strings. Fails with the reason why a column cannot be stored.
+    pub(super) fn new(columns: &[Column]) -> Result<EntityWriter, String> {
+        let position = |name: &str| columns.iter().position(|column| column.name == name);
+        let mut properties = Vec::new();
+        for (index, Column { name, kind, .. }) in columns.iter().enumerate() {
+            if name == TIMESTAMP || edm::annotated(name).and_then(position).is_some() {
+                continue;
+            }
+            if name.contains("odata.") {
+                return Err(format!("`{name}` is not a valid property name; drop or rename it"));
+            }
+            let is_key = SYSTEM_PROPERTIES.contains(&name.as_str());
+            let annotation = position(&edm::annotation(name)).filter(|_| !is_key);
+            let edm_type = EdmType::of_kind(*kind).filter(|_| !is_key).unwrap_or(EdmType::String);
+            properties.push(Property { name: name.clone(), index, annotation, edm_type });
+        }
+        Ok(EntityWriter { properties })
+    }
+
+    /// Returns the JSON text of an entity, or the reason why the row cannot be stored exactly.
+    pub(super) fn write(&self, row: &Row) -> Result<String, String> {
+        let mut entity = serde_json::Map::new();
+        let field = |index: usize| row.get(index).and_then(Option::as_deref);
+        for Property { name, index, annotation, edm_type } in &self.properties {
+            let Some(text) = field(*index) else { continue };
+            let edm_type = match annotation.and_then(field) {
+                Some(given) => EdmType::parse(given)
+                    .ok_or_else(|| format!("`{name}` has the unknown type `{given:.40}`"))?,
+                None => *edm_type,
+            };
+            let inexact =
+                || format!("{} cannot hold the value `{text:.60}` of `{name}` exactly", edm_type.name());
+            entity.insert(name.clone(), json_value(edm_type, text).ok_or_else(inexact)?);
+            if !matches!(edm_type, EdmType::String | EdmType::Boolean | EdmType::Int32) {
+                entity.insert(edm::annotation(name), json!(edm_type.name()));
+            }
+        }
+        // The emulator takes these characters for line breaks, and then fails the batch.
+        Ok(Value::Object(entity).to_string().replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029"))
+    }
+}
+
+/// Converts a value from the common row format. Returns `None` if the type cannot hold it exactly.
+fn json_value(edm_type: EdmType, text: &str) -> Option<Value> {
+    Some(match edm_type {
+        EdmType::Boolean => match text.to_ascii_lowercase().as_str() {
+            "t" | "true" | "1" => json!(true),
+            "f" | "false" | "0" => json!(false),
+            _ => return None,
+        },
+        EdmType::Int32 => json!(text.parse::<i32>().ok()?),
+        EdmType::Int64 => json!(text.parse::<i64>().ok()?.to_string()),
+        EdmType::Double if matches!(text, "NaN" | "Infinity" | "-Infinity") => json!(text),
+        EdmType::Double => json!(exact_double(text)?),
+        EdmType::DateTime => {
+            let time =
+                utc_time(text).filter(|time| time.year() >= FIRST_YEAR && time.nanosecond() % 100 == 0)?;
+            json!(format!("{time}Z"))
+        }
+        EdmType::Binary => json!(edm::to_base64(text)?),
+        EdmType::Guid | EdmType::String => json!(text),
+    })
+}
+
+/// Parses a number, unless a double would lose some of its digits.
+fn exact_double(text: &str) -> Option<f64> {
+    let given = Decimal::parse(text)?;
+    text.parse::<f64>().ok().filter(|number| number.is_finite() && given.is_kept_by(*number))
 }
 
 /// Formats a value as an OData literal.
 pub(super) fn literal(kind: Kind, value: &str) -> String {
     match kind {
         Kind::Int(8) => format!("{value}L"),
+        Kind::Float(_) if !value.contains('.') => format!("{value}.0"),
         Kind::Int(_) | Kind::Float(_) => value.to_owned(),
-        Kind::TimestampTz => format!("datetime'{value}'"),
+        Kind::TimestampTz(_) => format!("datetime'{}'", value.replacen(' ', "T", 1).replace("+00", "Z")),
         Kind::Uuid => format!("guid'{value}'"),
         _ => format!("'{}'", value.replace('\'', "''")),
     }
@@ -146,33 +248,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_values_and_types() {
-        let column = |name, kind| Column { kind, ..Column::text(name) };
-        let columns = [
-            column("a", Kind::Int(8)),
-            column("b", Kind::Float(8)),
-            column("c", Kind::TimestampTz),
-            column("d", Kind::Bytes),
-            column("e", Kind::Bool),
-            column("f", Kind::Text(None)),
-            column("g", Kind::Int(4)),
+    fn round_trips_a_property_with_mixed_types() {
+        let texts = [
+            r#"{"v":"5"}"#,
+            r#"{"v":5}"#,
+            r#"{"v":true}"#,
+            r#"{"v":"5","v@odata.type":"Edm.Int64"}"#,
+            r#"{"v":"AP8=","v@odata.type":"Edm.Binary"}"#,
+            r#"{"v":"9999-12-31T23:59:59.9999999Z","v@odata.type":"Edm.DateTime"}"#,
         ];
-        let row = ["9007199254740993", "5", "2026-01-31 02:00:00.123456+00", "\\x00ff", "t", "", "-5"];
-        let row = row.map(|text| Some(text.to_owned()));
-        let text = write(&columns, &row).unwrap();
-        let entity: Entity<'_> = serde_json::from_str(&text).unwrap();
-        let kinds: Vec<Kind> = properties(&entity).map(|(_, kind)| kind).collect();
-        assert_eq!(kinds, columns.each_ref().map(|column| column.kind));
-        let back = columns.each_ref().map(|column| read(column.kind, entity[&column.name]));
-        assert_eq!(back[0], row[0]);
-        assert_eq!((back[1].as_deref(), &back[2..]), (Some("5.0"), &row[2..]));
-        assert!(write(&columns, &[Some("x".to_owned())]).unwrap_err().contains("`a`"));
+        let entities = texts.map(|text| serde_json::from_str::<Entity<'_>>(text).unwrap());
+        let mut schema = Schema::default();
+        entities.iter().for_each(|entity| schema.add(entity));
+        let writer = EntityWriter::new(&schema.columns()).unwrap();
+        assert_eq!(
+            entities.each_ref().map(|entity| writer.write(&schema.row(entity).unwrap()).unwrap()),
+            texts
+        );
+        assert_eq!(Schema::default().row(&entities[0]), Err("v".to_owned()));
     }
 
     #[test]
-    fn widens_conflicting_property_types() {
-        assert_eq!(widest(Kind::Int(4), Kind::Int(8)), Kind::Int(8));
-        assert_eq!(widest(Kind::Float(8), Kind::Int(4)), Kind::Float(8));
-        assert_eq!(widest(Kind::Int(8), Kind::Float(8)), Kind::Text(None));
+    fn rejects_values_that_would_change() {
+        for (edm_type, text) in [
+            (EdmType::Double, "9007199254740993"),
+            (EdmType::Double, "1e-999"),
+            (EdmType::Double, "1e999"),
+            (EdmType::Int32, "2147483648"),
+            (EdmType::DateTime, "1600-12-31 23:59:59+00"),
+            (EdmType::DateTime, "2026-01-31 02:00:00.12345678+00"),
+            (EdmType::DateTime, "2026-01-31 02:00:00"),
+        ] {
+            assert_eq!(json_value(edm_type, text), None, "{text}");
+        }
+        assert_eq!(["1.50", "0.10000000000000001", "0"].map(exact_double), [Some(1.5), Some(0.1), Some(0.0)]);
     }
 }

@@ -2,7 +2,6 @@
 //! transfer is interrupted.
 
 use std::collections::{BTreeMap, HashSet};
-use std::hash::{BuildHasher, RandomState};
 use std::io::{BufReader, Read};
 use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,14 +11,17 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ureq::http::Method;
 
-use super::entity::{self, Entity, PARTITION, ROW};
+use super::entity::{Entity, EntityWriter, PARTITION, ROW, TIMESTAMP};
 use super::{AzTable, BUFFER_SIZE, error_code};
 use crate::error::{Error, Kind};
+use crate::format::edm::EdmType;
 use crate::http::{is_transient, status_error};
+use crate::report::Report;
 use crate::spec::options::RowsMode;
+use crate::table::Import;
 use crate::table::column::Column;
+use crate::table::rejected::{self, RejectedRows};
 use crate::table::rows::{Reader, Row};
-use crate::table::{Import, rejected};
 
 /// Maximum number of entities per batch request.
 const MAX_BATCH_ENTITIES: usize = 100;
@@ -36,7 +38,7 @@ const MAX_ATTEMPTS: u32 = 6;
 /// The operation that a request applies to each entity.
 #[derive(Clone, Copy)]
 enum Action<'a> {
-    Put(&'a [Column]),
+    Put(&'a EntityWriter),
     Delete,
 }
 
@@ -52,73 +54,151 @@ impl Key {
         let part = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
         (part(self.partition), part(self.row))
     }
+
+    fn hash(&self, row: &Row) -> u128 {
+        let ((partition, name), mut hash) = (self.of(row), [0; 16]);
+        // A key cannot contain a slash.
+        blake3::Hasher::new().update(format!("{partition}/{name}").as_bytes()).finalize_xof().fill(&mut hash);
+        u128::from_le_bytes(hash)
+    }
 }
 
 pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
     let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
     let names = from.read_header().map_err(Error::from_read)?;
-    let find = |name: &str| {
-        let missing = || {
-            let why = format!(
-                "{} requires a column `{name}`; provide it with `rename` or `add`",
-                table.display_name
-            );
-            Error::invalid(why)
-        };
-        names.iter().position(|known| known == name).ok_or_else(missing)
-    };
-    let key = Key { partition: find(PARTITION)?, row: find(ROW)? };
     let known = |name: &String| options.columns.iter().find(|column| column.name == *name).cloned();
     let columns: Vec<Column> =
         names.iter().map(|name| known(name).unwrap_or_else(|| Column::text(name))).collect();
+    let mut load = Load::new(table, &columns)?;
     options.rejected.set_columns(&names);
     options.rejected.is_non_atomic = true;
-    // Track hashes of the written keys, to find the old rows to delete. A hash collision would leave an old
-    // row in place.
-    let (hasher, mut written_keys) = (RandomState::new(), HashSet::new());
     let mut count = 0;
     loop {
         let rows = from.next_batch(GROUP_ROWS, GROUP_BYTES).map_err(Error::from_read)?;
         if rows.is_empty() {
             break;
         }
-        if options.rows == RowsMode::Replace {
-            written_keys.extend(rows.iter().map(|row| hasher.hash_one(key.of(row))));
-        }
-        let action = Action::Put(&columns);
-        let batches = batches(rows, key);
-        count += batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
-        for batch in table.send_all(&batches, key, action)? {
-            count -= batch.len() as u64;
-            let mut put = |rows: &[Row]| {
-                let sent = table.send(rows, key, action);
-                if let ([row], Err(_)) = (rows, &sent) {
-                    written_keys.remove(&hasher.hash_one(key.of(row)));
-                }
-                sent
-            };
-            count += rejected::insert_bisecting(batch, &mut options.rejected, &mut put)?;
-        }
+        let rows = load.accept(rows, &mut options.rejected)?;
+        load.report_conversions(&rows, &options.report);
+        options.report.ensure_exact()?;
+        count += load.put(rows, &mut options.rejected)?;
     }
     // Delete old rows last, so that readers never miss a row that is being replaced.
     if options.rows == RowsMode::Replace {
-        let key = Key { partition: 0, row: 1 };
-        table.for_each_page(None, &format!("{PARTITION},{ROW}"), |entities| {
-            let text =
-                |entity: &Entity<'_>, name| serde_json::from_str::<String>(entity.get(name)?.get()).ok();
-            let rows = entities.iter().map(|entity| vec![text(entity, PARTITION), text(entity, ROW)]);
-            let old = rows.filter(|row| !written_keys.contains(&hasher.hash_one(key.of(row)))).collect();
-            match table.send_all(&batches(old, key), key, Action::Delete)?.first() {
-                Some(batch) => table.send(batch, key, Action::Delete).map(|_| ()),
-                None => Ok(()),
-            }
-        })?;
+        load.delete_others()?;
     }
     Ok(count)
 }
 
-/// Groups rows into batches. The rows of a batch belong to one partition and have unique keys. If a key is
-/// duplicated, the last row wins.
+/// The state of one import.
+struct Load<'a> {
+    table: &'a AzTable,
+    columns: &'a [Column],
+    writer: EntityWriter,
+    key: Key,
+    /// Hashes of the keys so far, to find duplicates and the old rows to delete.
+    keys: HashSet<u128>,
+}
+
+impl<'a> Load<'a> {
+    fn new(table: &'a AzTable, columns: &'a [Column]) -> Result<Load<'a>, Error> {
+        let invalid = |why: String| Error::invalid(format!("cannot write to {}: {why}", table.display_name));
+        let find = |name: &str| {
+            let missing =
+                || invalid(format!("it requires a column `{name}`; provide it with `rename` or `add`"));
+            columns.iter().position(|column| column.name == name).ok_or_else(missing)
+        };
+        let key = Key { partition: find(PARTITION)?, row: find(ROW)? };
+        Ok(Load {
+            table,
+            columns,
+            writer: EntityWriter::new(columns).map_err(invalid)?,
+            key,
+            keys: HashSet::new(),
+        })
+    }
+
+    /// Returns the rows that can be stored exactly, and rejects the others.
+    fn accept(&mut self, rows: Vec<Row>, rejected: &mut RejectedRows) -> Result<Vec<Row>, Error> {
+        let mut accepted = Vec::with_capacity(rows.len());
+        for row in rows {
+            match self.check(&row) {
+                Ok(()) => accepted.push(row),
+                Err(reason) => {
+                    rejected.skip(&row, &format!("cannot write to {}: {reason}", self.table.display_name))?
+                }
+            }
+        }
+        Ok(accepted)
+    }
+
+    fn check(&mut self, row: &Row) -> Result<(), String> {
+        if [self.key.partition, self.key.row].iter().any(|index| row.get(*index).is_none_or(Option::is_none))
+        {
+            return Err(format!("`{PARTITION}` or `{ROW}` is NULL"));
+        }
+        let (partition, name) = self.key.of(row);
+        let is_forbidden = |c: char| c.is_control() || "/\\#?".contains(c);
+        if partition.contains(is_forbidden) || name.contains(is_forbidden) {
+            return Err(format!(
+                r"the key `{partition}`, `{name}` contains one of / \ # ? or a control character"
+            ));
+        }
+        self.writer.write(row)?;
+        if self.keys.insert(self.key.hash(row)) {
+            Ok(())
+        } else {
+            Err(format!("several rows have the key `{partition}`, `{name}`"))
+        }
+    }
+
+    /// Reports the columns whose values do not keep their type, or are not stored at all.
+    fn report_conversions(&self, rows: &[Row], report: &Report) {
+        for (index, column) in self.columns.iter().enumerate() {
+            let reason = if column.name == TIMESTAMP {
+                "the service sets this property itself; rename the column to keep its values, or drop it"
+            } else if EdmType::of_kind(column.kind).is_none() {
+                "its values became strings, because Azure Table Storage has no such type"
+            } else {
+                continue;
+            };
+            if rows.iter().any(|row| row.get(index).is_some_and(Option::is_some)) {
+                report.altered(format_args!("column `{}`", column.name), reason);
+            }
+        }
+    }
+
+    /// Writes rows, and returns the number that the service accepted.
+    fn put(&mut self, rows: Vec<Row>, rejected: &mut RejectedRows) -> Result<u64, Error> {
+        let (key, action, mut count) = (self.key, Action::Put(&self.writer), rows.len() as u64);
+        for batch in self.table.send_all(&batches(rows, key), key, action)? {
+            let mut put = |rows: &[Row]| {
+                let sent = self.table.send(rows, key, action);
+                if let ([row], Err(_)) = (rows, &sent) {
+                    self.keys.remove(&key.hash(row));
+                }
+                sent
+            };
+            count -= batch.len() as u64 - rejected::insert_bisecting(batch, rejected, &mut put)?;
+        }
+        Ok(count)
+    }
+
+    /// Deletes the entities that this import has not written.
+    fn delete_others(&self) -> Result<(), Error> {
+        let (table, key) = (self.table, Key { partition: 0, row: 1 });
+        let text = |entity: &Entity<'_>, name| serde_json::from_str::<String>(entity.get(name)?.get()).ok();
+        let delete = |entities: &[Entity<'_>]| {
+            let rows = entities.iter().map(|entity| vec![text(entity, PARTITION), text(entity, ROW)]);
+            let old = batches(rows.filter(|row| !self.keys.contains(&key.hash(row))).collect(), key);
+            let refused = table.send_all(&old, key, Action::Delete)?;
+            refused.into_iter().try_for_each(|batch| table.send(batch, key, Action::Delete).map(drop))
+        };
+        table.for_each_page(None, &format!("{PARTITION},{ROW}"), delete).map(drop)
+    }
+}
+
+/// Groups rows with distinct keys into batches, each of one partition.
 fn batches(rows: Vec<Row>, key: Key) -> Vec<Vec<Row>> {
     let mut sorted = BTreeMap::new();
     for row in rows {
@@ -188,10 +268,6 @@ impl AzTable {
             let part =
                 |text: &str| utf8_percent_encode(&text.replace('\'', "''"), NON_ALPHANUMERIC).to_string();
             let (partition, name) = key.of(row);
-            let is_forbidden = |c: char| c.is_control() || "/\\#?".contains(c);
-            if partition.contains(is_forbidden) || name.contains(is_forbidden) {
-                return Err(rejected(&format!(r"the key `{partition}`, `{name}` contains one of / \ # ?")));
-            }
             let url = format!(
                 "{}/{}({PARTITION}='{}',{ROW}='{}')",
                 self.api.account.endpoint(),
@@ -200,15 +276,8 @@ impl AzTable {
                 part(name)
             );
             let (method, more, entity) = match action {
-                Action::Put(columns) if row.len() != columns.len() => {
-                    return Err(rejected(&format!(
-                        "a row has {} values for {} columns",
-                        row.len(),
-                        columns.len()
-                    )));
-                }
-                Action::Put(columns) => {
-                    let entity = entity::write(columns, row).map_err(|why| rejected(&why))?;
+                Action::Put(writer) => {
+                    let entity = writer.write(row).map_err(|why| rejected(&why))?;
                     ("PUT", "content-type: application/json", entity)
                 }
                 Action::Delete => ("DELETE", "if-match: *", String::new()),
@@ -228,7 +297,8 @@ impl AzTable {
                 // succeeded.
                 let text = String::from_utf8_lossy(&response.body);
                 let status = text.split("HTTP/1.1 ").nth(1).and_then(|rest| rest.get(..3)?.parse().ok());
-                response.status = status.unwrap_or(response.status);
+                let invalid = || format!("cannot write to {}: the response has no status", self.display_name);
+                response.status = status.ok_or_else(|| Error::new(Kind::Unavailable, invalid()))?;
             }
             attempts += 1;
             match response.status {
@@ -273,9 +343,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_have_one_partition_and_unique_keys() {
+    fn batches_have_one_partition() {
         let row = |partition: &str, row: usize| vec![Some(partition.to_owned()), Some(row.to_string())];
-        let rows = (0..250).map(|n| row("a", n % 150)).chain([row("b", 1)]).collect();
+        let rows = (0..150).map(|n| row("a", n)).chain([row("b", 1)]).collect();
         let batches = batches(rows, Key { partition: 0, row: 1 });
         assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [100, 50, 1]);
     }

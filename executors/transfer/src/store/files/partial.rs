@@ -1,15 +1,14 @@
 //! A partial file: a large file that is written in parts, with a manifest of the parts that are on disk.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
-use super::{commit, hidden_sibling, partial_options, write_error};
+use super::target::Target;
 use crate::error::Error;
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -20,9 +19,7 @@ const SYNC_INTERVAL_BYTES: u64 = 64 << 20;
 /// A large file that is being written.
 #[derive(Debug)]
 pub(super) struct PartialFile {
-    path: PathBuf,
-    partial_path: PathBuf,
-    manifest_path: PathBuf,
+    target: Target,
     file: File,
     source: Entry,
     part: u64,
@@ -40,11 +37,8 @@ struct Unsynced {
 
 impl PartialFile {
     /// Opens or resumes a partial file. Returns `None` if another process is writing it.
-    pub(super) fn open(path: &Path, source: &Entry, part: u64) -> io::Result<Option<PartialFile>> {
-        let (partial_path, manifest_path) =
-            (hidden_sibling(path, PARTIAL_SUFFIX), hidden_sibling(path, MANIFEST_SUFFIX));
-        let open = |path: &Path| partial_options(source).open(path);
-        let mut manifest = open(&manifest_path)?;
+    pub(super) fn open(target: Target, source: &Entry, part: u64) -> io::Result<Option<PartialFile>> {
+        let mut manifest = target.open_partial(MANIFEST_SUFFIX, source)?;
         // If the file system does not support locks, assume that there is no other writer.
         if let Err(TryLockError::WouldBlock) = manifest.try_lock() {
             return Ok(None);
@@ -52,7 +46,7 @@ impl PartialFile {
         let header = format!("{} {part}", source.fingerprint());
         let text = io::read_to_string(&manifest).unwrap_or_default();
         let mut lines = text.lines();
-        let file = open(&partial_path)?;
+        let file = target.open_partial(PARTIAL_SUFFIX, source)?;
         let can_resume = lines.next() == Some(&header) && file.metadata()?.len() == source.size;
         let completed: BTreeMap<u32, ChainingValue> =
             if can_resume { lines.filter_map(parse_manifest_line).collect() } else { BTreeMap::new() };
@@ -67,8 +61,7 @@ impl PartialFile {
             writeln!(manifest)?;
         }
         let unsynced = Mutex::new(Unsynced { manifest, bytes: 0, parts: Vec::new() });
-        let (path, source) = (path.to_owned(), source.clone());
-        Ok(Some(PartialFile { path, partial_path, manifest_path, file, source, part, completed, unsynced }))
+        Ok(Some(PartialFile { target, file, source: source.clone(), part, completed, unsynced }))
     }
 
     fn write(&self, number: u32, bytes: &[u8], value: ChainingValue) -> io::Result<()> {
@@ -99,8 +92,7 @@ impl Parts for PartialFile {
 
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
         // On error, leave the partial file in place, so that the next attempt can resume it.
-        let failed = |error| Error::from_disk(format!("write {}", self.path.display()), &error);
-        self.write(number, bytes, value).map_err(failed)
+        self.write(number, bytes, value).map_err(|error| self.target.error(&error))
     }
 
     fn read(&self, number: u32, buffer: &mut [u8]) -> bool {
@@ -108,20 +100,17 @@ impl Parts for PartialFile {
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
-        let finish = || {
-            self.file.sync_data()?;
-            commit(&self.file, &self.partial_path, &self.path, &self.source)?;
-            fs::remove_file(&self.manifest_path)
-        };
-        finish().map_err(|error| write_error(&self.path, &self.partial_path, &error))?;
-        Ok(WriteOutcome::Done)
+        let committed = self.file.sync_data().and_then(|()| self.target.commit(&self.file, &self.source));
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).parts.clear();
+        self.target.remove_partial(MANIFEST_SUFFIX);
+        committed.map_err(|error| self.target.abandon(&error))
     }
 }
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
         let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
-        if !unsynced.parts.is_empty() && self.partial_path.exists() {
+        if !unsynced.parts.is_empty() {
             // Ignore errors. Parts that are missing from the manifest are simply copied again.
             let _ = self.sync(&mut unsynced);
         }

@@ -3,14 +3,13 @@
 use std::io::{BufReader, Read};
 
 use mysql::prelude::Queryable;
-use mysql::{Conn, IsolationLevel, Transaction, TxOpts};
 
-use super::{BUFFER_SIZE, Mysql, convert_error, quoted, values};
+use super::{BUFFER_SIZE, Mysql, quoted, values};
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
-use crate::table::column::{Column, primary_key};
+use crate::table::column::{self, Column};
 use crate::table::rows::{Reader, Row};
-use crate::table::{Import, RECEIPTS_TABLE, STAGING_TABLE, Table, rejected};
+use crate::table::{self, Import, RECEIPTS_TABLE, STAGING_TABLE, Table, rejected};
 
 /// A query that finds another table with a cascading foreign key to this one. It sees only tables that the
 /// account can read.
@@ -22,224 +21,275 @@ const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
 /// Target length of an `INSERT` statement.
 const STATEMENT_SIZE: usize = 1 << 20;
+/// The column of the staging table that numbers the batches.
+const BATCH_COLUMN: &str = "berth_batch";
+/// Warnings that are not about values: deprecated syntax, and statements that are unsafe to replicate as text.
+const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 
+/// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
-    let known = table.columns()?.unwrap_or_default();
-    let key: Vec<String> = primary_key(&known).into_iter().map(quoted).collect();
-    let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
-    let names = from.read_header().map_err(Error::from_read)?;
-    let find = |name: &String| {
-        let missing = || Error::invalid(format!("{} has no column `{name}`", table.display_name));
-        known.iter().find(|column| column.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(missing)
-    };
-    let columns = names.iter().map(find).collect::<Result<Vec<Column>, Error>>()?;
-    let list = columns.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ");
-    let (name, display_name) = (table.name(), table.display_name.clone());
-    let rejected = |why: String| Err(Error::new(Kind::Rejected, why));
-    if options.rows == RowsMode::Merge && key.is_empty() {
-        return rejected(format!("cannot merge into {display_name}: it has no primary key"));
-    }
-    let has_key_columns = key.iter().all(|name| columns.iter().any(|column| quoted(&column.name) == *name));
-    let staging = match options.rows {
-        RowsMode::Merge if !has_key_columns => {
-            return rejected(format!(
-                "cannot merge into {display_name}: some of its primary key columns are missing from the \
-            source rows"
-            ));
-        }
-        RowsMode::Merge => Some(table.table_definition(&columns)?),
-        RowsMode::Replace | RowsMode::Append => None,
-    };
-    let params = (table.schema.clone(), table.table.clone());
-    let (conn, failed) = (&mut table.conn, |error: mysql::Error| convert_error(&display_name, &error));
-    if let Some(engine) =
-        conn.exec_first::<String, _, _>(NON_TRANSACTIONAL_ENGINE, &params).map_err(failed)?
-    {
-        return rejected(format!(
+    let columns = options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
+    if let Some(engine) = find_in_catalog(table, NON_TRANSACTIONAL_ENGINE)? {
+        let (name, display_name) = (table.name(), &table.display_name);
+        let why = format!(
             "cannot write to {display_name} atomically: its storage engine {engine} does not support \
-            transactions; run `ALTER TABLE {name} ENGINE = InnoDB`"
-        ));
+             transactions; run `ALTER TABLE {name} ENGINE = InnoDB`"
+        );
+        return Err(Error::new(Kind::Rejected, why));
     }
-    let max_packet =
-        conn.query_first("SELECT @@max_allowed_packet").map_err(failed)?.unwrap_or(STATEMENT_SIZE);
     let receipt = options.receipt.as_ref().filter(|_| options.rows == RowsMode::Append);
     if receipt.is_some() {
-        create_receipts_table(conn).map_err(failed)?;
+        let columns = "receipt varchar(500) PRIMARY KEY, at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP";
+        table.ensure_table(RECEIPTS_TABLE, columns)?;
     }
-    // Create the staging table before the transaction starts. Creating a temporary table does not cause an
-    // implicit commit, but some servers forbid it inside a transaction.
-    if let Some(staging) = staging {
-        conn.query_drop(format!("CREATE TEMPORARY TABLE {STAGING_TABLE} {staging}")).map_err(failed)?;
-    }
+    // Some servers forbid creating a temporary table inside a transaction.
+    let merge =
+        (options.rows == RowsMode::Merge).then(|| Merge::prepare(table, &columns, options)).transpose()?;
+    let max_packet =
+        table.conn.query_first("SELECT @@max_allowed_packet").map_err(|error| table.failed(&error))?;
     // Repeatable read prevents concurrent transfers from interleaving their rows. Readers see the old rows
     // until the commit.
-    let isolation = Some(IsolationLevel::RepeatableRead);
-    let mut transaction =
-        conn.start_transaction(TxOpts::default().set_isolation_level(isolation)).map_err(failed)?;
-    match options.rows {
-        RowsMode::Replace => {
-            if let Some(other) =
-                transaction.exec_first::<String, _, _>(CASCADING_TABLE, &params).map_err(failed)?
-            {
-                return rejected(format!(
-                    "cannot replace the rows of {display_name}: a cascading foreign key would delete or modify \
-            rows in {other}"
-                ));
-            }
-            transaction.query_drop(format!("DELETE FROM {name}")).map_err(failed)?;
-        }
-        RowsMode::Append => {
-            if let Some(receipt) = receipt
-                && !record_receipt(&mut transaction, receipt).map_err(failed)?
-            {
-                options.is_repeated = true;
-                return Ok(0);
-            }
-        }
-        RowsMode::Merge => {}
+    table.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
+    table.execute("START TRANSACTION")?;
+    if let Some(receipt) = receipt
+        && !record_receipt(table, receipt)?
+    {
+        options.is_repeated = true;
+        return Ok(0);
     }
-    let prefix = match options.rows {
-        // If several rows have the same key, the last one wins.
-        RowsMode::Merge => format!("REPLACE INTO {STAGING_TABLE} ({list}) VALUES "),
-        RowsMode::Replace | RowsMode::Append => format!("INSERT INTO {name} ({list}) VALUES "),
-    };
-    options.rejected.set_columns(&names);
-    let mut inserts = Inserts {
-        conn: &mut transaction,
-        columns: &columns,
-        prefix,
-        max_packet,
-        display_name: &display_name,
-    };
-    let mut count = from.in_batches(|rows, before| match options.rejected.limit {
-        0 => inserts.put(rows, Some(before)),
-        _ => rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| inserts.try_insert(rows)),
-    })?;
-    if options.rows == RowsMode::Merge {
-        count = merge(&mut transaction, &name, &key, &columns).map_err(failed)?;
+    if options.rows == RowsMode::Replace {
+        delete_all(table)?;
     }
-    transaction.commit().map_err(failed)?;
-    Ok(count)
+    let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
+    from.read_header().map_err(Error::from_read)?;
+    let max_packet = max_packet.unwrap_or(STATEMENT_SIZE);
+    let mut writer = Writer { table, columns, merge, max_packet, batch: 0, written: 0 };
+    let count = from.in_batches(|rows, _| {
+        rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
+    });
+    count.map_err(|error| match error.kind {
+        // An error from an earlier stage has its own position.
+        Kind::Rejected if options.rejected.limit == 0 && options.rejected.count > 0 => {
+            Error::new(error.kind, format!("{error} (row {})", writer.written + 1))
+        }
+        _ => error,
+    })
 }
 
-/// Merges the staging table into the target by primary key. A single upsert statement is not used, because it
-/// would also match rows on other unique indexes.
-fn merge(
-    transaction: &mut Transaction<'_>,
-    name: &str,
-    key: &[String],
-    columns: &[Column],
-) -> Result<u64, mysql::Error> {
-    let names: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
-    let joined = |each: &dyn Fn(&String) -> String, names: &[&String]| {
-        names.iter().map(|name| each(name)).collect::<Vec<_>>().join(", ")
-    };
-    let (by, list) = (key.join(", "), names.join(", "));
-    let others: Vec<&String> = names.iter().filter(|name| !key.contains(name)).collect();
-    if !others.is_empty() {
-        let set = joined(&|name| format!("t.{name} = a.{name}"), &others);
-        transaction
-            .query_drop(format!("UPDATE {name} AS t JOIN {STAGING_TABLE} AS a USING ({by}) SET {set}"))?;
-    }
-    let staging = joined(&|name| format!("a.{name}"), &names.iter().collect::<Vec<_>>());
-    transaction.query_drop(format!(
-        "INSERT INTO {name} ({list}) SELECT {staging} FROM {STAGING_TABLE} AS a LEFT JOIN {name} AS t USING ({by}) WHERE t.{} IS NULL",
-        key[0]
-    ))?;
-    Ok(transaction.query_first(format!("SELECT count(*) FROM {STAGING_TABLE}"))?.unwrap_or_default())
+/// Runs a query whose parameters are the table's database and name.
+fn find_in_catalog(table: &mut Mysql, query: &str) -> Result<Option<String>, Error> {
+    table.conn.exec_first(query, (&table.schema, &table.table)).map_err(|error| table.failed(&error))
 }
 
-/// Creates the receipts table, which records the runs that have already appended their rows. This implicitly
-/// commits any open transaction.
-fn create_receipts_table(conn: &mut Conn) -> Result<(), mysql::Error> {
-    conn.query_drop(format!(
-        "CREATE TABLE IF NOT EXISTS {RECEIPTS_TABLE} (receipt varchar(500) PRIMARY KEY, at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP) \
-         ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_bin"
-    ))
+fn delete_all(table: &mut Mysql) -> Result<(), Error> {
+    if let Some(other) = find_in_catalog(table, CASCADING_TABLE)? {
+        let why = format!(
+            "cannot replace the rows of {}: a cascading foreign key would delete or modify rows in {other}",
+            table.display_name
+        );
+        return Err(Error::new(Kind::Rejected, why));
+    }
+    table.execute(&format!("DELETE FROM {}", table.name()))
 }
 
 /// Records, as part of the import transaction, that this run has appended its rows. Returns `false` if that
 /// was already recorded.
-fn record_receipt(transaction: &mut Transaction<'_>, receipt: &str) -> Result<bool, mysql::Error> {
-    transaction.exec_drop(format!("INSERT IGNORE INTO {RECEIPTS_TABLE} (receipt) VALUES (?)"), (receipt,))?;
-    Ok(transaction.affected_rows() == 1)
+fn record_receipt(table: &mut Mysql, receipt: &str) -> Result<bool, Error> {
+    let statement = format!("INSERT IGNORE INTO {RECEIPTS_TABLE} (receipt) VALUES (?)");
+    table.conn.exec_drop(statement, (receipt,)).map_err(|error| table.failed(&error))?;
+    Ok(table.conn.affected_rows() == 1)
 }
 
-/// Writes rows in batches, using multi-row `INSERT` or `REPLACE` statements.
-struct Inserts<'a, 'b> {
-    conn: &'a mut Transaction<'b>,
-    columns: &'a [Column],
-    /// The statement up to and including `VALUES`.
-    prefix: String,
+/// Formats one expression per column, separated by commas. `format` receives the quoted name.
+fn list<'c>(columns: impl IntoIterator<Item = &'c Column>, format: impl Fn(String) -> String) -> String {
+    columns.into_iter().map(|column| format(quoted(&column.name))).collect::<Vec<_>>().join(", ")
+}
+
+fn key_of(columns: &[Column]) -> impl Iterator<Item = &Column> {
+    columns.iter().filter(|column| column.key_position.is_some())
+}
+
+/// Returns an expression for the text of the primary key.
+fn key_spelling(alias: &str, columns: &[Column]) -> String {
+    format!(
+        "concat_ws(', ', {})",
+        list(key_of(columns), |name| format!("convert({alias}.{name} USING utf8mb4)"))
+    )
+}
+
+/// The statements that merge one batch from the staging table. Each takes the number of the batch. A single
+/// upsert is not used, because it would also match rows on other unique indexes.
+struct Merge {
+    /// Finds a staged row that would overwrite a row whose key is equal only under the collation.
+    find_collision: Option<String>,
+    update: String,
+    insert: String,
+}
+
+impl Merge {
+    /// Creates the staging table. It has the table's key and collations, so it rejects a key that comes twice.
+    fn prepare(table: &mut Mysql, columns: &[Column], options: &Import) -> Result<Merge, Error> {
+        let declared = column::table_definition(columns, quoted, |column| table.column_definition(column));
+        table.execute(&format!("DROP TEMPORARY TABLE IF EXISTS {STAGING_TABLE}"))?;
+        table.execute(&format!(
+            "CREATE TEMPORARY TABLE {STAGING_TABLE} ({BATCH_COLUMN} bigint, {declared}, KEY ({BATCH_COLUMN})) {}",
+            table.table_options()
+        ))?;
+        let (name, names, key) =
+            (table.name(), list(columns, |name| name), list(key_of(columns), |name| name));
+        let (staged, in_batch) = (format!("{STAGING_TABLE} AS a"), format!("a.{BATCH_COLUMN} = ?"));
+        let (new, old) = (key_spelling("a", columns), key_spelling("t", columns));
+        // If the source has the same collation, another spelling of a key is the same row.
+        let is_ambiguous = columns
+            .iter()
+            .zip(&options.columns)
+            .any(|(to, from)| to.key_position.is_some() && to.kind.is_text() && !from.has_type_of(to));
+        let set = list(columns, |name| format!("t.{name} = a.{name}"));
+        let is_new = list(key_of(columns).take(1), |name| format!("t.{name} IS NULL"));
+        Ok(Merge {
+            find_collision: is_ambiguous.then(|| {
+                format!(
+                    "SELECT {new}, {old} FROM {staged} JOIN {name} AS t USING ({key}) \
+                     WHERE {in_batch} AND cast({new} AS binary) <> cast({old} AS binary) LIMIT 1"
+                )
+            }),
+            update: format!("UPDATE {name} AS t JOIN {staged} USING ({key}) SET {set} WHERE {in_batch}"),
+            insert: format!(
+                "INSERT INTO {name} ({names}) SELECT {} FROM {staged} LEFT JOIN {name} AS t USING ({key}) \
+                 WHERE {in_batch} AND {is_new}",
+                list(columns, |name| format!("a.{name}"))
+            ),
+        })
+    }
+
+    fn apply(&self, table: &mut Mysql, batch: u64) -> Result<(), Error> {
+        if let Some(query) = &self.find_collision {
+            let found = table.conn.exec_first::<(String, String), _, _>(query, (batch,));
+            if let Some((new, old)) = found.map_err(|error| table.failed(&error))? {
+                return Err(table::key_collision(&table.display_name, &new, &old));
+            }
+        }
+        [&self.update, &self.insert].into_iter().try_for_each(|statement| {
+            table.conn.exec_drop(statement, (batch,)).map_err(|error| table.failed(&error))
+        })
+    }
+}
+
+/// Writes batches of rows with multi-row `INSERT` statements, directly or through a merge.
+struct Writer<'a> {
+    table: &'a mut Mysql,
+    columns: Vec<Column>,
+    merge: Option<Merge>,
     /// The server's `max_allowed_packet`.
     max_packet: usize,
-    display_name: &'a str,
+    /// The number of the current batch.
+    batch: u64,
+    written: u64,
 }
 
-impl Inserts<'_, '_> {
-    /// Inserts the rows under a savepoint, so that earlier rows are kept if the database rejects these.
-    fn try_insert(&mut self, rows: &[Row]) -> Result<u64, Error> {
-        self.send("SAVEPOINT berth", None)?;
-        let put = self.put(rows, None);
-        if put.as_ref().is_err_and(|error| error.kind == Kind::Rejected) {
-            self.send("ROLLBACK TO SAVEPOINT berth", None)?;
+impl Writer<'_> {
+    /// Writes the rows under a savepoint, so that earlier rows are kept if the database rejects these.
+    fn try_write(&mut self, rows: &[Row]) -> Result<u64, Error> {
+        self.batch += 1;
+        self.table.execute("SAVEPOINT berth")?;
+        match self.write(rows) {
+            Ok(count) => {
+                self.written += count;
+                Ok(count)
+            }
+            Err(error) if error.kind == Kind::Rejected => {
+                self.table.execute("ROLLBACK TO SAVEPOINT berth")?;
+                Err(if let [row] = rows { self.explain(row, error) } else { error })
+            }
+            Err(error) => Err(error),
         }
-        put
     }
 
-    /// Inserts `rows`. `before` is the number of rows already inserted, which lets an error report the number
-    /// of the failing row.
-    fn put(&mut self, rows: &[Row], before: Option<u64>) -> Result<u64, Error> {
-        let display_name = self.display_name;
-        let rejected = |at: usize, why: &str| {
-            let position =
-                before.map(|before| format!(" (row {})", before + at as u64 + 1)).unwrap_or_default();
-            Error::new(Kind::Rejected, format!("{display_name}: {why}{position}"))
+    /// Returns the table that receives the `INSERT` statements.
+    fn target(&self) -> String {
+        if self.merge.is_some() { STAGING_TABLE.to_owned() } else { self.table.name() }
+    }
+
+    fn rejection(&self, reason: &str) -> Error {
+        Error::new(Kind::Rejected, format!("{}: {reason}", self.table.display_name))
+    }
+
+    fn write(&mut self, rows: &[Row]) -> Result<u64, Error> {
+        let (batch_column, batch) = match self.merge {
+            Some(_) => (format!(", {BATCH_COLUMN}"), format!(",{}", self.batch)),
+            None => Default::default(),
         };
-        let (mut text, mut first) = (self.prefix.clone(), 0);
-        for (at, row) in rows.iter().enumerate() {
+        let prefix = format!(
+            "INSERT INTO {} ({}{batch_column}) VALUES ",
+            self.target(),
+            list(&self.columns, |name| name)
+        );
+        let (mut text, mut count) = (prefix.clone(), 0);
+        for row in rows {
             let start = text.len();
-            if row.len() != self.columns.len() {
-                let why = format!("a row has {} values for {} columns", row.len(), self.columns.len());
-                return Err(rejected(at, &why));
-            }
             for (number, (column, value)) in self.columns.iter().zip(row).enumerate() {
                 text.push(if number == 0 { '(' } else { ',' });
-                values::write(column, value.as_deref(), &mut text).map_err(|why| rejected(at, &why))?;
+                values::write(column, value.as_deref(), &mut text)
+                    .map_err(|reason| self.rejection(&reason))?;
             }
-            text.push_str("),");
-            let length = self.prefix.len() + text.len() - start;
-            if length >= self.max_packet {
-                let why =
-                    format!("a row exceeds the server's `max_allowed_packet` of {} bytes", self.max_packet);
-                return Err(rejected(at, &why));
+            text.extend([batch.as_str(), "),"]);
+            if prefix.len() + text.len() - start >= self.max_packet {
+                let limit = self.max_packet;
+                return Err(self.rejection(&format!(
+                    "a row exceeds the server's `max_allowed_packet` of {limit} bytes"
+                )));
             }
-            if text.len() > STATEMENT_SIZE.min(self.max_packet / 2) && start > self.prefix.len() {
-                let next = text.split_off(start);
-                self.send(text.trim_end_matches(','), before.map(|before| before + first as u64))?;
-                text.truncate(self.prefix.len());
-                text.push_str(&next);
-                first = at;
+            if text.len() > STATEMENT_SIZE.min(self.max_packet / 2) && start > prefix.len() {
+                count += self.insert(&text[..start])?;
+                text.replace_range(prefix.len()..start, "");
             }
         }
-        self.send(text.trim_end_matches(','), before.map(|before| before + first as u64))?;
-        Ok(rows.len() as u64)
+        count += self.insert(&text)?;
+        self.merge.iter().try_for_each(|merge| merge.apply(self.table, self.batch))?;
+        Ok(count)
     }
 
-    /// Executes a statement. `before` is the number of rows already inserted. It is added to the row number
-    /// in an error, because the database numbers the rows of each statement from 1.
-    fn send(&mut self, text: &str, before: Option<u64>) -> Result<(), Error> {
-        self.conn.query_drop(text).map_err(|error| {
-            let Error { kind, message: text } = convert_error(self.display_name, &error);
-            let located =
-                text.rsplit_once(" at row ").and_then(|(what, row)| Some((what, row.parse::<u64>().ok()?)));
-            match (located, before) {
-                (Some((what, row)), Some(before)) => {
-                    Error::new(kind, format!("{what} (row {})", before + row))
-                }
-                (Some((what, _)), None) => Error::new(kind, what),
-                (None, _) => Error::new(kind, text),
-            }
-        })
+    /// Executes an `INSERT` statement, and returns the number of rows. Even in strict mode, the database makes
+    /// some changes to values with only a warning.
+    fn insert(&mut self, statement: &str) -> Result<u64, Error> {
+        self.table.execute(statement.trim_end_matches(','))?;
+        let count = self.table.conn.affected_rows();
+        if self.table.conn.warnings() == 0 {
+            return Ok(count);
+        }
+        let warnings = self.table.conn.query::<(String, u16, String), _>("SHOW WARNINGS");
+        let warnings = warnings.map_err(|error| self.table.failed(&error))?;
+        match warnings.iter().find(|(_, code, _)| !HARMLESS_WARNINGS.contains(code)) {
+            Some((_, _, message)) => Err(self.rejection(message)),
+            None => Ok(count),
+        }
+    }
+
+    /// Improves the error for a single row. The database names only one of two colliding keys, and numbers the
+    /// rows of each statement from 1.
+    fn explain(&mut self, row: &Row, error: Error) -> Error {
+        if error.message.contains("Duplicate entry")
+            && let Some(existing) = self.existing_key(row)
+        {
+            let key = self.columns.iter().zip(row).filter(|(column, _)| column.key_position.is_some());
+            let key = key.filter_map(|(_, value)| value.as_deref()).collect::<Vec<_>>().join(", ");
+            return table::key_collision(&self.table.display_name, &key, &existing);
+        }
+        Error::new(error.kind, error.message.trim_end_matches(" at row 1"))
+    }
+
+    /// Returns the key of the stored row that the database takes for the same as `row`.
+    fn existing_key(&mut self, row: &Row) -> Option<String> {
+        key_of(&self.columns).next()?;
+        let mut query =
+            format!("SELECT {} FROM {} AS t WHERE TRUE", key_spelling("t", &self.columns), self.target());
+        for (column, value) in
+            self.columns.iter().zip(row).filter(|(column, _)| column.key_position.is_some())
+        {
+            query.push_str(&format!(" AND {} = ", quoted(&column.name)));
+            values::write(column, value.as_deref(), &mut query).ok()?;
+        }
+        let key: Vec<u8> = self.table.conn.query_first(query + " LIMIT 1").ok()??;
+        Some(String::from_utf8_lossy(&key).into_owned())
     }
 }

@@ -3,55 +3,137 @@
 use mysql::consts::{ColumnFlags, ColumnType};
 
 use super::SCHEME;
-use crate::table::column::{Column, Kind};
+use crate::table::column::{Column, Kind, Restriction};
 
 /// Maximum `varchar` length in characters. A character takes up to four bytes, and a row is limited to 65,535
 /// bytes.
 const MAX_VARCHAR_LEN: u32 = 16_383;
+/// The length of a key column whose source has none. An index cannot cover an unbounded type.
+const KEY_LEN: u32 = 255;
+/// The maximum number of fractional digits of a time.
+pub(super) const TIME_DIGITS: u8 = 6;
 
 /// Creates a column from its native type name.
 pub(super) fn column(name: &str, sql_type: &str) -> Column {
-    Column { kind: parse(sql_type), native_type: Some((SCHEME, sql_type.to_owned())), ..Column::text(name) }
+    let parsed = TypeName::parse(sql_type);
+    Column {
+        kind: parsed.kind(),
+        restriction: parsed.restriction(),
+        native_type: Some((SCHEME, sql_type.to_owned())),
+        ..Column::text(name)
+    }
 }
 
-fn parse(sql_type: &str) -> Kind {
-    let word = sql_type.split(['(', ' ']).next().unwrap_or_default();
-    let numbers = sql_type.split_once('(').map_or("", |(_, rest)| rest).split([',', ')']);
-    let mut numbers = numbers.map(|number| number.trim().parse::<u32>().ok());
-    let first = numbers.next().flatten();
-    let small = |number: Option<u32>| number.and_then(|number| u16::try_from(number).ok());
-    match (word, sql_type.contains(" unsigned")) {
-        ("tinyint", false) if first == Some(1) => Kind::Bool,
-        ("bit", _) if first == Some(1) => Kind::Bool,
-        ("tinyint" | "year", _) | ("smallint", false) => Kind::Int(2),
-        ("smallint", true) | ("mediumint", _) | ("int", false) => Kind::Int(4),
-        ("int", true) | ("bigint", false) => Kind::Int(8),
-        ("bit", _) if first < Some(64) => Kind::Int(8),
-        ("bigint" | "bit", _) => Kind::Decimal(Some((20, 0))),
-        ("decimal", _) => Kind::Decimal(small(first).zip(small(numbers.next().flatten()))),
-        ("float", _) => Kind::Float(4),
-        ("double", _) => Kind::Float(8),
-        ("char" | "varchar", _) => Kind::Text(first),
-        ("tinytext" | "text" | "mediumtext" | "longtext" | "enum" | "set" | "inet4" | "inet6", _) => {
-            Kind::Text(None)
+/// The parts of a type name such as `decimal(10,2) unsigned`.
+struct TypeName<'a> {
+    word: &'a str,
+    /// Everything after the opening parenthesis.
+    arguments: &'a str,
+    length: Option<u32>,
+    scale: Option<u16>,
+    is_unsigned: bool,
+    is_utf8: bool,
+}
+
+impl TypeName<'_> {
+    fn parse(sql_type: &str) -> TypeName<'_> {
+        let arguments = sql_type.split_once('(').map_or("", |(_, rest)| rest);
+        let mut numbers = arguments.split([',', ')']).map(str::trim);
+        TypeName {
+            word: sql_type.split(['(', ' ']).next().unwrap_or_default(),
+            arguments,
+            length: numbers.next().and_then(|number| number.parse().ok()),
+            scale: numbers.next().and_then(|number| number.parse().ok()),
+            is_unsigned: sql_type.contains(" unsigned"),
+            is_utf8: sql_type.contains(" COLLATE utf8"),
         }
-        ("binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob", _) => Kind::Bytes,
-        ("date", _) => Kind::Date,
-        ("time", _) => Kind::Time,
-        ("datetime", _) => Kind::DateTime,
-        ("timestamp", _) => Kind::TimestampTz,
-        ("uuid", _) => Kind::Uuid,
-        ("json", _) => Kind::Json,
-        _ => Kind::Native,
+    }
+
+    fn kind(&self) -> Kind {
+        let digits = self.length.and_then(|digits| u8::try_from(digits).ok());
+        match (self.word, self.is_unsigned) {
+            ("tinyint" | "bit", false) if self.length == Some(1) => Kind::Bool,
+            ("bool" | "boolean", _) => Kind::Bool,
+            ("tinyint" | "year", _) | ("smallint", false) => Kind::Int(2),
+            ("smallint", true) | ("mediumint", _) | ("int" | "integer", false) => Kind::Int(4),
+            ("int" | "integer", true) | ("bigint", false) => Kind::Int(8),
+            ("bit", _) if self.length < Some(64) => Kind::Int(8),
+            ("bigint" | "bit", _) => Kind::Decimal(Some((20, 0))),
+            ("decimal" | "numeric", _) => {
+                Kind::Decimal(Some((digits.unwrap_or(10).into(), self.scale.unwrap_or(0))))
+            }
+            ("float", _) => Kind::Float(4),
+            ("double" | "real", _) => Kind::Float(8),
+            ("char", _) => Kind::Char(self.length.unwrap_or(1)),
+            ("varchar", _) => Kind::Text(self.length),
+            ("tinytext" | "text" | "mediumtext" | "longtext" | "enum" | "set" | "inet4" | "inet6", _) => {
+                Kind::Text(None)
+            }
+            ("date", _) => Kind::Date,
+            ("time", _) => Kind::Time(digits.unwrap_or(0)),
+            ("datetime", _) => Kind::DateTime(digits.unwrap_or(0)),
+            ("timestamp", _) => Kind::TimestampTz(digits.unwrap_or(0)),
+            ("uuid", _) => Kind::Uuid,
+            ("json", _) => Kind::Json,
+            // Binary strings, and types such as `geometry` that are read and written as bytes.
+            _ => Kind::Bytes,
+        }
+    }
+
+    fn restriction(&self) -> Option<Restriction> {
+        let range = |bits: u32, is_unsigned: bool| {
+            let min = if is_unsigned { 0 } else { -(1 << (bits - 1)) };
+            Restriction::Range(min..=min + (1 << bits) - 1)
+        };
+        Some(match self.word {
+            "tinyint" => range(8, self.is_unsigned),
+            "smallint" => range(16, self.is_unsigned),
+            "mediumint" => range(24, self.is_unsigned),
+            "int" => range(32, self.is_unsigned),
+            "bit" => range(self.length?.min(64), true),
+            // A smaller number would be taken for an abbreviated year.
+            "year" => Restriction::Range(1901..=2155),
+            "float" | "double" => Restriction::Scale(i16::try_from(self.scale?).ok()?),
+            "binary" => Restriction::ExactBytes(self.length?),
+            "varbinary" => Restriction::MaxBytes(self.length?),
+            "tinyblob" | "tinytext" if self.is_utf8 || self.word == "tinyblob" => Restriction::MaxBytes(255),
+            "blob" | "text" if self.is_utf8 || self.word == "blob" => Restriction::MaxBytes(65_535),
+            "enum" => Restriction::OneOf(labels(self.arguments)?),
+            "set" => Restriction::SetOf(labels(self.arguments)?),
+            _ => return None,
+        })
     }
 }
 
-/// Returns the native type for a column, or `None` if no type can represent all of its values.
-pub(super) fn to_sql(column: &Column, has_uuid: bool) -> Option<String> {
-    if let Some(own) = column.native_type_in(SCHEME) {
-        return Some(own.to_owned());
+/// Parses the labels of an enum or a set from `'a','b''c')`. Returns `None` if they are not known exactly.
+fn labels(arguments: &str) -> Option<Vec<String>> {
+    // The catalog replaces characters beyond U+FFFF with a question mark, and escapes control characters.
+    if arguments.contains(['?', '\\']) {
+        return None;
     }
-    Some(match column.kind {
+    let (mut labels, mut rest) = (vec![String::new()], arguments.strip_prefix('\'')?);
+    loop {
+        let (text, after) = rest.split_once('\'')?;
+        labels.last_mut()?.push_str(text);
+        rest = if let Some(rest) = after.strip_prefix('\'') {
+            labels.last_mut()?.push('\'');
+            rest
+        } else if let Some(rest) = after.strip_prefix(",'") {
+            labels.push(String::new());
+            rest
+        } else {
+            return Some(labels);
+        };
+    }
+}
+
+/// Returns the native type for a column. If it is narrower than the source's, each value is checked against it.
+pub(super) fn to_sql(column: &Column, has_uuid: bool) -> String {
+    if let Some(own) = column.native_type_in(SCHEME) {
+        return own.to_owned();
+    }
+    let is_key = column.key_position.is_some();
+    match column.kind {
         Kind::Bool => "tinyint(1)".to_owned(),
         Kind::Int(2) => "smallint".to_owned(),
         Kind::Int(4) => "int".to_owned(),
@@ -59,21 +141,24 @@ pub(super) fn to_sql(column: &Column, has_uuid: bool) -> Option<String> {
         Kind::Decimal(Some((digits, scale))) if digits <= 65 && scale <= digits.min(30) => {
             format!("decimal({digits},{scale})")
         }
+        Kind::Decimal(_) => "decimal(65,30)".to_owned(),
         Kind::Float(4) => "float".to_owned(),
         Kind::Float(_) => "double".to_owned(),
-        Kind::Text(Some(max_len)) if max_len <= MAX_VARCHAR_LEN => format!("varchar({max_len})"),
-        // Unbounded types cannot be part of a key.
-        Kind::Text(_) | Kind::Bytes if column.key_position.is_some() => return None,
-        Kind::Text(_) => "longtext".to_owned(),
+        Kind::Char(length @ ..=255) => format!("char({length})"),
+        Kind::Text(Some(max_len @ ..=MAX_VARCHAR_LEN)) | Kind::Char(max_len @ ..=MAX_VARCHAR_LEN) => {
+            format!("varchar({max_len})")
+        }
+        Kind::Text(_) | Kind::Char(_) | Kind::Native if is_key => format!("varchar({KEY_LEN})"),
+        Kind::Text(_) | Kind::Char(_) | Kind::Native => "longtext".to_owned(),
+        Kind::Bytes if is_key => format!("varbinary({KEY_LEN})"),
         Kind::Bytes => "longblob".to_owned(),
         Kind::Date => "date".to_owned(),
-        Kind::Time => "time(6)".to_owned(),
-        Kind::DateTime => "datetime(6)".to_owned(),
-        Kind::TimestampTz => "timestamp(6)".to_owned(),
+        Kind::Time(_) => format!("time({TIME_DIGITS})"),
+        Kind::DateTime(_) => format!("datetime({TIME_DIGITS})"),
+        Kind::TimestampTz(_) => format!("timestamp({TIME_DIGITS})"),
         Kind::Uuid => if has_uuid { "uuid" } else { "char(36)" }.to_owned(),
-        Kind::Json => "json".to_owned(),
-        Kind::Decimal(_) | Kind::Native => return None,
-    })
+        Kind::Json | Kind::Array => "json".to_owned(),
+    }
 }
 
 /// Creates a column from result set metadata, which is less detailed than a table definition.
@@ -126,22 +211,17 @@ mod tests {
             ("decimal(10,2)", Kind::Decimal(Some((10, 2)))),
             ("varchar(50) COLLATE utf8mb4_bin", Kind::Text(Some(50))),
             ("enum('a','int unsigned')", Kind::Text(None)),
-            ("timestamp(3)", Kind::TimestampTz),
-            ("timestamp", Kind::TimestampTz),
-            ("point", Kind::Native),
+            ("timestamp(3)", Kind::TimestampTz(3)),
+            ("timestamp", Kind::TimestampTz(0)),
+            ("point", Kind::Bytes),
         ] {
-            assert_eq!(parse(text), kind, "{text}");
+            assert_eq!(column("a", text).kind, kind, "{text}");
         }
     }
 
     #[test]
-    fn has_no_type_for_unrepresentable_columns() {
-        let to_sql =
-            |kind, in_key| to_sql(&Column { kind, key_position: in_key, ..Column::text("a") }, false);
-        assert_eq!(to_sql(Kind::Decimal(None), None), None);
-        assert_eq!(to_sql(Kind::Decimal(Some((50, 40))), None), None);
-        assert_eq!(to_sql(Kind::Text(None), Some(0)), None);
-        assert_eq!(to_sql(Kind::Text(Some(20_000)), None).as_deref(), Some("longtext"));
-        assert_eq!(to_sql(Kind::Uuid, None).as_deref(), Some("char(36)"));
+    fn parses_labels_with_quotes_and_commas() {
+        let labels = ["a','b", "", "c)"].map(str::to_owned).to_vec();
+        assert_eq!(column("a", "enum('a'',''b','','c)')").restriction, Some(Restriction::OneOf(labels)));
     }
 }

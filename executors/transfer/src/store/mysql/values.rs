@@ -1,15 +1,14 @@
 //! Converts values between MySQL's format and the common row format.
 
-use jiff::Timestamp;
 use mysql::{Row, Value};
 
-use super::SCHEME;
+use super::{SCHEME, quoted};
 use crate::table::column::{Column, Kind};
 use crate::table::rows;
 
-/// Returns a `SELECT` expression that reads a column without losing precision. `expression` is either the
-/// column's name or an SQL expression that computes its maximum value.
-pub(super) fn select_expression(column: &Column, expression: String) -> String {
+/// Returns a `SELECT` expression that reads a column without losing precision.
+pub(super) fn select_expression(column: &Column) -> String {
+    let expression = quoted(&column.name);
     match column.kind {
         // Convert to a double. Otherwise, MySQL returns a `float` with only six digits.
         Kind::Float(4) => format!("{expression} * 1e0"),
@@ -29,7 +28,7 @@ fn is_bits(column: &Column) -> bool {
 /// # Errors
 /// Returns an error if the value is not valid UTF-8.
 pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
-    if matches!(column.kind, Kind::Bytes | Kind::Native) {
+    if column.kind == Kind::Bytes {
         return Ok(rows::hex(&bytes));
     }
     let mut text = String::from_utf8(bytes)
@@ -39,71 +38,54 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
         (Kind::Bool, "0") => return Ok("f".to_owned()),
         // Use the shortest text that round-trips as an `f32`.
         (Kind::Float(4), _) => return Ok(text.parse::<f32>().map_or(text, |number| number.to_string())),
-        (Kind::Time | Kind::DateTime | Kind::TimestampTz, _) if text.contains('.') => {
+        (Kind::Time(_) | Kind::DateTime(_) | Kind::TimestampTz(_), _) if text.contains('.') => {
             text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
         }
         _ => {}
     }
-    if column.kind == Kind::TimestampTz {
+    if matches!(column.kind, Kind::TimestampTz(_)) {
         text.push_str("+00");
     }
     Ok(text)
 }
 
-/// Appends a value as an SQL literal, rejecting values that the database would silently alter.
+/// Appends a value as an SQL literal. The value has been checked against the column.
 ///
 /// # Errors
-/// Returns an error if the value is invalid for the column.
+/// Returns an error for NULL in a `NOT NULL` column, which the database might replace with the current time or
+/// the next `AUTO_INCREMENT` value.
 pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> Result<(), String> {
-    let invalid = |expected: &str| Err(format!("column `{}` requires {expected}", column.name));
     let Some(value) = value else {
-        // Reject NULL here, because old MySQL versions would silently replace it with the current time.
-        if column.is_required && column.kind == Kind::TimestampTz {
-            return invalid("a non-null value");
+        if column.is_required {
+            return Err(format!("column `{}` cannot be NULL", column.name));
         }
         into.push_str("NULL");
         return Ok(());
     };
-    match column.kind {
-        Kind::Bool => match value.to_ascii_lowercase().as_str() {
-            "t" | "true" | "y" | "yes" | "on" => into.push('1'),
-            "f" | "false" | "n" | "no" | "off" => into.push('0'),
-            other if other.parse::<i8>().is_ok() => into.push_str(other),
-            _ => return invalid(&format!("true or false, not `{value}`")),
-        },
-        Kind::Int(_) => match value.trim().parse::<i128>() {
-            Ok(number) => into.push_str(&number.to_string()),
-            Err(_) => return invalid(&format!("an integer, not `{value}`")),
-        },
-        Kind::Decimal(_) if is_bits(column) && value.parse::<u64>().is_ok() => into.push_str(value),
-        Kind::Bytes | Kind::Native if value.starts_with("\\x") => {
-            let digits = &value[2..];
-            if digits.len() % 2 != 0 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-                return invalid("an even number of hexadecimal digits");
-            }
-            into.push_str(&format!("X'{digits}'"));
+    let is_hex = |digits: &&str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    match (column.kind, value) {
+        (Kind::Bool, "t") => into.push('1'),
+        (Kind::Bool, "f") => into.push('0'),
+        // `bit` and `year` interpret a quoted number differently.
+        (Kind::Bool | Kind::Int(_) | Kind::Decimal(_), _) if value.parse::<i128>().is_ok() => {
+            into.push_str(value)
         }
-        Kind::DateTime | Kind::TimestampTz => match without_zone(value) {
-            Some(value) => quote(&value, into),
-            None => return invalid(&format!("a timestamp, not `{value}`")),
+        // The database parses a double and narrows it, so it needs all of the double's digits.
+        (Kind::Float(4), _) => {
+            quote(
+                &value.parse::<f32>().map_or(value.to_owned(), |number| format!("{:e}", f64::from(number))),
+                into,
+            );
+        }
+        (Kind::Bytes, _) => match value.strip_prefix("\\x").filter(is_hex) {
+            Some(digits) => into.extend(["X'", digits, "'"]),
+            None => quote(value, into),
         },
+        // The session's time zone is UTC.
+        (Kind::TimestampTz(_), _) => quote(value.strip_suffix("+00").unwrap_or(value), into),
         _ => quote(value, into),
     }
     Ok(())
-}
-
-/// Converts a timestamp with an offset to UTC and removes the offset.
-fn without_zone(value: &str) -> Option<String> {
-    let short = ["+00", "+00:00", "Z"].iter().find_map(|zone| value.strip_suffix(zone));
-    if let Some(short) = short {
-        return Some(short.to_owned());
-    }
-    let has_zone = value.get(11..).is_some_and(|time| time.contains(['+', '-']));
-    if !has_zone {
-        return Some(value.to_owned());
-    }
-    let time: Timestamp = value.parse().ok()?;
-    Some(time.strftime("%Y-%m-%d %H:%M:%S%.f").to_string())
 }
 
 /// Appends a quoted string literal.
@@ -139,7 +121,7 @@ mod tests {
             ("tinyint(1)", "1", "t", "1"),
             ("tinyint(1)", "2", "2", "2"),
             ("bit(8)", "7", "7", "7"),
-            ("float", "0.10000000149011612", "0.1", "'0.1'"),
+            ("float", "0.10000000149011612", "0.1", "'1.0000000149011612e-1'"),
             ("decimal(5,2)", "-1.50", "-1.50", "'-1.50'"),
             ("varbinary(9)", "a\0", "\\x6100", "X'6100'"),
             (
@@ -156,18 +138,6 @@ mod tests {
             let mut query = String::new();
             write(&column, Some(text), &mut query).unwrap();
             assert_eq!(query, written);
-        }
-    }
-
-    #[test]
-    fn converts_offsets_to_utc_and_rejects_invalid_values() {
-        assert_eq!(without_zone("2026-01-31T02:00:00.5+02:00").as_deref(), Some("2026-01-31 00:00:00.5"));
-        assert_eq!(without_zone("2026-01-31 02:00:00-05").as_deref(), Some("2026-01-31 07:00:00"));
-        assert_eq!(without_zone("2026-01-31").as_deref(), Some("2026-01-31"));
-        for (of, value) in
-            [("int", "1.5"), ("int", ""), ("tinyint(1)", "maybe"), ("blob", "\\x0"), ("blob", "\\xäb")]
-        {
-            assert!(write(&types::column("a", of), Some(value), &mut String::new()).is_err(), "{value}");
         }
     }
 }

@@ -1,49 +1,77 @@
 //! Maps between PostgreSQL types and the common column types.
 
 use super::SCHEME;
-use crate::table::column::{Column, Kind};
+use crate::table::column::{Column, Kind, Restriction};
 
-/// Creates a column from its native type name.
+/// The default and maximum number of fractional digits of a time.
+const TIME_DIGITS: u8 = 6;
+
+/// Creates a column from the name of a base type, or of an array of one, as `format_type` returns it.
 pub(super) fn column(name: &str, sql_type: &str) -> Column {
-    Column { kind: parse(sql_type), native_type: Some((SCHEME, sql_type.to_owned())), ..Column::text(name) }
+    // The elements of a `box` array are separated by semicolons, so it stays opaque.
+    let element = sql_type.strip_suffix("[]").filter(|element| *element != "box");
+    let (kind, restriction) = parse(element.unwrap_or(sql_type));
+    Column {
+        kind: if element.is_some() { Kind::Array } else { kind },
+        element: element.map(|_| kind),
+        restriction,
+        native_type: Some((SCHEME, sql_type.to_owned())),
+        ..Column::text(name)
+    }
 }
 
-fn parse(sql_type: &str) -> Kind {
-    let (word, rest) = sql_type.split_once('(').unwrap_or((sql_type, ""));
-    let mut numbers = rest.split([',', ')']).map(|number| number.trim().parse::<u32>().ok());
-    let first = numbers.next().flatten();
-    let small = |number: Option<u32>| number.and_then(|number| u16::try_from(number).ok());
-    match (word.trim(), sql_type.ends_with("[]")) {
-        (_, true) => Kind::Native,
-        ("boolean" | "bool", _) => Kind::Bool,
-        ("smallint" | "int2", _) => Kind::Int(2),
-        ("integer" | "int4", _) => Kind::Int(4),
-        ("bigint" | "int8", _) => Kind::Int(8),
-        ("numeric", _) => Kind::Decimal(small(first).zip(small(numbers.next().flatten()))),
-        ("real" | "float4", _) => Kind::Float(4),
-        ("double precision" | "float8", _) => Kind::Float(8),
-        ("text", _) => Kind::Text(None),
-        ("character varying" | "varchar", _) => Kind::Text(first),
-        ("bytea", _) => Kind::Bytes,
-        ("date", _) => Kind::Date,
-        ("uuid", _) => Kind::Uuid,
-        ("json" | "jsonb", _) => Kind::Json,
-        ("timestamptz", _) => Kind::TimestampTz,
-        // The precision appears in the middle of the name, as in `timestamp(3) with time zone`.
-        ("timestamp", _) if sql_type.ends_with("with time zone") => Kind::TimestampTz,
-        ("timestamp" | "timestamp without time zone", _) => Kind::DateTime,
-        ("timestamp with time zone", _) => Kind::TimestampTz,
-        ("time" | "time without time zone", _) if !sql_type.ends_with("with time zone") => Kind::Time,
+fn parse(sql_type: &str) -> (Kind, Option<Restriction>) {
+    // The modifier can be in the middle of the name, as in `timestamp(3) with time zone`.
+    let (before, rest) = sql_type.split_once('(').unwrap_or((sql_type, ""));
+    let (modifier, after) = rest.split_once(')').unwrap_or_default();
+    let (first, second) = modifier.split_once(',').unwrap_or((modifier, ""));
+    let digits = first.parse().unwrap_or(TIME_DIGITS);
+    let name = [before, after].concat();
+    let kind = match name.as_str() {
+        "boolean" => Kind::Bool,
+        "smallint" => Kind::Int(2),
+        "integer" => Kind::Int(4),
+        "bigint" => Kind::Int(8),
+        "numeric" => Kind::Decimal(first.parse().ok().zip(second.parse().ok())),
+        "real" => Kind::Float(4),
+        "double precision" => Kind::Float(8),
+        "text" | "citext" | "bpchar" | "name" | "\"char\"" | "character varying" => {
+            Kind::Text(first.parse().ok())
+        }
+        "character" => Kind::Char(first.parse().unwrap_or(1)),
+        "bytea" => Kind::Bytes,
+        "date" => Kind::Date,
+        "uuid" => Kind::Uuid,
+        "json" | "jsonb" => Kind::Json,
+        "timestamp with time zone" => Kind::TimestampTz(digits),
+        "timestamp without time zone" => Kind::DateTime(digits),
+        "time without time zone" => Kind::Time(digits),
         _ => Kind::Native,
-    }
+    };
+    let restriction = match name.as_str() {
+        // A negative scale rounds to tens, hundreds and so on.
+        "numeric" if second.starts_with('-') => second.parse().ok().map(Restriction::Scale),
+        "name" => Some(Restriction::MaxBytes(63)),
+        "\"char\"" => Some(Restriction::MaxBytes(1)),
+        "jsonb" => Some(Restriction::UniqueKeys),
+        "money" => Some(Restriction::Money),
+        name if name.starts_with("interval ") && !name.ends_with("second") => {
+            Some(Restriction::CoarseInterval)
+        }
+        name if name.starts_with("interval") || name == "time with time zone" => {
+            Some(Restriction::Scale(digits.into()))
+        }
+        _ => None,
+    };
+    (kind, restriction)
 }
 
-/// Returns the native type for a column, or `None` if no type can represent all of its values.
-pub(super) fn to_sql(column: &Column) -> Option<String> {
+/// Returns the native type for a column.
+pub(super) fn to_sql(column: &Column) -> String {
     if let Some(own) = column.native_type_in(SCHEME) {
-        return Some(own.to_owned());
+        return own.to_owned();
     }
-    Some(match column.kind {
+    match column.kind {
         Kind::Bool => "boolean".to_owned(),
         Kind::Int(2) => "smallint".to_owned(),
         Kind::Int(4) => "integer".to_owned(),
@@ -52,17 +80,17 @@ pub(super) fn to_sql(column: &Column) -> Option<String> {
         Kind::Decimal(Some((digits, scale))) => format!("numeric({digits},{scale})"),
         Kind::Float(4) => "real".to_owned(),
         Kind::Float(_) => "double precision".to_owned(),
-        Kind::Text(None) => "text".to_owned(),
-        Kind::Text(Some(max_len)) => format!("varchar({max_len})"),
+        Kind::Text(Some(max_len @ 1..)) => format!("varchar({max_len})"),
+        Kind::Char(length @ 1..) => format!("char({length})"),
+        Kind::Text(_) | Kind::Char(_) | Kind::Array | Kind::Native => "text".to_owned(),
         Kind::Bytes => "bytea".to_owned(),
         Kind::Date => "date".to_owned(),
-        Kind::Time => "time".to_owned(),
-        Kind::DateTime => "timestamp".to_owned(),
-        Kind::TimestampTz => "timestamptz".to_owned(),
+        Kind::Time(_) => "time".to_owned(),
+        Kind::DateTime(_) => "timestamp".to_owned(),
+        Kind::TimestampTz(_) => "timestamptz".to_owned(),
         Kind::Uuid => "uuid".to_owned(),
         Kind::Json => "jsonb".to_owned(),
-        Kind::Native => return None,
-    })
+    }
 }
 
 #[cfg(test)]
@@ -76,14 +104,14 @@ mod tests {
             ("numeric(10,2)", Kind::Decimal(Some((10, 2)))),
             ("numeric", Kind::Decimal(None)),
             ("character varying(50)", Kind::Text(Some(50))),
-            ("timestamp(3) with time zone", Kind::TimestampTz),
-            ("timestamp without time zone", Kind::DateTime),
+            ("character(3)", Kind::Char(3)),
+            ("timestamp(3) with time zone", Kind::TimestampTz(3)),
+            ("timestamp without time zone", Kind::DateTime(6)),
             ("time with time zone", Kind::Native),
-            ("text[]", Kind::Native),
-            ("_int4", Kind::Native),
+            ("text[]", Kind::Array),
             ("point", Kind::Native),
         ] {
-            assert_eq!(parse(text), kind, "{text}");
+            assert_eq!(column("a", text).kind, kind, "{text}");
         }
     }
 }

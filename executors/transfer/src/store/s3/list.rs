@@ -1,84 +1,102 @@
-//! Parses S3's XML responses.
+//! Parses S3's listings of objects, uploads and parts.
 
-use roxmltree::{Document, Node};
+use roxmltree::Node;
 
-use super::{Entry, Page};
-use crate::store::objects::child;
-
-fn text_in(node: Node<'_, '_>, name: &str) -> Option<String> {
-    child(node, name).map(|node| node.text().unwrap_or_default().to_owned())
-}
-
-/// Returns the text of a child of the root element.
-pub(super) fn text(body: &[u8], name: &str) -> Option<String> {
-    text_in(Document::parse(std::str::from_utf8(body).ok()?).ok()?.root_element(), name)
-}
+use crate::store::objects::xml::{self, children, text};
+use crate::store::objects::{Page, decode_name, quoted};
+use crate::store::{Entry, Properties};
 
 /// Returns the S3 error code, or an empty string if the response is not an error.
 pub(super) fn error_code(body: &[u8]) -> String {
-    let is_error = || body.windows(6).take(200).any(|part| part == b"<Error");
-    if is_error() { text(body, "Code").unwrap_or_default() } else { String::new() }
+    // A slow request is kept alive with white space, after which its body can still be an error.
+    let is_error = body.windows(7).any(|part| part == b"<Error>" || part == b"<Error ");
+    if is_error { xml::field(body, "Code").unwrap_or_else(|| "Unknown".to_owned()) } else { String::new() }
 }
 
-/// Parses one page of a ListObjectsV2 response and strips `prefix` from the keys.
-pub(super) fn page(body: &[u8], prefix: &str) -> Option<Page> {
-    let document = Document::parse(std::str::from_utf8(body).ok()?).ok()?;
+/// Returns a storage class unless it is the default.
+pub(super) fn tier(class: Option<&str>) -> Option<String> {
+    class.filter(|class| *class != "STANDARD").map(str::to_owned)
+}
+
+/// Parses one page of a ListObjectsV2 response.
+pub(super) fn page(body: &[u8]) -> Option<Page> {
+    let document = xml::parse(body)?;
     let root = document.root_element();
-    let objects = root.children().filter(|node| node.tag_name().name() == "Contents");
-    let entries = objects.map(|object| {
-        let modified = text_in(object, "LastModified")?.parse::<jiff::Timestamp>().ok()?;
-        Some(Entry {
-            path: text_in(object, "Key")?.strip_prefix(prefix)?.to_owned(),
-            size: text_in(object, "Size")?.parse().ok()?,
-            version: text_in(object, "ETag")?,
-            modified_ns: u64::try_from(modified.as_nanosecond()).ok()?,
-            ..Entry::default()
-        })
-    });
-    let entries = entries.collect::<Option<Vec<Entry>>>()?;
-    Some(Page::new(entries, child(root, "NextContinuationToken")))
+    // Not every service honors the request for encoded keys.
+    let is_encoded = text(root, "EncodingType") == Some("url");
+    let entries =
+        children(root, "Contents").map(|object| entry(object, is_encoded)).collect::<Option<_>>()?;
+    let marker = text(root, "NextContinuationToken").map(str::to_owned);
+    let is_cut_short = marker.is_none() && text(root, "IsTruncated") == Some("true");
+    (!is_cut_short).then_some(Page { entries, marker })
 }
 
-/// Returns the ID of the latest unfinished multipart upload for `key`.
-pub(super) fn upload(body: &[u8], key: &str) -> Option<String> {
-    let document = Document::parse(std::str::from_utf8(body).ok()?).ok()?;
-    let uploads = document.root_element().children().filter(|node| node.tag_name().name() == "Upload");
-    let matching = uploads.filter(|upload| text_in(*upload, "Key").as_deref() == Some(key));
-    text_in(matching.max_by_key(|upload| text_in(*upload, "Initiated"))?, "UploadId")
+fn entry(object: Node<'_, '_>, is_encoded: bool) -> Option<Entry> {
+    let key = text(object, "Key")?;
+    let named = if is_encoded { decode_name(&key.replace('+', " ")) } else { Entry::at(key.into()) };
+    let tier = tier(text(object, "StorageClass"));
+    Some(Entry {
+        size: text(object, "Size")?.parse().ok()?,
+        version: quoted(text(object, "ETag").unwrap_or_default()),
+        modified: text(object, "LastModified").and_then(|time| time.parse().ok()),
+        properties: Properties { tier, is_partial: true, ..Properties::default() },
+        ..named
+    })
 }
 
-/// Returns the part numbers and ETags in a ListParts response.
-pub(super) fn parts(body: &[u8]) -> Vec<(u32, String)> {
-    let Some(document) = std::str::from_utf8(body).ok().and_then(|text| Document::parse(text).ok()) else {
-        return Vec::new();
+/// Returns the IDs of the unfinished multipart uploads for `key`.
+pub(super) fn uploads(body: &[u8], key: &str) -> Vec<String> {
+    let Some(document) = xml::parse(body) else { return Vec::new() };
+    let uploads = children(document.root_element(), "Upload").filter(|node| text(*node, "Key") == Some(key));
+    uploads.filter_map(|upload| text(upload, "UploadId").map(str::to_owned)).collect()
+}
+
+/// An uploaded part.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Part {
+    /// The part number, from 1.
+    pub(super) number: u32,
+    pub(super) size: u64,
+    pub(super) etag: String,
+}
+
+/// Returns the parts in a ListParts response.
+pub(super) fn parts(body: &[u8]) -> Vec<Part> {
+    let Some(document) = xml::parse(body) else { return Vec::new() };
+    let part = |part| {
+        let (number, size) = (text(part, "PartNumber")?.parse().ok()?, text(part, "Size")?.parse().ok()?);
+        Some(Part { number, size, etag: quoted(text(part, "ETag")?) })
     };
-    let parts = document.root_element().children().filter(|node| node.tag_name().name() == "Part");
-    parts
-        .filter_map(|part| Some((text_in(part, "PartNumber")?.parse().ok()?, text_in(part, "ETag")?)))
-        .collect()
+    children(document.root_element(), "Part").filter_map(part).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn parses_responses_in_any_xml_namespace() {
-        let list = b"<?xml version=\"1.0\"?><ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Contents><Key>in/a&amp;b</Key>\
-            <LastModified>2026-12-22T03:12:40.000Z</LastModified><ETag>&quot;0a&quot;</ETag><Size>7</Size></Contents>\
-            <Contents><Key>in/</Key><LastModified>2026-12-22T03:12:40.000Z</LastModified><ETag>x</ETag><Size>0</Size></Contents>\
-            <NextContinuationToken>t</NextContinuationToken></ListBucketResult>";
-        let page = page(list, "in/").unwrap();
-        assert_eq!((page.entries.len(), page.marker.as_deref()), (1, Some("t")));
-        assert_eq!((page.entries[0].path.as_str(), page.entries[0].version.as_str()), ("a&b", "\"0a\""));
-        assert_eq!(error_code(b"<?xml version=\"1.0\"?>\n<Error><Code>SlowDown</Code></Error>"), "SlowDown");
-        assert_eq!(error_code(list), "");
-        let uploads = b"<R><Upload><Key>k2</Key><UploadId>1</UploadId></Upload><Upload><Key>k</Key><UploadId>2</UploadId>\
-            <Initiated>2026-01-01</Initiated></Upload><Upload><Key>k</Key><UploadId>3</UploadId><Initiated>2026-01-02</Initiated></Upload></R>";
-        assert_eq!(upload(uploads, "k").as_deref(), Some("3"));
-        assert_eq!(
-            parts(b"<R><Part><PartNumber>2</PartNumber><ETag>e</ETag></Part></R>"),
-            [(2, "e".to_owned())]
+    fn listing(more: &str) -> Option<Page> {
+        let text = format!(
+            "<R xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Contents><Key>a+b%2B%08</Key>\
+             <ETag>&quot;0a&quot;</ETag><Size>7</Size></Contents>{more}</R>"
         );
+        page(text.as_bytes())
+    }
+
+    #[test]
+    fn decodes_keys_only_if_the_service_encoded_them() {
+        assert_eq!(listing("<EncodingType>url</EncodingType>").unwrap().entries[0].path, "a b+\u{8}");
+        assert_eq!(listing("").unwrap().entries[0].path, "a+b%2B%08");
+    }
+
+    #[test]
+    fn rejects_truncated_listing_without_a_token() {
+        assert_eq!(listing("<IsTruncated>true</IsTruncated>"), None);
+    }
+
+    #[test]
+    fn finds_error_after_keep_alive_padding() {
+        let body = format!("<?xml version=\"1.0\"?>{}<Error><Code>SlowDown</Code></Error>", " ".repeat(999));
+        assert_eq!(error_code(body.as_bytes()), "SlowDown");
+        assert_eq!(error_code(b"<CopyObjectResult/>"), "");
     }
 }

@@ -1,5 +1,7 @@
 //! SFTP errors.
 
+use russh_sftp::protocol::StatusCode;
+
 use crate::error::Error;
 
 #[derive(Debug)]
@@ -13,21 +15,23 @@ pub(super) enum SftpError {
 }
 
 /// An `SSH_FXP_STATUS` error: a code and a message.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Status {
-    pub(super) code: u32,
+    pub(super) code: StatusCode,
     pub(super) message: String,
 }
 
 impl Status {
-    pub(super) const EOF: u32 = 1;
-    pub(super) const NO_SUCH_FILE: u32 = 2;
-    pub(super) const PERMISSION_DENIED: u32 = 3;
-    /// The status code for a malformed request. Servers also return it for file names that are too long.
-    pub(super) const BAD_MESSAGE: u32 = 5;
-
     pub(super) fn is_not_found(&self) -> bool {
-        self.code == Status::NO_SUCH_FILE
+        self.code == StatusCode::NoSuchFile
+    }
+}
+
+/// Maps the error status `code` to `None`.
+pub(super) fn unless<T>(code: StatusCode, result: Result<T, SftpError>) -> Result<Option<T>, SftpError> {
+    match result {
+        Err(SftpError::Status(status)) if status.code == code => Ok(None),
+        result => result.map(Some),
     }
 }
 

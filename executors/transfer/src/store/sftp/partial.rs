@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError, TryLockError};
 
 use blake3::hazmat::ChainingValue;
+use russh_sftp::protocol::StatusCode;
 
-use super::Sftp;
-use super::error::SftpError;
-use super::opened::OpenMode;
-use super::session::Session;
+use super::error::{SftpError, unless};
+use super::handle::OpenMode;
+use super::session::{Session, Symlinks};
+use super::{Sftp, mode_for, version};
 use crate::error::{Error, Kind};
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -69,7 +70,8 @@ impl<'a> PartialFile<'a> {
                 ignore_not_found(session.remove(&hidden_sibling(&path, other, PARTIAL_SUFFIX)))?;
             }
             // Trust a manifest entry only if the partial file is long enough to contain that part.
-            let size = ignore_not_found(session.stat(&partial_path, false))?.map_or(0, |found| found.size);
+            let size = ignore_not_found(session.stat(&partial_path, Symlinks::NoFollow))?
+                .map_or(0, |found| found.size);
             let mut completed: BTreeMap<u32, ChainingValue> = text
                 .lines()
                 .filter_map(|line| parse_manifest_line(line.strip_prefix(&header)?.strip_prefix(' ')?))
@@ -81,8 +83,10 @@ impl<'a> PartialFile<'a> {
                 .map(|(number, value)| format!("{header} {}", manifest_line(*number, value)))
                 .collect();
             let text = format!("{header}\n{lines}");
-            session.open_file(&manifest_path, OpenMode::Truncate)?.write(0, text.as_bytes())?;
-            session.open_file(&partial_path, OpenMode::Create)?;
+            session
+                .open_file(&manifest_path, OpenMode::Truncate { mode: None })?
+                .write(0, text.as_bytes())?;
+            session.open_file(&partial_path, OpenMode::Create { mode: mode_for(source) })?;
             Ok((completed, text.len() as u64))
         })?;
         let (completed, manifest_len) = opened.map_err(|status| store.write_error(&path, &status))?;
@@ -128,10 +132,7 @@ impl<'a> PartialFile<'a> {
 
 /// Maps "no such file" to `None`.
 fn ignore_not_found<T>(result: Result<T, SftpError>) -> Result<Option<T>, SftpError> {
-    match result {
-        Err(SftpError::Status(status)) if status.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
+    unless(StatusCode::NoSuchFile, result)
 }
 
 fn read_manifest(session: &Session, manifest_path: &str) -> Result<String, SftpError> {
@@ -154,9 +155,9 @@ impl Parts for PartialFile<'_> {
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
         let header = format!("{} {}", self.source.fingerprint(), self.part);
         let written = self.store.server.run(|session| {
-            session
-                .open_file(&self.partial_path, OpenMode::Write)?
-                .write(u64::from(number) * self.part, bytes)?;
+            let file = session.open_file(&self.partial_path, OpenMode::Write)?;
+            file.write(u64::from(number) * self.part, bytes)?;
+            file.close()?;
             let line = format!("{header} {}", manifest_line(number, &value));
             self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).push_str(&line);
             self.sync(session)
@@ -174,19 +175,19 @@ impl Parts for PartialFile<'_> {
         let finished = self.store.server.run(|session| {
             let file = session.open_file(&self.partial_path, OpenMode::Write)?;
             let is_complete = file.stat()?.size == self.source.size;
-            if is_complete {
-                self.store.complete(&file, &self.source)?;
-                drop(file);
-                session.rename(&self.partial_path, &self.path)?;
-            }
+            let outcome = if is_complete {
+                file.finish(version::times_for(&self.source))?;
+                self.store.commit(session, &self.partial_path, &self.path)?
+            } else {
+                WriteOutcome::Changed
+            };
             ignore_not_found(session.remove(&self.manifest_path))?;
-            Ok(is_complete)
+            Ok(outcome)
         })?;
         match finished {
-            Ok(true) => Ok(WriteOutcome::Done),
+            Ok(outcome) => Ok(outcome),
             // An earlier request may already have completed the file, with its response lost in transit.
             // Report the file as changed, so that the transfer's next pass checks it again.
-            Ok(false) => Ok(WriteOutcome::Changed),
             Err(status) if status.is_not_found() => Ok(WriteOutcome::Changed),
             Err(status) => Err(self.store.write_error(&self.path, &status)),
         }

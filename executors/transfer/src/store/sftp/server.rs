@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use russh_sftp::protocol::StatusCode;
+
 use super::error::{SftpError, Status};
-use super::session::Session;
+use super::session::{Attributes, Session};
 use super::ssh::Ssh;
 use crate::error::{Error, Kind};
 use crate::http::limiter::AdaptiveLimiter;
@@ -91,11 +93,18 @@ impl Server {
         }
     }
 
+    /// Returns the [version](crate::store::Entry::version) of a file. It includes the file's location, because
+    /// different files often have the same size and were written in the same second.
+    pub(super) fn version(&self, path: &str, found: &Attributes) -> String {
+        let location = blake3::hash(format!("{}/{path}", self.ssh.login()).as_bytes());
+        format!("{} {}", found.modified, &location.to_hex()[..16])
+    }
+
     /// Converts an error status to an [`Error`].
     pub(super) fn status_error(&self, operation: &str, path: &str, status: &Status) -> Error {
         let kind = match status.code {
-            Status::NO_SUCH_FILE => Kind::NotFound,
-            Status::PERMISSION_DENIED => Kind::AccessDenied,
+            StatusCode::NoSuchFile => Kind::NotFound,
+            StatusCode::PermissionDenied => Kind::AccessDenied,
             _ => Kind::Disk,
         };
         Error::new(kind, format!("cannot {operation} {path} at {}: {}", self.name, status.message))

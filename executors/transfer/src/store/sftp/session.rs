@@ -1,199 +1,204 @@
-//! One SFTP connection, which multiplexes many concurrent requests.
-//!
-//! ```text
-//! threads ──requests──> queue ──> server
-//!    ▲                              │
-//!    └──── by ID ────── Pending <───┘
-//! ```
+//! One SFTP connection, which many threads share: a blocking interface to `russh-sftp`, which speaks version 3
+//! of the protocol (draft-ietf-secsh-filexfer-02).
 
-use std::collections::{HashMap, HashSet};
-use std::mem;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::collections::HashMap;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use russh_sftp::client::error::Error as ClientError;
+use russh_sftp::client::{Config, RawSftpSession};
+use russh_sftp::extensions::LIMITS;
+use russh_sftp::protocol::{FileAttributes, Packet, StatusCode};
+use rustix::fs::FileType;
+use tokio::time::timeout;
 
-use super::error::{SftpError, invalid_response};
-use super::packet::*;
-use super::ssh::Ssh;
+use super::adapter::{MAX_PACKET_SIZE, adapt};
+use super::error::{SftpError, Status, invalid_response};
+use super::ssh::{Link, Ssh};
 use crate::error::{Error, Kind};
 
-/// The SFTP protocol version. Handshake packets carry it in the field where other packets have the request
-/// ID.
-const PROTOCOL_VERSION: u32 = 3;
 /// Timeout for the response to a request. It can be long, because SSH keepalives detect a dead server sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Maximum accepted response size.
-const MAX_PACKET_SIZE: usize = 1 << 20;
+/// Interval at which a waiting request checks that the connection is still open.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of bytes per read or write request that every server supports. Many servers advertise larger
 /// limits.
-const CHUNK: usize = 32 << 10;
-const CHUNK_MIN: u64 = 1 << 10;
-const CHUNK_MAX: u64 = 255 << 10;
-
-/// The error message for non-SFTP data, which is typically printed by the user's login shell before the SFTP
-/// subsystem starts.
-const NOT_SFTP: &str = "the server sent data that is not SFTP; check that its login scripts print nothing";
-
+const DEFAULT_CHUNK: usize = 32 << 10;
+const MIN_CHUNK: usize = 1 << 10;
+const MAX_CHUNK: usize = 255 << 10;
 const POSIX_RENAME: &str = "posix-rename@openssh.com";
-const LIMITS: &str = "limits@openssh.com";
-pub(super) const FSYNC: &str = "fsync@openssh.com";
 
-/// The channels of callers that are waiting for a response, by request ID. They receive `None` if the
-/// connection is lost.
-#[derive(Debug, Default)]
-struct Pending {
-    by_id: Mutex<HashMap<u32, SyncSender<Option<Response>>>>,
-    /// The reason that the connection was lost.
-    lost: OnceLock<&'static str>,
-}
-
-impl Pending {
-    fn by_id(&self) -> MutexGuard<'_, HashMap<u32, SyncSender<Option<Response>>>> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn fail_all(&self, cause: &'static str) {
-        let mut by_id = self.by_id();
-        self.lost.get_or_init(|| cause);
-        for pending in mem::take(&mut *by_id).into_values() {
-            let _ = pending.try_send(None);
-        }
-    }
-}
-
-/// Splits the incoming byte stream into responses and dispatches them.
-struct Reader {
-    pending: Arc<Pending>,
-    bytes: Vec<u8>,
-}
-
-impl Reader {
-    fn feed(&mut self, more: &[u8]) {
-        self.bytes.extend_from_slice(more);
-        let mut at = 0;
-        while let Some(head) = self.bytes.get(at..at + 9) {
-            let number = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-            let (length, kind, id) = (number(0) as usize, head[4], number(5));
-            if !(5..=MAX_PACKET_SIZE).contains(&length) {
-                self.pending.fail_all(NOT_SFTP);
-                self.bytes.clear();
-                return;
-            }
-            let Some(body) = self.bytes.get(at + 9..at + 4 + length) else { break };
-            // Some responses have no waiting caller, such as the response to closing a file.
-            if let Some(pending) = self.pending.by_id().remove(&id) {
-                // The channel has capacity for every outstanding request.
-                let _ = pending.try_send(Some(Response { id, kind, body: body.to_vec() }));
-            }
-            at += 4 + length;
-        }
-        self.bytes.drain(..at);
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        self.pending.fail_all("the connection was lost");
-    }
-}
-
-#[derive(Debug)]
 pub(super) struct Session {
-    queue: mpsc::Sender<Vec<u8>>,
-    pending: Arc<Pending>,
-    next_id: AtomicU32,
-    /// Protocol extensions that the server supports.
-    extensions: HashSet<String>,
-    pub(super) read_max: usize,
-    pub(super) write_max: usize,
+    pub(super) client: RawSftpSession,
+    link: Link,
+    is_lost: AtomicBool,
+    /// Protocol extensions that the server supports, with their versions.
+    extensions: HashMap<String, String>,
+    /// Bytes per read request.
+    pub(super) read_chunk: usize,
+    /// Bytes per write request.
+    pub(super) write_chunk: usize,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("extensions", &self.extensions).finish_non_exhaustive()
+    }
+}
+
+/// A request that has been sent. Dropping it discards the response.
+pub(super) struct Pending<'a, T>(Pin<Box<dyn Future<Output = Result<T, ClientError>> + 'a>>);
+
+/// Whether a path that names a symlink stands for the link or for its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Symlinks {
+    Follow,
+    NoFollow,
 }
 
 impl Session {
     pub(super) fn open(ssh: &Ssh) -> Result<Session, SftpError> {
-        let pending = Arc::new(Pending::default());
-        let mut reader = Reader { pending: pending.clone(), bytes: Vec::new() };
-        let queue = ssh.open(move |bytes| reader.feed(bytes))?;
-        let mut session = Session {
-            queue,
-            pending,
-            next_id: AtomicU32::new(PROTOCOL_VERSION),
-            extensions: HashSet::new(),
-            read_max: CHUNK,
-            write_max: CHUNK,
+        let (link, stream) = ssh.open()?;
+        let stream = adapt(stream, &link.runtime);
+        let config = Config {
+            max_packet_len: MAX_PACKET_SIZE,
+            request_timeout_secs: RESPONSE_TIMEOUT.as_secs(),
+            ..Config::default()
         };
-        let hello =
-            session.request(Request::new(INIT)).map_err(|error| match session.pending.lost.get() {
-                Some(&NOT_SFTP) => {
-                    SftpError::Fatal(Error::new(Kind::AccessDenied, format!("{}: {NOT_SFTP}", ssh.address())))
-                }
-                _ => error,
-            })?;
-        let mut fields = hello.expect_kind(VERSION)?;
-        while let (Some(name), Some(_)) = (fields.bytes(), fields.bytes()) {
-            session.extensions.insert(String::from_utf8_lossy(name).into_owned());
-        }
+        let mut session = Session {
+            client: link.block_on(async { RawSftpSession::new_with_config(stream, config) }),
+            link,
+            is_lost: AtomicBool::new(false),
+            extensions: HashMap::new(),
+            read_chunk: DEFAULT_CHUNK,
+            write_chunk: DEFAULT_CHUNK,
+        };
+        session.extensions = match session.request(session.client.init()) {
+            Ok(version) => version.extensions,
+            Err(_) if session.link.responds() => {
+                let message = format!(
+                    "cannot start SFTP at {}: the server sent data that is not SFTP; check that its login \
+                     scripts print nothing",
+                    ssh.address()
+                );
+                return Err(SftpError::Fatal(Error::new(Kind::AccessDenied, message)));
+            }
+            Err(error) => return Err(error),
+        };
         if session.supports(LIMITS) {
-            let limits = session.request(Request::new(EXTENDED).bytes(LIMITS.as_bytes()))?;
-            let mut fields = limits.expect_kind(EXTENDED_REPLY)?;
-            let [_, read, write] = [fields.long(), fields.long(), fields.long()].map(|limit| {
-                let limit = limit.filter(|limit| *limit > 0).unwrap_or(CHUNK as u64);
-                usize::try_from(limit.clamp(CHUNK_MIN, CHUNK_MAX)).unwrap_or(CHUNK)
-            });
-            (session.read_max, session.write_max) = (read, write);
+            let limits = session.request(session.client.limits())?;
+            session.read_chunk = chunk_size(limits.max_read_len);
+            session.write_chunk = chunk_size(limits.max_write_len);
         }
         Ok(session)
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.pending.lost.get().is_some()
+        self.is_lost.load(Relaxed) || self.link.is_closed()
     }
 
     pub(super) fn supports(&self, extension: &str) -> bool {
-        self.extensions.contains(extension)
+        self.extensions.contains_key(extension)
+    }
+
+    /// Sends a request without waiting for its response. Requests reach the server in the order of the calls.
+    pub(super) fn send<'a, T: 'a>(
+        &self,
+        request: impl Future<Output = Result<T, ClientError>> + 'a,
+    ) -> Pending<'a, T> {
+        let mut request = Box::pin(request);
+        // The library queues a request when it is first polled.
+        match self.link.block_on(async { request.as_mut().poll(&mut Context::from_waker(Waker::noop())) }) {
+            Poll::Ready(response) => Pending(Box::pin(std::future::ready(response))),
+            Poll::Pending => Pending(request),
+        }
+    }
+
+    /// Waits for the response to a request.
+    pub(super) fn receive<T>(&self, pending: Pending<'_, T>) -> Result<T, SftpError> {
+        self.request(pending.0)
     }
 
     /// Sends a request and waits for its response.
-    pub(super) fn request(&self, request: Request) -> Result<Response, SftpError> {
-        let pipeline = Pipeline::new(self, 1);
-        pipeline.send(request)?;
-        pipeline.receive()
+    pub(super) fn request<T>(
+        &self,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, SftpError> {
+        // The library does not fail a request that was queued just as the connection broke.
+        let response = self.link.block_on(async {
+            let mut request = std::pin::pin!(request);
+            loop {
+                match timeout(POLL_INTERVAL, &mut request).await {
+                    Ok(response) => return Some(response),
+                    Err(_) if self.is_lost() => return None,
+                    Err(_) => {}
+                }
+            }
+        });
+        let cause = match response {
+            Some(Ok(response)) => return Ok(response),
+            Some(Err(ClientError::Status(status))) => {
+                return Err(SftpError::Status(Status {
+                    code: status.status_code,
+                    message: status.error_message,
+                }));
+            }
+            Some(Err(ClientError::Timeout)) => "the server is not responding",
+            Some(Err(ClientError::UnexpectedPacket)) => "the server sent an invalid response",
+            Some(Err(_)) | None => "the connection was lost",
+        };
+        self.is_lost.store(true, Relaxed);
+        Err(SftpError::Lost(cause.to_owned()))
     }
 
-    /// Sends a request and ignores its response.
-    pub(super) fn send_and_forget(&self, request: Request) {
-        let id = self.next_id.fetch_add(1, Relaxed);
-        let _ = self.queue.blocking_send(request.finish(id));
+    pub(super) fn stat(&self, path: &str, symlinks: Symlinks) -> Result<Attributes, SftpError> {
+        let response = match symlinks {
+            Symlinks::Follow => self.request(self.client.stat(path)),
+            Symlinks::NoFollow => self.request(self.client.lstat(path)),
+        };
+        Ok(Attributes::from(response?.attrs))
     }
 
-    /// Returns the attributes of a path. Symlinks are followed only if `follow` is set.
-    pub(super) fn stat(&self, path: &str, follow: bool) -> Result<Attributes, SftpError> {
-        let kind = if follow { STAT } else { LSTAT };
-        let response = self.request(Request::new(kind).bytes(path.as_bytes()))?;
-        response.expect_kind(ATTRIBUTES)?.attributes().ok_or_else(invalid_response)
+    pub(super) fn read_link(&self, path: &str) -> Result<String, SftpError> {
+        let target = self.request(self.client.readlink(path))?.files.pop();
+        Ok(target.ok_or_else(invalid_response)?.filename)
     }
 
-    pub(super) fn create_dir(&self, path: &str) -> Result<(), SftpError> {
-        self.request(Request::new(MKDIR).bytes(path.as_bytes()).no_attributes())?.check_status()
+    /// Creates a directory. The server applies its umask to `mode`.
+    pub(super) fn create_dir(&self, path: &str, mode: Option<u32>) -> Result<(), SftpError> {
+        let attributes = FileAttributes { permissions: mode, ..FileAttributes::empty() };
+        self.request(self.client.mkdir(path, attributes)).map(drop)
     }
 
     pub(super) fn remove(&self, path: &str) -> Result<(), SftpError> {
-        self.request(Request::new(REMOVE).bytes(path.as_bytes()))?.check_status()
+        self.request(self.client.remove(path)).map(drop)
     }
 
-    /// Renames a file, replacing any existing destination.
+    pub(super) fn remove_dir(&self, path: &str) -> Result<(), SftpError> {
+        self.request(self.client.rmdir(path)).map(drop)
+    }
+
+    /// Renames a file, replacing any existing destination. This is atomic if the server has `posix-rename`.
     pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), SftpError> {
         if self.supports(POSIX_RENAME) {
-            let request = Request::new(EXTENDED).bytes(POSIX_RENAME.as_bytes());
-            return self.request(request.bytes(from.as_bytes()).bytes(to.as_bytes()))?.check_status();
+            let arguments =
+                russh_sftp::ser::to_bytes(&PosixRename { from, to }).map_err(|_| invalid_response())?;
+            return self.request(async {
+                match self.client.extended(POSIX_RENAME, arguments.into()).await? {
+                    Packet::Status(status) if status.status_code == StatusCode::Ok => Ok(()),
+                    Packet::Status(status) => Err(status.into()),
+                    _ => Err(ClientError::UnexpectedPacket),
+                }
+            });
         }
-        let rename =
-            || self.request(Request::new(RENAME).bytes(from.as_bytes()).bytes(to.as_bytes()))?.check_status();
+        let rename = || self.request(self.client.rename(from, to)).map(drop);
         match rename() {
-            Err(SftpError::Status(status)) if !status.is_not_found() => {
-                self.remove(to)?;
+            // Version 3 has no status for an existing destination.
+            Err(SftpError::Status(status)) if status.code == StatusCode::Failure => {
+                self.remove(to).map_err(|_| SftpError::Status(status))?;
                 rename()
             }
             renamed => renamed,
@@ -201,49 +206,54 @@ impl Session {
     }
 }
 
-/// A set of concurrently outstanding requests.
-#[derive(Debug)]
-pub(super) struct Pipeline<'a> {
-    session: &'a Session,
-    sender: SyncSender<Option<Response>>,
-    responses: Receiver<Option<Response>>,
+#[derive(serde::Serialize)]
+struct PosixRename<'a> {
+    from: &'a str,
+    to: &'a str,
 }
 
-impl<'a> Pipeline<'a> {
-    /// Creates a pipeline that allows up to `capacity` outstanding requests.
-    pub(super) fn new(session: &'a Session, capacity: usize) -> Pipeline<'a> {
-        let (sender, responses) = sync_channel(capacity);
-        Pipeline { session, sender, responses }
+/// Converts a limit of the server, where 0 means unknown.
+fn chunk_size(limit: u64) -> usize {
+    match usize::try_from(limit) {
+        Ok(0) | Err(_) => DEFAULT_CHUNK,
+        Ok(limit) => limit.clamp(MIN_CHUNK, MAX_CHUNK),
     }
+}
 
-    /// Sends a request and returns its ID.
-    pub(super) fn send(&self, request: Request) -> Result<u32, SftpError> {
-        let id = self.session.next_id.fetch_add(1, Relaxed);
-        {
-            let mut by_id = self.session.pending.by_id();
-            if self.session.is_lost() {
-                return Err(self.lost());
-            }
-            by_id.insert(id, self.sender.clone());
-        }
-        self.session.queue.blocking_send(request.finish(id)).map_err(|_| self.lost())?;
-        Ok(id)
-    }
+/// The attributes of a remote file. Times are in seconds since the Unix epoch. What the server omits is 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Attributes {
+    pub(super) size: u64,
+    /// The file type and permissions.
+    pub(super) mode: Option<u32>,
+    pub(super) accessed: u32,
+    pub(super) modified: u32,
+    /// True if the server omitted the size or the modification time.
+    pub(super) is_incomplete: bool,
+}
 
-    /// Waits for the next response to any of the requests.
-    pub(super) fn receive(&self) -> Result<Response, SftpError> {
-        match self.responses.recv_timeout(RESPONSE_TIMEOUT) {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => Err(self.lost()),
-            Err(_) => {
-                self.session.pending.fail_all("the server is not responding");
-                Err(self.lost())
-            }
+impl From<FileAttributes> for Attributes {
+    fn from(attributes: FileAttributes) -> Attributes {
+        Attributes {
+            size: attributes.size.unwrap_or_default(),
+            mode: attributes.permissions,
+            accessed: attributes.atime.unwrap_or_default(),
+            modified: attributes.mtime.unwrap_or_default(),
+            is_incomplete: attributes.size.is_none() || attributes.mtime.is_none(),
         }
     }
+}
 
-    fn lost(&self) -> SftpError {
-        let cause = self.session.pending.lost.get().unwrap_or(&"the connection was lost");
-        SftpError::Lost((*cause).to_owned())
+impl Attributes {
+    pub(super) fn file_type(&self) -> FileType {
+        match FileType::from_raw_mode(self.mode.unwrap_or_default()) {
+            // Some servers set no type bits for regular files.
+            FileType::Unknown => FileType::RegularFile,
+            known => known,
+        }
+    }
+
+    pub(super) fn is_dir(&self) -> bool {
+        self.file_type() == FileType::Directory
     }
 }

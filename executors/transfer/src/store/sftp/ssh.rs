@@ -1,4 +1,4 @@
-//! SSH connections. The SSH library is async; all code outside this file is synchronous.
+//! SSH connections: host key verification, login, and the channel of the SFTP subsystem.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -9,9 +9,8 @@ use russh::client::{self, AuthResult, Handle, KeyboardInteractiveAuthResponse as
 use russh::keys::{
     Algorithm, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKeyOrCertificate, decode_secret_key,
 };
-use russh::{ChannelMsg, Disconnect, MethodKind, Preferred, cipher};
+use russh::{ChannelMsg, ChannelStream, MethodKind, Preferred, cipher};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::error::SftpError;
@@ -27,8 +26,6 @@ const KEEPALIVE_MAX: usize = 3;
 const WINDOW: u32 = 16 << 20;
 /// The largest packet that the library accepts.
 const MAX_PACKET_SIZE: u32 = 65_535;
-/// Capacity of the send queue in packets. Senders block when it is full.
-const SEND_QUEUE_CAPACITY: usize = 16;
 /// After this many disconnects during authentication, the login is treated as rejected.
 const MAX_AUTH_DISCONNECTS: u32 = 3;
 /// Maximum rounds of keyboard-interactive authentication.
@@ -56,6 +53,29 @@ enum Secret {
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Secret")
+    }
+}
+
+/// An open SSH connection. It closes once it and its channel are dropped.
+pub(super) struct Link {
+    handle: Handle<HostKeyVerifier>,
+    pub(super) runtime: tokio::runtime::Handle,
+}
+
+impl Link {
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.handle.is_closed()
+    }
+
+    /// Returns whether the server still answers a request, even if only to decline it.
+    pub(super) fn responds(&self) -> bool {
+        let answer =
+            self.block_on(async { timeout(CONNECT_TIMEOUT, self.handle.channel_open_session()).await });
+        matches!(answer, Ok(Ok(_) | Err(russh::Error::ChannelOpenFailure(_))))
     }
 }
 
@@ -111,29 +131,26 @@ impl Ssh {
         &self.address
     }
 
-    /// Starts the SFTP subsystem. `on_data` receives its output and is dropped when the connection is lost.
-    /// Packets sent to the returned queue go to the subsystem.
-    pub(super) fn open(
-        &self,
-        on_data: impl FnMut(&[u8]) + Send + 'static,
-    ) -> Result<mpsc::Sender<Vec<u8>>, SftpError> {
+    /// Returns `user@host:port`, which determines what a path refers to.
+    pub(super) fn login(&self) -> String {
+        format!("{}@{}", self.user, self.address)
+    }
+
+    /// Logs in and starts the SFTP subsystem. Returns the connection and the subsystem's input and output.
+    pub(super) fn open(&self) -> Result<(Link, ChannelStream<client::Msg>), SftpError> {
         self.runtime.block_on(async {
-            let opened = timeout(CONNECT_TIMEOUT, self.start_subsystem(on_data)).await;
+            let opened = timeout(CONNECT_TIMEOUT, self.start_subsystem()).await;
             opened.unwrap_or_else(|_| Err(self.lost("connection timed out")))
         })
     }
 
-    async fn start_subsystem(
-        &self,
-        mut on_data: impl FnMut(&[u8]) + Send + 'static,
-    ) -> Result<mpsc::Sender<Vec<u8>>, SftpError> {
+    async fn start_subsystem(&self) -> Result<(Link, ChannelStream<client::Msg>), SftpError> {
         let handle = self.log_in().await?;
         let lost = |error: russh::Error| self.lost(error);
-        let channel = handle.channel_open_session().await.map_err(lost)?;
-        let (mut responses, requests) = channel.split();
-        requests.request_subsystem(true, "sftp").await.map_err(lost)?;
+        let mut channel = handle.channel_open_session().await.map_err(lost)?;
+        channel.request_subsystem(true, "sftp").await.map_err(lost)?;
         loop {
-            match responses.wait().await {
+            match channel.wait().await {
                 Some(ChannelMsg::Success) => break,
                 Some(ChannelMsg::Failure) => {
                     let why = format!(
@@ -146,34 +163,7 @@ impl Ssh {
                 None => return Err(self.lost("the server closed the connection")),
             }
         }
-        let (sender, mut queue) = mpsc::channel::<Vec<u8>>(SEND_QUEUE_CAPACITY);
-        let reader = self.runtime.spawn(async move {
-            while let Some(message) = responses.wait().await {
-                match message {
-                    ChannelMsg::Data { data } => on_data(&data),
-                    ChannelMsg::Eof | ChannelMsg::Close => break,
-                    _ => {}
-                }
-            }
-        });
-        self.runtime.spawn(async move {
-            let write = async {
-                while let Some(packet) = queue.recv().await {
-                    if requests.data_bytes(packet).await.is_err() {
-                        break;
-                    }
-                }
-            };
-            // Also wait for the reader, because a writer that is blocked by SSH flow control would not notice
-            // a disconnect.
-            tokio::select! {
-                _ = reader => {}
-                () = write => {}
-            }
-            drop(queue);
-            let _ = handle.disconnect(Disconnect::ByApplication, "", "").await;
-        });
-        Ok(sender)
+        Ok((Link { handle, runtime: self.runtime.handle().clone() }, channel.into_stream()))
     }
 
     async fn log_in(&self) -> Result<Handle<HostKeyVerifier>, SftpError> {

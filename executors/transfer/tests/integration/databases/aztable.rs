@@ -1,30 +1,19 @@
 //! Transfers to and from Azure Table Storage.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
-use nix::sys::signal::Signal;
 
-use super::servers::{Databases, Server, env_or_skip, free_port};
-
-const ACCOUNT: &str = "devstoreaccount1";
-/// The emulator's well-known account key.
-const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+use super::servers::Databases;
+use crate::support::{Azurite, ObjectStore as _};
 
 /// Starts the emulator and adds the connection `lake`.
-fn start(databases: &Databases) -> Result<Option<Server>> {
-    let Some(blobs) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(None) };
-    let (port, home) = (free_port()?, databases.home.path());
-    let mut server = Command::new(blobs.with_file_name("azurite-table"));
-    server.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
-    server.args(["--tableHost", "127.0.0.1", "--tablePort", &port.to_string()]).current_dir(home);
-    let server = Server::start(&mut server, port, &home.join("tables.log"), Signal::SIGKILL)?;
-    fs::create_dir_all(home.join("order"))?;
-    let connection =
-        format!("kind=aztable\nendpoint=http://127.0.0.1:{port}/{ACCOUNT}\naccount={ACCOUNT}\n\n{KEY}\n");
-    fs::write(home.join("order/lake.connection"), connection)?;
-    Ok(Some(server))
+fn start(databases: &Databases) -> Result<Option<Azurite>> {
+    let Some(azurite) = Azurite::start_tables()? else { return Ok(None) };
+    let dir = databases.home.path().join("order");
+    fs::create_dir_all(&dir)?;
+    fs::write(dir.join("lake.connection"), azurite.account().connection())?;
+    Ok(Some(azurite))
 }
 
 #[test]
@@ -52,7 +41,11 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
 
     // Rows that are not in the source are deleted by `replace` and preserved by `merge`.
     databases.pg("DELETE FROM wide WHERE id > 100")?;
-    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", 0, "complete: 102 rows")?;
+    databases.copy(
+        "from pg://crm/wide\nto aztable://lake/wide\nverify read_back\n",
+        0,
+        "complete: 102 rows",
+    )?;
     databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", 0, "complete: 102 rows")?;
     let file = databases.home.path().join("rows.csv");
     fs::write(&file, "name,id\na,7\nb,x\n1/2,8\nc,9\n")?;
@@ -60,16 +53,17 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "from {}\nto aztable://lake/again\nrows merge\nrename name=RowKey\nadd PartitionKey=p\n",
         file.display()
     );
-    databases.copy(&load, 79, "the key `p`, `1/2` contains one of")?;
+    databases.copy(&load, 79, "cannot hold the value `x` of `id`")?;
     databases.copy(&format!("{load}bad_rows 2\n"), 0, "complete: ")?;
     databases.copy(
         &format!("from {}\nto aztable://lake/again\n", file.display()),
         64,
         "requires a column `PartitionKey`",
     )?;
-    let some = "from aztable://lake/again\nto pg://crm/few\nquery PartitionKey eq 'p' and id gt 7\n";
+    let some =
+        "from aztable://lake/again\nto pg://crm/few\ndrop Timestamp\nquery PartitionKey eq 'p' and id gt 7\n";
     databases.copy(some, 0, "complete: 1 rows")?;
-    let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\n";
+    let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
     databases.copy(newer, 0, "complete: 10")?;
     databases.copy(newer, 0, "complete: 10")?;
     ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");

@@ -1,75 +1,18 @@
 //! Per-test database servers, each with its own port and directory.
 
-use std::fs::{self, File, Permissions};
-use std::net::{TcpListener, TcpStream};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use mysql::prelude::Queryable as _;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid, User};
+use nix::sys::signal::Signal;
+use nix::unistd::{Uid, User};
 use tempfile::TempDir;
 
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns the path in an environment variable, or `None` if the test must be skipped.
-#[expect(clippy::print_stderr, reason = "reports skipped tests")]
-pub(crate) fn env_or_skip(variable: &str) -> Result<Option<PathBuf>> {
-    let found = std::env::var_os(variable).map(PathBuf::from);
-    if found.is_none() {
-        let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "{variable} is not set, and CI must not skip tests");
-        eprintln!("SKIPPED: no database: run `cargo xtask setup` and set {variable}");
-    }
-    Ok(found)
-}
-
-/// Polls until `probe` returns a value.
-pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = probe() {
-            return Ok(found);
-        }
-        ensure!(started.elapsed() < READY_TIMEOUT, "timed out waiting for {what}");
-        // Do not poll faster than this, or the database keeps returning a cached list of transactions.
-        thread::sleep(Duration::from_millis(150));
-    }
-}
-
-pub(crate) struct Server {
-    pub(crate) port: u16,
-    child: Child,
-    stop: Signal,
-}
-
-impl Server {
-    /// Starts a server and waits until it listens on `port`.
-    pub(crate) fn start(command: &mut Command, port: u16, log: &Path, stop: Signal) -> Result<Server> {
-        let log = File::create(log)?;
-        let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let server = Server { port, child, stop };
-        wait_for("the server", || TcpStream::connect(("127.0.0.1", port)).ok())?;
-        Ok(server)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let pid = i32::try_from(self.child.id()).map(Pid::from_raw);
-        let _ = pid.map(|pid| kill(pid, self.stop));
-        let _ = self.child.wait();
-    }
-}
-
-pub(crate) fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
+use crate::support::{Server, env_or_skip, free_port, wait_for};
 
 fn ensure_success(output: &Output) -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
@@ -86,6 +29,11 @@ pub(crate) struct Databases {
 impl Databases {
     /// Starts PostgreSQL and MariaDB. Returns `None` if either is not installed.
     pub(crate) fn start() -> Result<Option<Databases>> {
+        Databases::start_with(&[])
+    }
+
+    /// Like [`Databases::start`], with further arguments for MariaDB.
+    pub(crate) fn start_with(mariadb_arguments: &[String]) -> Result<Option<Databases>> {
         let (Some(postgres), Some(mariadb)) =
             (env_or_skip("BERTH_TEST_POSTGRES")?, env_or_skip("BERTH_TEST_MARIADB")?)
         else {
@@ -95,7 +43,7 @@ impl Databases {
         // When the test runs as root, the servers run as other users and need access to this directory.
         fs::set_permissions(home.path(), Permissions::from_mode(0o755))?;
         let postgres = start_postgres(&postgres, home.path())?;
-        let mariadb = start_mariadb(&mariadb, home.path())?;
+        let mariadb = start_mariadb(&mariadb, home.path(), mariadb_arguments)?;
         let databases = Databases { home, postgres, mariadb };
         wait_for("PostgreSQL", || databases.pg("SELECT 1").ok())?;
         let user = "CREATE DATABASE shop; CREATE USER berth IDENTIFIED BY 'it''s \\\\ secret'; GRANT ALL ON *.* TO berth";
@@ -161,7 +109,7 @@ impl Databases {
 }
 
 /// Starts PostgreSQL, as another user if necessary, because it refuses to run as root.
-fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
+pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     let (port, data) = (free_port()?, home.join("postgres"));
     fs::create_dir(&data)?;
     let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
@@ -185,7 +133,7 @@ fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     Server::start(server.args(["-p", &port.to_string()]), port, &home.join("postgres.log"), Signal::SIGQUIT)
 }
 
-fn start_mariadb(program: &Path, home: &Path) -> Result<Server> {
+fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Server> {
     let (port, data) = (free_port()?, home.join("mariadb"));
     fs::create_dir(&data)?;
     let data_dir = data.display();
@@ -201,7 +149,7 @@ fn start_mariadb(program: &Path, home: &Path) -> Result<Server> {
     ensure_success(&install.current_dir(&data).output()?)?;
     let socket = format!("--socket={}", data.join("socket").display());
     let mut server = Command::new(program);
-    server.args(&arguments).args(["--bind-address=127.0.0.1", "--skip-name-resolve", &socket]);
+    server.args(&arguments).args(further).args(["--bind-address=127.0.0.1", "--skip-name-resolve", &socket]);
     server.args([&format!("--port={port}"), "--innodb-flush-log-at-trx-commit=0"]).current_dir(&data);
     Server::start(&mut server, port, &home.join("mariadb.log"), Signal::SIGKILL)
 }

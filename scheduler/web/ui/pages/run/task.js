@@ -10,7 +10,7 @@ import { navigate, withQuery } from "../../router.js";
 import { html } from "../../ui.js";
 
 export function Task({ run, selected, query }) {
-  const tasks = useLive(api(["runs", run.id, "tasks"], selected));
+  const tasks = useLive(api(["runs", run.id, "tasks"], { ...selected, with_outputs: true }));
   const task = tasks.data?.items[0];
   const attempts = task?.attempts ?? [];
   const attempt = attempts.find((entry) => entry.number === Number(query.attempt)) ?? attempts.at(-1);
@@ -44,8 +44,19 @@ export function Task({ run, selected, query }) {
       : html`<${Empty} text="This task has not started." />`;
   return html`<${Card} title="Log of ${task ? taskName(task) : selected.task}" tools=${tools}>
     ${progress && html`<${Progress} ...${progress} />`}
+    <${Warnings} outputs=${task?.outputs} />
     <${Loaded} from=${tasks}>${log}<//>
   <//>`;
+}
+
+// What a transfer skipped or altered. Its log has the complete list.
+function Warnings({ outputs }) {
+  const output = (name) => outputs?.[name]?.[0];
+  if (!output("warnings") || !output("skipped") || !output("altered")) return null;
+  return html`<div class="warnings wait" role="note">
+    <strong>${output("skipped")} skipped, ${output("altered")} altered</strong>
+    <ul>${output("warnings").split(" | ").map((text) => html`<li>${text}</li>`)}</ul>
+  </div>`;
 }
 
 function Progress({ done, total, unit, note, per_1000_s }) {

@@ -74,10 +74,7 @@ pub(super) fn blobs(
 ) -> Result<()> {
     report.section("the same files to blob storage, compared with rclone");
     let Some(program) = path_from_env("BERTH_TEST_AZURITE", report) else { return Ok(()) };
-    if Command::new("rclone").arg("version").output().is_err() {
-        report.note("skipped", "rclone is not installed");
-        return Ok(());
-    }
+    let Some(rclone) = path_from_env("BERTH_TEST_RCLONE", report) else { return Ok(()) };
     let data = home.join("blobs");
     let server = Server::start(|port| {
         let mut command = Command::new(program);
@@ -93,7 +90,7 @@ pub(super) fn blobs(
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         ours.push(copy(home, &source.display().to_string(), &format!("az://lake/ours/{round}"))?);
-        let mut rclone = Command::new("rclone");
+        let mut rclone = Command::new(&rclone);
         rclone.env("RCLONE_CONFIG_AZ_TYPE", "azureblob").env("RCLONE_CONFIG_AZ_USE_EMULATOR", "true");
         rclone.env("RCLONE_CONFIG_AZ_ENDPOINT", &endpoint).env("RCLONE_CONFIG", home.join("rclone.conf"));
         rclone.args(["copy", "--transfers", "16"]).arg(source).arg(format!("az:theirs/{round}"));

@@ -1,0 +1,95 @@
+//! The flags of `berth connection set`, derived from the table of connection settings.
+
+use std::fs;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::connection::{self, SETTINGS, Setting, Settings};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+
+use crate::commands::access::secret::read_secret;
+use crate::failure::Failure;
+
+/// The settings that were given on the command line. An empty value removes a setting.
+#[derive(Debug)]
+pub(crate) struct SettingFlags(Vec<(Setting, String)>);
+
+impl Args for SettingFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(SETTINGS.map(|Setting { name, value_name, help, .. }| {
+            // clap takes only static names, and the command is built once.
+            let long: &'static str = name.replace('_', "-").leak();
+            Arg::new(name).long(long).value_name(value_name).help(help)
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        SettingFlags::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SettingFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<SettingFlags, clap::Error> {
+        let given = |setting: Setting| Some((setting, matches.get_one::<String>(setting.name)?.clone()));
+        Ok(SettingFlags(SETTINGS.into_iter().filter_map(given).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = SettingFlags::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl SettingFlags {
+    /// Applies the flags to a connection's existing settings, and checks the result.
+    pub(super) fn apply(self, mut settings: Settings, kind: Option<String>) -> Result<Settings, Failure> {
+        let kind = kind.or_else(|| settings.get("kind").cloned()).unwrap_or_else(|| "az".to_owned());
+        if settings.get("kind") != Some(&kind) {
+            // Settings for another kind of store do not carry over.
+            settings = Settings::from([("kind".to_owned(), kind.clone())]);
+        }
+        let mut given = Settings::new();
+        for (setting, value) in self.0 {
+            let is_file = setting.is_pem_file && !value.is_empty();
+            let value = if is_file { BASE64.encode(read_certificates(Path::new(&value))?) } else { value };
+            given.insert(setting.name.to_owned(), value);
+        }
+        settings.extend(given.clone());
+        // Neither do the settings of the previous credential provider.
+        let merged = settings.clone();
+        settings.retain(|name, value| {
+            !value.is_empty() && (given.contains_key(name) || connection::applies(name, &merged))
+        });
+        connection::check(&kind, &settings).map_err(|error| Failure::usage(error.message))?;
+        Ok(settings)
+    }
+}
+
+/// Returns the stored form of a connection, after reading its secret from the terminal or stdin.
+pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) -> Result<String, Failure> {
+    if settings.contains_key("client_cert") != client_key.is_some() {
+        return Err(Failure::usage("a client certificate requires both --client-cert and --client-key"));
+    }
+    let mut text: String = settings.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+    let secret = connection::secret_prompt(settings).map(|prompt| read_secret(&format!("{prompt}: ")));
+    // Put the secret on its own line, so that it is masked wherever it appears in task logs.
+    text += &format!("\n{}\n", secret.transpose()?.unwrap_or_default().trim());
+    text.extend(client_key.map(read_file).transpose()?);
+    Ok(text)
+}
+
+/// Reads a PEM file that will be stored as a setting, which other members of the tenant can see.
+fn read_certificates(path: &Path) -> Result<String, Failure> {
+    let pem = read_file(path)?;
+    if pem.contains("PRIVATE KEY-----") || !pem.contains("-----BEGIN CERTIFICATE-----") {
+        let message = format!("{} must contain PEM certificates and no private key", path.display());
+        return Err(Failure::usage(message));
+    }
+    Ok(pem)
+}
+
+fn read_file(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path)
+        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
+}

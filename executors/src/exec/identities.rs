@@ -1,0 +1,240 @@
+//! Node identities: lends the node's cloud identity to the transfers of the tenants that its policy names.
+//!
+//! Tasks cannot reach the cloud's metadata service. The agent runs `berth-transfer --fetch-token` outside the
+//! sandbox, gives the task the token as a secret file, and replaces that file before the token expires. The
+//! list of an attempt's tokens is stored with its secrets, so a restarted agent continues to renew them.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, thread};
+
+use berth_shim::launch::secrets::{SecretDir, SecretValues};
+use berth_shim::process::Pidfd;
+use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
+use berth_types::assignment::TRANSFER_DIR;
+use berth_types::job_spec::CONNECTION_PREFIX;
+use serde::{Deserialize, Serialize};
+
+use super::Host;
+use crate::executor::Kind;
+use crate::policy::{Identity, Policy};
+
+/// Interval at which the tokens of running attempts are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time for fetching a token. A launcher thread waits for the first one.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// Minimum time between two fetches for one identity.
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Time before a failed fetch is repeated, so that an unreachable service cannot occupy the launchers.
+const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum time between two fetches. A metadata service returns its cached token until shortly before expiry.
+const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// The file in an attempt's secrets directory that lists its [`Loan`]s. Tasks cannot read it.
+const LOANS_FILE: &str = "loans";
+
+/// A token that an attempt holds.
+#[derive(Debug, Serialize, Deserialize)]
+struct Loan {
+    tenant: String,
+    identity: String,
+    /// The connection's kind.
+    kind: String,
+    /// The position of the token's file in the launch spec.
+    file: usize,
+}
+
+/// The result of the last fetch for an identity.
+struct Cached {
+    token: Result<String, String>,
+    refresh_at: Instant,
+}
+
+/// The node's identities and their current tokens.
+pub(super) struct Identities {
+    program: Option<PathBuf>,
+    by_name: BTreeMap<String, (Identity, Mutex<Option<Cached>>)>,
+}
+
+impl std::fmt::Debug for Identities {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.by_name.keys()).finish()
+    }
+}
+
+impl Identities {
+    /// `program` is the `berth-transfer` binary.
+    pub(super) fn new(policy: &Policy, program: Option<PathBuf>) -> Identities {
+        let entry = |identity: &Identity| (identity.name.clone(), (identity.clone(), Mutex::default()));
+        Identities { program, by_name: policy.identities.iter().map(entry).collect() }
+    }
+
+    /// Adds a token file to a transfer for each of its connections that uses a node identity.
+    ///
+    /// # Errors
+    /// Returns the reason if the policy does not lend the identity to `tenant`, or no token can be fetched.
+    pub(super) fn lend(&self, tenant: &str, spec: &mut LaunchSpec) -> Result<(), String> {
+        let Some(dir) = &spec.secrets else { return Ok(()) };
+        let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
+        let SecretValues(mut values) = dir.values().map_err(failed)?;
+        let (mut loans, mut tokens) = (Vec::new(), Vec::new());
+        for (name, text) in &values {
+            let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) else { continue };
+            if setting(text, "auth") != Some("node") {
+                continue;
+            }
+            let loan = Loan {
+                tenant: tenant.to_owned(),
+                identity: setting(text, "identity").unwrap_or_default().to_owned(),
+                kind: setting(text, "kind").unwrap_or("az").to_owned(),
+                file: spec.files.len(),
+            };
+            // A tenant's secrets cannot have a colon in their names.
+            let secret = format!("token:{connection}");
+            tokens.push((secret.clone(), self.token(&loan)?));
+            spec.files.push(FileSpec {
+                path: format!("{TRANSFER_DIR}/{connection}.token"),
+                executable: false,
+                source: FileSource::SecretText(vec![Part::Secret(secret)]),
+            });
+            loans.push(loan);
+        }
+        if loans.is_empty() {
+            return Ok(());
+        }
+        values.extend(tokens);
+        dir.set_values(&SecretValues(values)).map_err(failed)?;
+        let loans = serde_json::to_vec(&loans).map_err(|error| failed(error.into()))?;
+        dir.write_private(LOANS_FILE, &loans).map_err(failed)
+    }
+
+    /// Returns the current token for a loan. This is the only place that checks who may use an identity.
+    fn token(&self, loan: &Loan) -> Result<String, String> {
+        let Loan { tenant, identity: name, kind, .. } = loan;
+        let Some((identity, cache)) =
+            self.by_name.get(name).filter(|(found, _)| found.tenants.contains(tenant))
+        else {
+            return Err(format!(
+                "this node has no identity `{name}` for tenant `{tenant}`; add the tenant to that entry of \
+                 `[[policy.identities]]` in the agent's configuration"
+            ));
+        };
+        // Blobs and tables accept the same token.
+        let audience = |kind| if kind == "aztable" { "az" } else { kind };
+        if audience(identity.kind.as_str()) != audience(kind.as_str()) {
+            return Err(format!(
+                "the node's identity `{name}` is for {}://, not for {kind}://",
+                identity.kind
+            ));
+        }
+        let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cache.as_ref().filter(|cached| Instant::now() < cached.refresh_at) {
+            return cached.token.clone();
+        }
+        let program = self.program.as_deref().ok_or("berth-transfer is not installed on the node")?;
+        let fetched = fetch(program, identity).map_err(|error| {
+            tracing::warn!(identity = name, %error, "cannot fetch a token");
+            format!("cannot fetch a token for the node's identity `{name}`: {error}")
+        });
+        let interval = fetched.as_ref().map_or(FAILURE_INTERVAL, |token| {
+            (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
+        });
+        // During an outage of the token service, the previous token serves until it expires.
+        let previous = cache.take().and_then(|cached| cached.token.ok());
+        let token =
+            fetched.or_else(|error| previous.filter(|token| !remaining(token).is_zero()).ok_or(error));
+        *cache = Some(Cached { token: token.clone(), refresh_at: Instant::now() + interval });
+        token
+    }
+
+    /// Replaces the outdated tokens of one attempt.
+    fn renew(&self, dir: &SecretDir) {
+        let Ok(loans) = fs::read(dir.0.join(LOANS_FILE)) else { return };
+        for loan in serde_json::from_slice::<Vec<Loan>>(&loans).unwrap_or_default() {
+            // Without a new token, the transfer fails with its own error when the old one expires.
+            let Ok(token) = self.token(&loan) else { continue };
+            match dir.replace_file(loan.file, token.as_bytes()) {
+                // The attempt has not started yet, or has just finished.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => tracing::warn!(identity = loan.identity, %error, "cannot renew a task's token"),
+                Ok(()) => {}
+            }
+        }
+    }
+}
+
+/// Renews the tokens of all attempts until the executor is dropped.
+pub(super) fn renew_tokens(host: &Weak<Host>) {
+    while let Some(host) = host.upgrade() {
+        host.config.secrets.dirs(Kind::Exec).iter().for_each(|dir| host.identities.renew(dir));
+        drop(host);
+        thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+/// Returns a setting of a connection. As in `berth-transfer`, the last of several values counts.
+fn setting<'a>(connection: &'a str, name: &str) -> Option<&'a str> {
+    let settings =
+        connection.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once('='));
+    settings.filter(|(key, _)| key.trim() == name).last().map(|(_, value)| value.trim())
+}
+
+/// Returns the time until a token expires.
+fn remaining(token: &str) -> Duration {
+    let expires_at_ms = serde_json::from_str::<serde_json::Value>(token)
+        .ok()
+        .and_then(|token| token["expires_at_ms"].as_u64());
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Duration::from_millis(expires_at_ms.unwrap_or_default()).saturating_sub(now)
+}
+
+/// Fetches a token, as one line of JSON.
+fn fetch(program: &Path, identity: &Identity) -> io::Result<String> {
+    let mut command = Command::new(program);
+    command.arg("--fetch-token").env_remove("BERTH_TASK");
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let settings: String =
+        identity.connection().iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+    // The settings and the token both fit into a pipe's buffer. A failed write shows in the exit status.
+    let _ = child.stdin.take().map(|mut stdin| writeln!(stdin, "{settings}"));
+    let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
+    if !handle.is_ok_and(|handle| handle.exits_within(FETCH_TIMEOUT)) {
+        let _ = child.kill();
+        let _ = child.wait();
+        return Err(io::Error::other(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
+    }
+    let output = child.wait_with_output()?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(io::Error::other(text(&output.stderr)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lends_an_identity_only_to_its_tenants_and_kind() {
+        let identity = Identity {
+            name: "lake".into(),
+            tenants: vec!["acme".into()],
+            kind: "az".into(),
+            settings: BTreeMap::new(),
+        };
+        let identities = Identities::new(&Policy { identities: vec![identity], ..Policy::default() }, None);
+        let error = |tenant: &str, identity: &str, kind: &str| {
+            let loan = Loan { tenant: tenant.into(), identity: identity.into(), kind: kind.into(), file: 0 };
+            identities.token(&loan).unwrap_err()
+        };
+        assert!(error("other", "lake", "az").contains("no identity `lake` for tenant `other`"));
+        assert!(error("acme", "pond", "az").contains("no identity `pond`"));
+        assert!(error("acme", "lake", "s3").contains("not for s3://"));
+        assert!(error("acme", "lake", "aztable").contains("not installed"), "only the fetch fails");
+    }
+}

@@ -1,0 +1,175 @@
+//! Read grants: a node's policy can let a tenant's transfers read a directory regardless of file permissions,
+//! to back up files that are private to other users.
+//!
+//! Such a transfer runs with `CAP_DAC_READ_SEARCH`, which applies to everything in its mount namespace. The
+//! tenant controls the process's environment, so the namespace is the only boundary: it holds the granted
+//! paths and public system files, and nothing else. See capabilities(7) and proc_pid_mountinfo(5).
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use berth_shim::record::SandboxSpec;
+use berth_types::assignment::{FileSource, TRANSFER_DIR};
+
+use crate::executor::{Launch, Program};
+use crate::policy::Policy;
+
+/// The number of `CAP_DAC_READ_SEARCH`.
+const READ_ANY_FILE: u8 = 2;
+
+/// Returns the paths granted to a transfer's tenant, if its source is in one of them.
+pub(super) fn granted_paths<'a>(policy: &'a Policy, launch: &Launch) -> Option<Vec<&'a Path>> {
+    let source = Path::new(source(launch)?);
+    let grants =
+        policy.read_grants.iter().filter(|grant| grant.tenants.contains(&launch.params.labels.tenant));
+    let paths: Vec<&Path> = grants.map(|grant| grant.path.as_path()).collect();
+    paths.iter().any(|path| source.starts_with(path)).then_some(paths)
+}
+
+/// Returns the `from` location of a transfer.
+fn source(launch: &Launch) -> Option<&str> {
+    let is_transfer = launch.params.program == Program::Transfer;
+    let spec_file = format!("{TRANSFER_DIR}/order");
+    let file = launch.params.files.iter().find(|file| is_transfer && file.path == spec_file)?;
+    let FileSource::Text(spec) = &file.source else { return None };
+    let from = spec.lines().next()?.strip_prefix("from ")?;
+    Some(from.strip_prefix("file://").unwrap_or(from))
+}
+
+/// Restricts a transfer's sandbox to the granted `paths` and its binary, and lets it read all files there.
+///
+/// # Errors
+/// Returns the reason if a path would expose the files of the agent or of other tasks, or if a user could
+/// redirect it.
+pub(super) fn apply(
+    sandbox: &mut SandboxSpec,
+    paths: &[&Path],
+    binary: &Path,
+    run_dir: Option<&Path>,
+) -> Result<(), String> {
+    let mounts = fs::read_to_string("/proc/self/mountinfo")
+        .map_err(|error| format!("cannot check the read grant: cannot read the mount table: {error}"))?;
+    let mounts = MountTable::parse(&mounts);
+    let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root);
+    // The operator may have moved a subdirectory, such as the volumes, and left a symlink.
+    let children = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|child| child.path());
+    let private =
+        children.chain([data_dir.to_owned()]).chain(run_dir.and_then(Path::parent).map(PathBuf::from));
+    let private: Vec<PathBuf> = private.filter_map(|path| path.canonicalize().ok()).collect();
+    // A path that is missing now is not mounted, because it cannot be checked.
+    let paths: Vec<&Path> = paths.iter().copied().filter(|path| path.symlink_metadata().is_ok()).collect();
+    for path in &paths {
+        if let Some(component) = replaceable_component(path) {
+            return Err(format!(
+                "cannot use the read grant for {}: {} is a symlink, or a user other than root can replace it \
+                 with one; grant a path without symlinks whose parent directories only root can write to",
+                path.display(),
+                component.display()
+            ));
+        }
+        if let Some(exposed) = private.iter().find(|private| mounts.overlap(path, private)) {
+            return Err(format!(
+                "the read grant for {} would expose {}, which holds the files of other tenants; grant \
+                 narrower paths in the node's policy",
+                path.display(),
+                exposed.display()
+            ));
+        }
+    }
+    sandbox.minimal_root = true;
+    sandbox.capabilities = vec![READ_ANY_FILE];
+    sandbox.read_only_paths = paths.iter().copied().chain([binary]).map(PathBuf::from).collect();
+    sandbox.writable_paths.retain(|writable| paths.iter().any(|path| writable.starts_with(path)));
+    Ok(())
+}
+
+/// Returns the first of `path` and its ancestors that is a symlink, or that a user other than root could replace
+/// with one between this check and the mount.
+fn replaceable_component(path: &Path) -> Option<&Path> {
+    const WRITABLE_BY_OTHERS: u32 = 0o022;
+    const STICKY: u32 = 0o1000;
+    path.ancestors().find(|component| {
+        let Some(parent) = component.parent() else { return false };
+        let (Ok(own), Ok(parent)) = (component.symlink_metadata(), parent.metadata()) else { return true };
+        let is_protected =
+            parent.mode() & WRITABLE_BY_OTHERS == 0 || (parent.mode() & STICKY != 0 && own.uid() == 0);
+        own.is_symlink() || component.ends_with("..") || parent.uid() != 0 || !is_protected
+    })
+}
+
+/// The mounts of this process's namespace, in the order of their creation.
+struct MountTable(Vec<Mount>);
+
+struct Mount {
+    /// The file system's `major:minor`.
+    device: String,
+    /// The directory of that file system that is mounted.
+    root: PathBuf,
+    mount_point: PathBuf,
+}
+
+impl MountTable {
+    fn parse(mountinfo: &str) -> MountTable {
+        let path = |field: &str| {
+            let unescaped = field.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
+            PathBuf::from(unescaped.replace("\\134", "\\"))
+        };
+        let mount = |line: &str| {
+            let mut fields = line.split(' ').skip(2);
+            let device = fields.next()?.to_owned();
+            Some(Mount { device, root: path(fields.next()?), mount_point: path(fields.next()?) })
+        };
+        MountTable(mountinfo.lines().filter_map(mount).collect())
+    }
+
+    /// Returns whether some file is below both canonical paths, also through bind mounts.
+    fn overlap(&self, one: &Path, other: &Path) -> bool {
+        let others = self.subtrees(other);
+        self.subtrees(one).iter().any(|(device, path)| {
+            let mut same_device = others.iter().filter(|(other_device, _)| other_device == device);
+            same_device.any(|(_, other)| path.starts_with(other) || other.starts_with(path))
+        })
+    }
+
+    /// Returns the device and the path on that device of every subtree that is visible below `path`.
+    fn subtrees(&self, path: &Path) -> Vec<(&str, PathBuf)> {
+        let above =
+            self.0.iter().filter_map(|mount| Some((mount, path.strip_prefix(&mount.mount_point).ok()?)));
+        let own = above.max_by_key(|(mount, _)| mount.mount_point.components().count());
+        let own = own.map(|(mount, rest)| (mount.device.as_str(), mount.root.join(rest)));
+        let below = self.0.iter().filter(|mount| mount.mount_point.starts_with(path));
+        own.into_iter().chain(below.map(|mount| (mount.device.as_str(), mount.root.clone()))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_overlaps_through_bind_mounts() {
+        let mounts = MountTable::parse(
+            "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
+             2 1 8:2 / /mnt/big\\040disk rw - xfs /dev/sda2 rw\n\
+             3 1 8:2 /volumes /var/lib/berth/volumes rw - xfs /dev/sda2 rw\n\
+             4 1 8:1 /var/lib /home/copy rw - ext4 /dev/sda1 rw\n",
+        );
+        for (granted, expected) in [
+            ("/var", true),
+            ("/var/lib/berth/attempts", true),
+            ("/mnt/big disk", true),
+            ("/mnt", true),
+            ("/home", true),
+            ("/mnt/big disk/photos", false),
+            ("/home/ann", false),
+            ("/var/lib/berthold", false),
+        ] {
+            assert_eq!(
+                mounts.overlap(Path::new(granted), Path::new("/var/lib/berth")),
+                expected,
+                "{granted}"
+            );
+        }
+    }
+}

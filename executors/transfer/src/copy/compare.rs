@@ -1,0 +1,205 @@
+//! Compares the listings of both sides, and decides what to do with each entry.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
+
+use super::listing::Pair;
+use super::mirror::Surplus;
+use super::queue::{FileJob, JobOutcome};
+use super::{Pass, Transfer};
+use crate::error::{Error, Kind};
+use crate::spec::options::Verify;
+use crate::store::sort::Sorter;
+use crate::store::{Comparison, Entry, EntryKind};
+
+/// Maximum number of confirmed copies that are remembered, in about 20 MiB. The sink is asked about others.
+const MAX_CONFIRMED: usize = 1_800_000;
+
+/// What one comparison found, apart from the files that it queued.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    /// True if any file of the source matches the patterns, in whichever shard.
+    pub(super) has_files: bool,
+    /// True if the destination may be written but not listed.
+    pub(super) is_blind: bool,
+    pub(super) surplus: Surplus,
+    /// The source's directories, whose attributes are set last.
+    pub(super) directories: Sorter,
+}
+
+/// The copies that this attempt has written or inspected, so that later passes need no request for them. It
+/// holds keyed hashes of the path and both versions, so a change on either side invalidates an entry.
+#[derive(Debug, Default)]
+pub(super) struct Confirmed {
+    hasher: RandomState,
+    hashes: Mutex<HashSet<u64>>,
+}
+
+impl Confirmed {
+    pub(super) fn insert(&self, source: &Entry, version: &str) {
+        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        if hashes.len() < MAX_CONFIRMED {
+            hashes.insert(self.hash(source, version));
+        }
+    }
+
+    pub(super) fn contains(&self, source: &Entry, version: &str) -> bool {
+        self.hashes.lock().unwrap_or_else(PoisonError::into_inner).contains(&self.hash(source, version))
+    }
+
+    fn hash(&self, source: &Entry, version: &str) -> u64 {
+        self.hasher.hash_one((source.path_bytes(), source.size, &source.version, version))
+    }
+}
+
+impl Transfer<'_> {
+    /// Lists both sides and queues each file that may differ.
+    pub(super) fn compare(&self, pass: &Pass<'_>, found: &mut Findings) -> Result<(), Error> {
+        let may_be_blind =
+            self.options.verify == Verify::None && self.options.mirror.is_none() && self.options.replace;
+        let mut pairs = self.list_both(pass.is_first, || {
+            let mut entries = self.endpoints.sink.list(self.filter.prune()).peekable();
+            let is_denied = |first: &_| matches!(first, Err(Error { kind: Kind::AccessDenied, .. }));
+            found.is_blind = may_be_blind && entries.peek().is_some_and(is_denied);
+            Box::new(entries.take(if found.is_blind { 0 } else { usize::MAX }))
+        })?;
+        while let Some(pair) = pairs.next()? {
+            match pair {
+                Pair::Source { source, existing, has_children } => {
+                    self.compare_entry(pass, found, FileJob { source, existing }, has_children)?;
+                }
+                Pair::Surplus(existing) => self.record_surplus(pass, found, &existing)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn compare_entry(
+        &self,
+        pass: &Pass<'_>,
+        found: &mut Findings,
+        job: FileJob,
+        has_children: bool,
+    ) -> Result<(), Error> {
+        let FileJob { source, existing } = &job;
+        let is_own = self.is_in_shard(source);
+        found.has_files |= !source.is_dir() && self.filter.matches_path(&source.path);
+        found.surplus.total += u64::from(is_own && existing.as_ref().is_some_and(|entry| !entry.is_dir()));
+        if source.is_dir()
+            && self.endpoints.sink.capabilities().directories
+            && !self.filter.prune().skips(&source.path)
+        {
+            found.directories.push(source)?;
+        }
+        match self.admit(source, has_children) {
+            // Any existing copy is left in place.
+            Ok(false) => return Ok(()),
+            Ok(true) => {}
+            // Every shard fails for what is unreadable, because none of them may delete what it hides.
+            Err(error) if is_own || is_unreadable(source) => return pass.work.reject(source, &error),
+            Err(_) => return Ok(()),
+        }
+        if let Some(existing) = existing
+            && let Some(error) = obstruction(existing)
+        {
+            return pass.work.reject(existing, &error);
+        }
+        if source.is_dir() {
+            return self.create_directory(pass, &job);
+        }
+        if !is_own && self.shard_of(source).1.is_none() {
+            return Ok(());
+        }
+        let share = self.share_of(source);
+        (found.files, found.bytes) = (found.files + share.files, found.bytes + share.bytes);
+        // Include new files in the destination's total, so that a dry run and every pass compute the same
+        // percentage of files to delete.
+        found.surplus.total += u64::from(is_own && existing.is_none());
+        // An exact transfer fails for a lost property even if an earlier transfer copied the file, and only a
+        // worker can fetch all properties.
+        if self.comparison(&job) == Comparison::Same && !(self.options.exact && pass.is_first) {
+            self.record_present(pass, source);
+            return Ok(());
+        }
+        pass.work.add(job)
+    }
+
+    /// Creates a directory before any file in it is queued, so that it is never less private than its source.
+    fn create_directory(&self, pass: &Pass<'_>, job: &FileJob) -> Result<(), Error> {
+        if job.existing.is_some() || pass.dry_run.is_some() {
+            return Ok(());
+        }
+        pass.work.record(&job.source, self.endpoints.sink.create(&job.source).map(|()| JobOutcome::Directory))
+    }
+
+    /// Compares a file or symlink with the destination's entry, without any I/O.
+    pub(super) fn comparison(&self, job: &FileJob) -> Comparison {
+        let FileJob { source, existing: Some(existing) } = job else { return Comparison::Different };
+        if source.kind != existing.kind || source.size != existing.size {
+            return Comparison::Different;
+        }
+        if !source.is_file() {
+            return Comparison::Same;
+        }
+        let renamed = self.endpoints.renamed.as_ref().map(|_| self.at_destination(source.clone()));
+        let source = renamed.as_ref().unwrap_or(source);
+        match self.endpoints.sink.compare(existing, source) {
+            Comparison::Different | Comparison::Unknown
+                if self.confirmed.contains(source, &existing.version) =>
+            {
+                Comparison::Same
+            }
+            comparison => comparison,
+        }
+    }
+
+    /// Counts a file that needs no copying.
+    pub(super) fn record_present(&self, pass: &Pass<'_>, source: &Entry) {
+        if pass.is_first {
+            let share = self.share_of(source);
+            self.counts.skipped_files.fetch_add(share.files, Relaxed);
+            self.counts.done_files.fetch_add(share.files, Relaxed);
+            self.add_progress(share.bytes);
+            if self.is_in_shard(source) {
+                self.report_losses(source);
+            }
+        }
+    }
+
+    /// Returns the names of the properties of a file that the destination does not keep.
+    pub(super) fn losses(&self, source: &Entry) -> Vec<String> {
+        let mut losses = if source.is_file() { self.endpoints.sink.losses(source) } else { Vec::new() };
+        losses.extend_from_slice(&source.properties.unsupported);
+        losses
+    }
+
+    pub(super) fn report_losses(&self, source: &Entry) {
+        let losses = self.losses(source);
+        if !losses.is_empty() {
+            self.report.altered(
+                &source.path,
+                format_args!("the destination does not keep its {}", losses.join(", ")),
+            );
+        }
+    }
+}
+
+pub(super) fn is_unreadable(entry: &Entry) -> bool {
+    matches!(entry.kind, EntryKind::Unreadable { .. })
+}
+
+/// Returns the error for a destination entry that must not be replaced.
+pub(super) fn obstruction(existing: &Entry) -> Option<Error> {
+    let message = match &existing.kind {
+        EntryKind::File | EntryKind::Directory | EntryKind::Symlink { .. } => return None,
+        EntryKind::Special { description } => {
+            format!("cannot replace {}: it is a {description}; delete or exclude it", existing.path)
+        }
+        EntryKind::Unreadable { reason } => reason.clone(),
+    };
+    Some(Error::new(Kind::Rejected, message))
+}

@@ -1,0 +1,68 @@
+//! Failures of single entries, which do not stop the others.
+
+use crate::error::{Error, Kind, Rejections};
+
+/// Maximum number of paths that are remembered.
+const MAX_PATHS: usize = 1000;
+
+/// Returns `true` if other entries may succeed after this error. An outage or a full disk affects them all.
+pub(super) fn concerns_one_entry(error: &Error) -> bool {
+    match error.kind {
+        Kind::Rejected | Kind::AccessDenied | Kind::Conflict | Kind::Invalid | Kind::NotFound => true,
+        Kind::Failed | Kind::Unavailable | Kind::Disk | Kind::Stopped | Kind::TimedOut => false,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    reasons: Rejections,
+    /// The kind that all failures have in common, or else [`Kind::Rejected`].
+    kind: Option<Kind>,
+    /// The first paths that could not be written.
+    pub(super) unwritten: Vec<Vec<u8>>,
+    /// True if the listings are incomplete, so that nothing may be deleted.
+    pub(super) has_unreadable: bool,
+}
+
+impl Failures {
+    /// Records the failure of the entry at `path`. The parts of a file fail alike, and count once.
+    pub(super) fn add(&mut self, path: &str, error: &Error) {
+        self.kind =
+            Some(if self.kind.is_none_or(|kind| kind == error.kind) { error.kind } else { Kind::Rejected });
+        let names_entry = [' ', '/', '`'].iter().any(|before| {
+            let mut starts =
+                error.message.match_indices(path).map(|(start, _)| error.message.split_at(start));
+            starts.any(|(text, rest)| text.ends_with(*before) && rest[path.len()..].starts_with([':', '`']))
+        });
+        let reason = if names_entry { error.message.clone() } else { format!("{path}: {error}") };
+        self.reasons.add(reason);
+    }
+
+    pub(super) fn add_unwritten(&mut self, path: &[u8]) {
+        if self.unwritten.len() < MAX_PATHS {
+            self.unwritten.push(path.to_vec());
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// Returns `true` if so many entries have failed alike that the cause is unlikely to be in the entries.
+    pub(super) fn is_systematic(&self) -> bool {
+        self.reasons.has_overflowed() && self.kind != Some(Kind::Rejected)
+    }
+
+    /// Returns the error that names the entries. If every entry failed in the same way, as with wrong
+    /// credentials, it has their kind. So has a conflict with another writer, which a retry can resolve.
+    pub(super) fn to_error(&self, has_successes: bool) -> Error {
+        let kind =
+            self.kind.filter(|kind| !has_successes || *kind == Kind::Conflict).unwrap_or(Kind::Rejected);
+        let (count, named) = (self.reasons.count(), self.reasons.examples());
+        let others = if has_successes { " (all others were copied)" } else { "" };
+        match count.as_str() {
+            "1" => Error::new(kind, format!("{named}{others}")),
+            _ => Error::new(kind, format!("cannot copy {count} files{others}:\n  {named}")),
+        }
+    }
+}

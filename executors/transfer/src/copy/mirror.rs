@@ -1,0 +1,119 @@
+//! Mirroring: deletes the entries that exist only at the destination.
+
+use super::compare::{Findings, is_unreadable, obstruction};
+use super::failures::Failures;
+use super::{Pass, Transfer};
+use crate::error::{Error, Kind};
+use crate::spec::filter::empty_source_error;
+use crate::store::Entry;
+use crate::store::sort::Sorter;
+
+/// The entries that mirroring deletes.
+#[derive(Debug, Default)]
+pub(super) struct Surplus {
+    pub(super) entries: Sorter,
+    /// Number of entries other than directories.
+    pub(super) files: u64,
+    /// Number of all files at the destination.
+    pub(super) total: u64,
+}
+
+/// What a deletion removed.
+#[derive(Debug, Default)]
+pub(super) struct Removed {
+    pub(super) files: u64,
+    /// True if there was any entry to remove, including a directory.
+    pub(super) any: bool,
+}
+
+impl Transfer<'_> {
+    pub(super) fn record_surplus(
+        &self,
+        pass: &Pass<'_>,
+        found: &mut Findings,
+        entry: &Entry,
+    ) -> Result<(), Error> {
+        // Every shard tries to delete a directory, because any of them may be the one that empties it.
+        if self.options.mirror.is_none() || !(entry.is_dir() || self.is_in_shard(entry)) {
+            return Ok(());
+        }
+        let (surplus, files) = (&mut found.surplus, u64::from(!entry.is_dir()));
+        surplus.total += files;
+        match obstruction(entry).filter(|_| is_unreadable(entry)) {
+            Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
+            None if self.filter.matches_path(&entry.path) => {
+                surplus.files += files;
+                surplus.entries.push(entry)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the error for a deletion that the options do not allow.
+    pub(super) fn deletion_error(&self, found: &Findings) -> Option<Error> {
+        let (Surplus { files, total, .. }, percent) = (&found.surplus, self.options.mirror?);
+        if *files > 0 && !found.has_files && !self.options.allow_empty {
+            return Some(empty_source_error("mirror", self.spec));
+        }
+        (files * 100 > total * percent).then(|| {
+            let count = format!("{files} of the {total} files at the destination");
+            Error::new(
+                Kind::Conflict,
+                format!("{count} are not in the source, which is more than {percent}%"),
+            )
+        })
+    }
+
+    /// Deletes all surplus entries, and returns the number of files among them.
+    pub(super) fn mirror(&self, found: &mut Findings) -> Result<u64, Error> {
+        Ok(self.remove_surplus(found, |_| true)?.files)
+    }
+
+    /// Deletes the surplus entries that prevented a write, because a file has become a directory or the reverse.
+    pub(super) fn remove_obstacles(
+        &self,
+        found: &mut Findings,
+        failures: &Failures,
+    ) -> Result<Removed, Error> {
+        if failures.has_unreadable || self.deletion_error(found).is_some() {
+            return Ok(Removed::default());
+        }
+        let is_below =
+            |path: &[u8], dir: &[u8]| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with(b"/"));
+        self.remove_surplus(found, |entry| {
+            let surplus = entry.path_bytes();
+            failures.unwritten.iter().any(|path| is_below(path, surplus) || is_below(surplus, path))
+        })
+    }
+
+    fn remove_surplus(
+        &self,
+        found: &mut Findings,
+        selects: impl Fn(&Entry) -> bool,
+    ) -> Result<Removed, Error> {
+        if let Some(error) = self.deletion_error(found) {
+            return Err(Error::new(error.kind, format!("{error}; nothing was deleted")));
+        }
+        let sink = &self.endpoints.sink;
+        // The directories above the current entry. Each is deleted after its contents.
+        let (mut removed, mut dirs) = (Removed::default(), Vec::<Entry>::new());
+        for entry in std::mem::take(&mut found.surplus.entries).finish()? {
+            let entry = entry?;
+            if !selects(&entry) {
+                continue;
+            }
+            while let Some(dir) = dirs.pop_if(|dir| !entry.path_bytes().starts_with(dir.path_bytes())) {
+                sink.remove(&dir)?;
+            }
+            removed.any = true;
+            if entry.is_dir() {
+                dirs.push(entry);
+            } else {
+                sink.remove(&entry)?;
+                removed.files += 1;
+            }
+        }
+        dirs.iter().rev().try_for_each(|dir| sink.remove(dir))?;
+        Ok(removed)
+    }
+}

@@ -1,0 +1,95 @@
+//! Parses a file that [`super::export`] wrote, so that its values can be compared with the table's.
+
+use std::collections::HashMap;
+use std::io::BufRead;
+
+use super::csv::Dialect;
+use super::edm::{self, EdmType};
+use super::export::{self, Field};
+use super::json::{self, Object};
+use super::{Format, ReadOptions, Record, RecordReader};
+use crate::error::Error;
+use crate::report::Report;
+use crate::spec::TransferSpec;
+use crate::table::column::Column;
+use crate::table::rows::Row;
+
+/// The rows of an exported file, in the common row format.
+pub(crate) struct ExportedRows<'a> {
+    fields: Vec<Field>,
+    /// `None` if the file is empty.
+    records: Option<RecordReader<'a>>,
+}
+
+impl<'a> ExportedRows<'a> {
+    /// `format` and `columns` are those that the file was exported with.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read, or its header names other columns.
+    pub(crate) fn open(
+        spec: &TransferSpec,
+        format: Format,
+        columns: &[Column],
+        from: impl BufRead + 'a,
+    ) -> Result<ExportedRows<'a>, Error> {
+        let fields = export::fields(columns, &spec.options.csv.columns, format)?;
+        // An empty export has skipped nothing, and the delimiter is known even if a name contains another one.
+        let mut options = ReadOptions { report: Report::default(), ..ReadOptions::new(spec) };
+        options.csv.delimiter = (!format.is_json()).then(|| Dialect::new(&options.csv, format).delimiter);
+        options.csv.columns.clear();
+        let name = format!("export.{}", format.extension());
+        let mut records = RecordReader::open(&name, Box::new(from), &options)?;
+        if let Some(records) = records.as_mut().filter(|records| !records.is_json()) {
+            let names: Vec<String> = fields.iter().map(|field| field.column.name.clone()).collect();
+            records.set_default_names(names.iter().cloned());
+            if records.names() != names {
+                return Err(records.error("the header does not name the exported columns"));
+            }
+        }
+        Ok(ExportedRows { fields, records })
+    }
+
+    /// Returns the index in the table of each value of a row.
+    pub(crate) fn indexes(&self) -> Vec<usize> {
+        self.fields.iter().filter(|field| !field.is_annotation).map(|field| field.index).collect()
+    }
+
+    /// Reads the next row, or `None` at the end.
+    ///
+    /// # Errors
+    /// Returns an error if a record is malformed.
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
+        let Some(records) = &mut self.records else { return Ok(None) };
+        let values = match records.next()? {
+            None => return Ok(None),
+            Some(Record::Values(values)) => values,
+            Some(Record::Object(object)) => {
+                json_values(&self.fields, &object).map_err(|reason| records.error(reason))?
+            }
+            Some(Record::Malformed { error, .. }) => return Err(error),
+        };
+        let decode = |(field, value): (&Field, Option<String>)| match field.annotation {
+            Some(EdmType::Binary) => value.map(|text| edm::from_base64(&text).unwrap_or(text)),
+            _ => value,
+        };
+        Ok(Some(
+            self.fields.iter().zip(values).filter(|(field, _)| !field.is_annotation).map(decode).collect(),
+        ))
+    }
+}
+
+fn json_values(fields: &[Field], object: &Object) -> Result<Row, String> {
+    let members: HashMap<_, _> = object.members.iter().map(|(name, value)| (name, value)).collect();
+    let read = |Field { column, .. }: &Field| -> Result<Option<String>, String> {
+        let Some(value) = members.get(&column.name) else { return Ok(None) };
+        let value = json::read_value(column, value)?;
+        Ok(if column.kind.is_time() { value.map(|text| timestamp(&text)) } else { value })
+    };
+    fields.iter().map(read).collect()
+}
+
+/// Undoes the ISO 8601 spelling. Some timestamps, such as MySQL's zero date, can only be compared as text.
+fn timestamp(text: &str) -> String {
+    let short = text.strip_suffix(":00").filter(|rest| rest.ends_with("+00"));
+    short.unwrap_or(text).replacen('T', " ", 1)
+}

@@ -1,0 +1,302 @@
+//! Presents CSV and JSON files as one table.
+//!
+//! JSON objects may omit fields, so JSON files are read twice: first for the columns, then for the rows.
+
+use std::collections::{BTreeMap, HashMap};
+use std::vec;
+
+use berth_transfer_spec::Store;
+
+use super::csv::MAX_FIELDS;
+use super::edm::{self, EdmType};
+use super::json::{self, Object};
+use super::{Format, ReadOptions, Record, RecordReader};
+use crate::error::Error;
+use crate::modes::table_copy::reader;
+use crate::spec::TransferSpec;
+use crate::store::{Entry, Source};
+use crate::table::column::{Column, Generated, Kind};
+use crate::table::rows::Row;
+use crate::task::shutdown;
+
+const EMPTY_AS_NULL: &str = "an empty string became NULL, because the column does not hold text";
+const NESTED_AS_STRING: &str = "an object or array became a string, because the destination has no such type";
+
+/// The rows of several files, in the common row format.
+pub(crate) struct FileRows<'a> {
+    source: &'a dyn Source,
+    entries: vec::IntoIter<Entry>,
+    options: ReadOptions,
+    /// The column names for a CSV file without a header.
+    default_names: Vec<String>,
+    /// The columns of the first CSV file, which all others must have too.
+    csv_names: Vec<String>,
+    layout: Layout,
+    current: Option<RecordReader<'a>>,
+    /// For each field of the current CSV file, its index in the layout.
+    csv_indexes: Vec<usize>,
+}
+
+impl<'a> FileRows<'a> {
+    /// Finds the columns of the files. `expected` are the destination's columns, under their names in the
+    /// source. Their types decide how JSON values and empty strings are read.
+    ///
+    /// # Errors
+    /// Returns an error if a file cannot be read or has an invalid header.
+    pub(crate) fn open(
+        spec: &TransferSpec,
+        source: &'a dyn Source,
+        entries: Vec<Entry>,
+        expected: &[Column],
+    ) -> Result<FileRows<'a>, Error> {
+        let writable = expected.iter().filter(|column| column.generated != Some(Generated::Computed));
+        let mut files = FileRows {
+            source,
+            entries: Vec::new().into_iter(),
+            options: ReadOptions::new(spec),
+            default_names: writable.map(|column| column.name.clone()).collect(),
+            csv_names: Vec::new(),
+            layout: Layout::new(spec),
+            current: None,
+            csv_indexes: Vec::new(),
+        };
+        for entry in &entries {
+            files.find_columns(entry)?;
+        }
+        if files.layout.slots.is_empty() {
+            files.default_names.iter().for_each(|name| files.layout.add(name));
+        }
+        files.layout.resolve(spec, expected);
+        files.entries = entries.into_iter();
+        Ok(files)
+    }
+
+    /// Returns the names of the columns.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.layout.slots.iter().filter_map(|slot| slot.output.clone()).collect()
+    }
+
+    /// Reads the next row, or `None` at the end. A malformed record is passed to `reject`, as a row whose first
+    /// value is its text, with an error that names the file and line. It is skipped if `reject` succeeds.
+    pub(crate) fn next(
+        &mut self,
+        reject: &mut dyn FnMut(&Row, Error) -> Result<(), Error>,
+    ) -> Result<Option<Row>, Error> {
+        loop {
+            let Some(file) = &mut self.current else {
+                let Some(entry) = self.entries.next() else {
+                    self.layout.report(&self.options);
+                    return Ok(None);
+                };
+                self.start(&entry)?;
+                continue;
+            };
+            let (text, error) = match file.next()? {
+                None => {
+                    self.current = None;
+                    continue;
+                }
+                Some(Record::Values(values)) => {
+                    return Ok(Some(self.layout.csv_row(values, &self.csv_indexes)));
+                }
+                Some(Record::Object(object)) => match self.layout.json_row(&object) {
+                    Ok(row) => return Ok(Some(row)),
+                    Err(reason) => (object.to_string(), file.error(reason)),
+                },
+                Some(Record::Malformed { text, error }) => (text, error),
+            };
+            let mut row = vec![Some(text)];
+            row.resize(self.names().len().max(1), None);
+            reject(&row, error)?;
+        }
+    }
+
+    fn open_file(&self, entry: &Entry) -> Result<Option<RecordReader<'a>>, Error> {
+        let mut file = RecordReader::open(&entry.path, reader(self.source, entry.clone()), &self.options)?;
+        file.iter_mut().for_each(|file| file.set_default_names(self.default_names.iter().cloned()));
+        Ok(file)
+    }
+
+    /// Adds a file's columns to the layout.
+    fn find_columns(&mut self, entry: &Entry) -> Result<(), Error> {
+        if !self.csv_names.is_empty() && Format::of(&entry.path).is_some_and(|format| !format.is_json()) {
+            return Ok(());
+        }
+        let Some(mut file) = self.open_file(entry)? else { return Ok(()) };
+        if !file.is_json() && self.csv_names.is_empty() {
+            self.csv_names = file.names().to_vec();
+            file.names().iter().for_each(|name| self.layout.add(name));
+        }
+        while file.is_json()
+            && let Some(record) = file.next()?
+        {
+            if shutdown::is_requested() {
+                return Err(Error::stopped());
+            }
+            let Record::Object(object) = record else { continue };
+            object.members.iter().for_each(|(name, _)| self.layout.add_json(name));
+            if self.layout.slots.len() > MAX_FIELDS {
+                return Err(file.error(format!("the objects have more than {MAX_FIELDS} different fields")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a file the current one, unless it has no rows.
+    fn start(&mut self, entry: &Entry) -> Result<(), Error> {
+        self.current = self.open_file(entry)?;
+        let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(()) };
+        let names = file.names();
+        if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
+            let (own, others) = (names.join(", "), self.csv_names.join(", "));
+            return Err(
+                file.error(format!("the file has the columns {own}, but the first file has {others}"))
+            );
+        }
+        self.csv_indexes = names.iter().map(|name| self.layout.indexes[name]).collect();
+        Ok(())
+    }
+}
+
+/// The fields of all files, and how they become a row.
+struct Layout {
+    slots: Vec<Slot>,
+    indexes: HashMap<String, usize>,
+    /// The destination is Azure Table Storage, where each value has its own type.
+    keeps_types: bool,
+    /// Number of converted values, by slot and reason.
+    altered: BTreeMap<(usize, &'static str), u64>,
+}
+
+struct Slot {
+    /// The field's name, and its type at the destination.
+    column: Column,
+    /// The name of the column in the row. `None` for an annotation that the destination has no use for.
+    output: Option<String>,
+    /// The index of the field's type annotation.
+    annotation: Option<usize>,
+}
+
+impl Layout {
+    fn new(spec: &TransferSpec) -> Layout {
+        let keeps_types = Store::of(&spec.to) == Some(Store::AzureTable);
+        Layout { slots: Vec::new(), indexes: HashMap::new(), keeps_types, altered: BTreeMap::new() }
+    }
+
+    fn add(&mut self, name: &str) {
+        if !self.indexes.contains_key(name) {
+            self.indexes.insert(name.to_owned(), self.slots.len());
+            self.slots.push(Slot {
+                column: Column::text(name),
+                output: Some(name.to_owned()),
+                annotation: None,
+            });
+        }
+    }
+
+    /// Adds a JSON field. Its values imply their types, which need an annotation to reach the destination.
+    fn add_json(&mut self, name: &str) {
+        self.add(name);
+        if self.keeps_types && edm::annotated(name).is_none() {
+            self.add(&edm::annotation(name));
+        }
+    }
+
+    /// Looks up the destination's types, and attaches the annotations to their fields.
+    fn resolve(&mut self, spec: &TransferSpec, expected: &[Column]) {
+        let transforms = &spec.options.transforms;
+        for index in 0..self.slots.len() {
+            let name = self.slots[index].column.name.clone();
+            let known = expected.iter().find(|column| column.name == name);
+            if let Some(known) = known {
+                self.slots[index].column = known.clone();
+            }
+            let Some((field, &field_index)) =
+                edm::annotated(&name).and_then(|field| self.indexes.get_key_value(field))
+            else {
+                continue;
+            };
+            self.slots[field_index].annotation = Some(index);
+            if known.is_none() {
+                // An annotation follows its field through the transformations.
+                let is_kept =
+                    self.keeps_types && !transforms.drop.contains(field) && !transforms.mask.contains(field);
+                let renamed =
+                    transforms.rename.iter().find(|(old, _)| old == field).map_or(field, |(_, new)| new);
+                self.slots[index].output = is_kept.then(|| edm::annotation(renamed));
+            }
+        }
+    }
+
+    fn csv_row(&mut self, values: Row, indexes: &[usize]) -> Row {
+        let mut row = vec![None; self.slots.len()];
+        indexes.iter().zip(values).for_each(|(index, value)| row[*index] = value);
+        for (index, slot) in self.slots.iter().enumerate() {
+            let is_annotated = || slot.annotation.is_some_and(|annotation| row[annotation].is_some());
+            if row[index].as_deref() == Some("") && !can_be_empty(slot.column.kind) && !is_annotated() {
+                row[index] = None;
+                *self.altered.entry((index, EMPTY_AS_NULL)).or_default() += 1;
+            }
+        }
+        self.finish(row)
+    }
+
+    fn json_row(&mut self, object: &Object) -> Result<Row, String> {
+        let mut row = vec![None; self.slots.len()];
+        let mut implied = Vec::new();
+        for (name, value) in &object.members {
+            let changed = || format!("the field `{name}` was added during the transfer; run it again");
+            let index = *self.indexes.get(name).ok_or_else(changed)?;
+            let slot = &self.slots[index];
+            row[index] = json::read_value(&slot.column, value)?;
+            if let Some(annotation) = slot.annotation.filter(|_| self.keeps_types && row[index].is_some()) {
+                let edm_type = EdmType::of_json(value.get()).unwrap_or_else(|| {
+                    *self.altered.entry((index, NESTED_AS_STRING)).or_default() += 1;
+                    EdmType::String
+                });
+                implied.push((annotation, implied_type(edm_type, &slot.column)));
+            }
+        }
+        for (annotation, edm_type) in implied {
+            row[annotation].get_or_insert_with(|| edm_type.name().to_owned());
+        }
+        Ok(self.finish(row))
+    }
+
+    /// Decodes the values that are annotated as binary, and removes the annotations that are not needed.
+    fn finish(&self, mut row: Row) -> Row {
+        for (index, slot) in self.slots.iter().enumerate() {
+            if slot
+                .annotation
+                .is_some_and(|annotation| row[annotation].as_deref() == Some(EdmType::Binary.name()))
+            {
+                row[index] = row[index].take().map(|text| edm::from_base64(&text).unwrap_or(text));
+            }
+        }
+        let mut slots = self.slots.iter();
+        row.retain(|_| slots.next().is_some_and(|slot| slot.output.is_some()));
+        row
+    }
+
+    fn report(&self, options: &ReadOptions) {
+        for ((index, reason), count) in &self.altered {
+            let subject = format!("{count} values of `{}`", self.slots[*index].column.name);
+            options.report.altered_many(*count, subject, reason);
+        }
+    }
+}
+
+/// Returns `true` if the empty string can be a value of this kind.
+fn can_be_empty(kind: Kind) -> bool {
+    matches!(kind, Kind::Text(_) | Kind::Char(_) | Kind::Bytes | Kind::Native)
+}
+
+/// Returns the type of a JSON value without an annotation. The property's type in existing entities applies if
+/// JSON has no way to tell the two apart.
+fn implied_type(own: EdmType, existing: &Column) -> EdmType {
+    match (own, EdmType::of_column(existing)) {
+        (EdmType::Int32, Some(wider @ (EdmType::Int64 | EdmType::Double))) => wider,
+        (EdmType::String, Some(encoded @ (EdmType::DateTime | EdmType::Guid))) => encoded,
+        _ => own,
+    }
+}

@@ -1,0 +1,290 @@
+//! Reads the records of one file, in any supported format, compression and encoding.
+
+use std::collections::HashSet;
+use std::fmt::Display;
+use std::io::{self, BufRead};
+
+use berth_transfer_spec::csv::Csv;
+
+use super::Format;
+use super::csv::{Defect, Dialect, Parser};
+use super::encoding::Charset;
+use super::json::{Object, Splitter};
+use crate::error::{Error, Kind};
+use crate::modes::compression;
+use crate::report::Report;
+use crate::spec::TransferSpec;
+use crate::table::rows::Row;
+
+/// A record may take this fraction of the task's memory, because several copies of it exist at once.
+const RECORDS_PER_MEMORY: u64 = 8;
+/// Number of bytes that are inspected to recognize the format of a file without a known extension.
+const SNIFF_BYTES: usize = 256;
+
+/// How to read files.
+#[derive(Debug, Clone)]
+pub(crate) struct ReadOptions {
+    pub(crate) csv: Csv,
+    pub(crate) max_record_bytes: usize,
+    /// Receives the files and lines that hold no rows.
+    pub(crate) report: Report,
+}
+
+impl ReadOptions {
+    pub(crate) fn new(spec: &TransferSpec) -> ReadOptions {
+        let max_record_bytes =
+            usize::try_from(spec.options.memory / RECORDS_PER_MEMORY).unwrap_or(usize::MAX);
+        ReadOptions { csv: spec.options.csv.clone(), max_record_bytes, report: spec.report.clone() }
+    }
+}
+
+/// One record of a file.
+#[derive(Debug)]
+pub(crate) enum Record {
+    /// The values of a CSV record, one for each of [`RecordReader::names`].
+    Values(Row),
+    Object(Object),
+    /// A record that cannot be parsed, but whose end is certain, so that `bad_rows` may skip it.
+    Malformed {
+        /// The record as it is in the file.
+        text: String,
+        /// The error to fail with if it is not skipped, which names the file and line.
+        error: Error,
+    },
+}
+
+/// The records of one file.
+pub(crate) struct RecordReader<'a> {
+    path: String,
+    options: ReadOptions,
+    content: Content<'a>,
+    names: Vec<String>,
+    blank_lines: u64,
+}
+
+enum Content<'a> {
+    Csv(Parser<Box<dyn BufRead + 'a>>),
+    Json(Splitter<Box<dyn BufRead + 'a>>),
+}
+
+impl<'a> RecordReader<'a> {
+    /// Opens the file `path`, whose bytes are `from`, and reads its header. Returns `None` for a file that is
+    /// empty or is a marker such as `_SUCCESS`, and reports it as skipped.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read, its header is invalid, or it is JSON and the spec has
+    /// `csv` settings.
+    pub(crate) fn open(
+        path: &str,
+        from: Box<dyn BufRead + 'a>,
+        options: &ReadOptions,
+    ) -> Result<Option<RecordReader<'a>>, Error> {
+        if is_marker(path) {
+            options.report.skipped(path, "it is a marker or checksum file, which has no rows");
+            return Ok(None);
+        }
+        let charset = Charset::new(options.csv.encoding.as_deref())?;
+        let text = compression::decompress(path, from).and_then(|from| charset.decode(from));
+        let peeked = text.and_then(|text| compression::peek(text, SNIFF_BYTES));
+        let (start, text) = peeked.map_err(|error| read_error(path, error))?;
+        if start.is_empty() {
+            options.report.skipped(path, "it is empty");
+            return Ok(None);
+        }
+        let has_settings = options.csv != Csv::default();
+        let format = Format::of(path).unwrap_or(if has_settings { Format::Csv } else { sniff(&start) });
+        let content = match format {
+            Format::Csv | Format::Tsv => {
+                Content::Csv(Parser::new(text, Dialect::new(&options.csv, format), options.max_record_bytes))
+            }
+            Format::Ndjson | Format::Json if has_settings => {
+                return Err(Error::invalid(format!(
+                    "cannot read {path}: it is JSON; remove the `csv` settings"
+                )));
+            }
+            Format::Ndjson | Format::Json => {
+                Content::Json(Splitter::new(text, format, options.max_record_bytes))
+            }
+        };
+        let names = options.csv.columns.clone();
+        let mut reader =
+            RecordReader { path: path.to_owned(), options: options.clone(), content, names, blank_lines: 0 };
+        let has_content = options.csv.header == Some(false) || reader.read_header()?;
+        Ok(has_content.then_some(reader))
+    }
+
+    /// Returns the column names of a CSV file. Empty for JSON, and if there is neither a header nor
+    /// `csv.columns`.
+    pub(crate) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Names the columns of a CSV file that has no names of its own.
+    pub(crate) fn set_default_names(&mut self, names: impl IntoIterator<Item = String>) {
+        if self.names.is_empty() && !self.is_json() {
+            self.names.extend(names);
+        }
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        matches!(self.content, Content::Json(_))
+    }
+
+    /// Returns the number of the line on which the last record starts, from 1.
+    pub(crate) fn line(&self) -> u64 {
+        match &self.content {
+            Content::Csv(parser) => parser.line(),
+            Content::Json(splitter) => splitter.line(),
+        }
+    }
+
+    /// Reads the next record, or `None` at the end.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read, or is malformed so that the next record cannot be found.
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
+        if !self.advance()? {
+            let lines = if self.blank_lines == 1 { "line" } else { "lines" };
+            let subject = format!("{} {lines} of {}", self.blank_lines, self.path);
+            self.options.report.skipped_many(self.blank_lines, subject, "blank");
+            return Ok(None);
+        }
+        let (raw, reason) = match &self.content {
+            Content::Json(splitter) => match Object::parse(splitter.raw()) {
+                Ok(object) => return Ok(Some(Record::Object(object))),
+                Err(reason) => (splitter.raw(), reason),
+            },
+            Content::Csv(_) if self.names.is_empty() => {
+                return Err(self.error("the columns have no names; set `csv.columns`"));
+            }
+            Content::Csv(parser) => match parser.row() {
+                Ok(row) if row.len() == self.names.len() => return Ok(Some(Record::Values(row))),
+                Ok(row) => {
+                    (parser.raw(), format!("expected {} fields, found {}", self.names.len(), row.len()))
+                }
+                // A misplaced quote may have swallowed the rows on the following lines.
+                Err(defect @ Defect::UnterminatedQuote) => return Err(self.error(defect)),
+                Err(defect @ Defect::TextAfterQuote) if parser.spans_lines() => {
+                    return Err(self.error(defect));
+                }
+                Err(defect) => (parser.raw(), defect.to_string()),
+            },
+        };
+        let text = String::from_utf8_lossy(raw.trim_ascii_end()).into_owned();
+        Ok(Some(Record::Malformed { text, error: self.error(reason) }))
+    }
+
+    /// Returns an error about the last record.
+    pub(crate) fn error(&self, reason: impl Display) -> Error {
+        Error::new(Kind::Rejected, format!("cannot read {}, line {}: {reason}", self.path, self.line()))
+    }
+
+    /// Moves to the next record that is not a blank line, and returns `false` at the end.
+    fn advance(&mut self) -> Result<bool, Error> {
+        // This is how a table with one column stores NULL.
+        let blank_is_null =
+            self.names.len() == 1 && self.options.csv.null.as_ref().is_none_or(String::is_empty);
+        loop {
+            let (advanced, is_blank) = match &mut self.content {
+                Content::Csv(parser) => (parser.advance(), parser.is_blank() && !blank_is_null),
+                Content::Json(splitter) => (splitter.advance(), splitter.raw().trim_ascii().is_empty()),
+            };
+            match advanced {
+                Ok(true) if is_blank => self.blank_lines += 1,
+                Ok(has_record) => return Ok(has_record),
+                Err(error) => return Err(read_error(format!("{}, line {}", self.path, self.line()), error)),
+            }
+        }
+    }
+
+    /// Reads the header if the file is CSV. Returns `false` if the file has only blank lines.
+    fn read_header(&mut self) -> Result<bool, Error> {
+        let configured = std::mem::take(&mut self.names);
+        if !self.is_json() && !self.advance()? {
+            self.options.report.skipped(&self.path, "it is empty");
+            return Ok(false);
+        }
+        let Content::Csv(parser) = &self.content else { return Ok(true) };
+        let csv = &self.options.csv;
+        let hint = |text: &[u8]| delimiter_hint(text).filter(|_| csv.delimiter.is_none());
+        let row = parser.row().map_err(|defect| match hint(parser.raw()) {
+            Some(hint) if defect == Defect::TextAfterQuote => self.error(hint),
+            _ => self.error(defect),
+        })?;
+        let name = |value: Option<String>| value.or_else(|| csv.null.clone()).unwrap_or_default();
+        let header: Vec<String> = row.into_iter().map(name).collect();
+        if let ([only], Some(hint)) = (&header[..], hint(parser.raw()))
+            && parser.raw().starts_with(only.as_bytes())
+        {
+            return Err(self.error(hint));
+        }
+        self.names = column_names(header, configured).map_err(|reason| self.error(reason))?;
+        Ok(true)
+    }
+}
+
+/// Returns `true` for the files that Hadoop and Spark write next to their data, such as `_SUCCESS` and
+/// `.part-0.csv.crc`.
+fn is_marker(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let is_checksum = name.starts_with('.') && name.ends_with(".crc");
+    is_checksum || name == "_SUCCESS" || name.starts_with("_started_") || name.starts_with("_committed_")
+}
+
+/// Recognizes a format by the first bytes of a file.
+fn sniff(start: &[u8]) -> Format {
+    let mut bytes = start.iter().filter(|byte| !byte.is_ascii_whitespace());
+    match (bytes.next(), bytes.next()) {
+        (Some(b'{'), _) => Format::Ndjson,
+        (Some(b'['), Some(b'{' | b']')) => Format::Json,
+        _ => Format::Csv,
+    }
+}
+
+/// Suggests a setting if a header contains another common delimiter.
+pub(super) fn delimiter_hint(header: &[u8]) -> Option<String> {
+    let others = [(b';', "`;`"), (b'\t', "`tab`"), (b'|', "`|`"), (b',', "`,`")];
+    let (_, name) = others.iter().find(|(byte, _)| header.contains(byte))?;
+    Some(format!("the header seems to use another delimiter; set `csv.delimiter` to {name}"))
+}
+
+/// Returns the names of a file's columns: those in `csv.columns` if there are any, or else its header.
+fn column_names(header: Vec<String>, configured: Vec<String>) -> Result<Vec<String>, String> {
+    if header.iter().any(|name| name.contains('\0')) {
+        return Err("the header contains NUL bytes; if the file is UTF-16, set `csv.encoding`".to_owned());
+    }
+    if !configured.is_empty() {
+        if configured.len() != header.len() {
+            return Err(format!(
+                "the header has {} fields, but `csv.columns` has {}",
+                header.len(),
+                configured.len()
+            ));
+        }
+        let mut pairs = configured.iter().zip(&header);
+        return match pairs.find(|(name, old)| name != old && header.contains(name)) {
+            Some((name, _)) => {
+                Err(format!("`{name}` has different positions in the header and in `csv.columns`"))
+            }
+            None => Ok(configured),
+        };
+    }
+    let remedy = "name the columns with `csv.columns`";
+    let mut seen = HashSet::new();
+    for (index, name) in header.iter().enumerate() {
+        if name.is_empty() {
+            return Err(format!("field {} of the header is empty; {remedy}", index + 1));
+        }
+        if !seen.insert(name) {
+            return Err(format!("the header has `{name}` twice; {remedy}"));
+        }
+    }
+    Ok(header)
+}
+
+/// Passes on an error of the store. Any other error comes from a decoder or parser, so a retry cannot help.
+pub(super) fn read_error(place: impl Display, error: io::Error) -> Error {
+    error
+        .downcast()
+        .unwrap_or_else(|error| Error::new(Kind::Rejected, format!("cannot read {place}: {error}")))
+}

@@ -1,0 +1,276 @@
+//! The identity of a generation, and the rules that select generations for a restore and for deletion.
+
+use std::collections::HashSet;
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
+
+use super::manifest::Trailer;
+use crate::error::{Error, Kind};
+use crate::store::Entry;
+
+/// Number of generations that an error message offers as alternatives.
+const MAX_SUGGESTED: usize = 10;
+/// The largest difference between two clocks that is not taken for a wrong date.
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
+/// The format of the time in a name. Not every store allows colons.
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
+
+/// A generation in a backup location.
+#[derive(Debug, Clone, Default)]
+pub struct Generation {
+    /// The time and a random suffix, as in `2026-01-31T03-00-00Z-5f0c2a91d3e7`.
+    pub name: String,
+    pub trailer: Trailer,
+    /// True if the manifest has no valid trailer. Only the time is then known, from the name.
+    pub(super) is_damaged: bool,
+    /// The manifest, as the store lists it.
+    pub(super) file: Entry,
+}
+
+/// Returns the name of a new generation. `id` is unique to the attempt, so manifests are never overwritten.
+pub(super) fn name(time: Timestamp, id: &str) -> String {
+    format!("{}-{id}", time.strftime(TIME_FORMAT))
+}
+
+/// Returns the time in the name of a generation, or `None` if `name` is something else.
+pub(super) fn time_of(name: &str) -> Option<Timestamp> {
+    let (time, id) = name.rsplit_once('-')?;
+    let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
+    TimeZone::UTC.to_timestamp(time).ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Returns `true` if `time_ms` was in the future when the backup `observer` started.
+pub(super) fn is_future(time_ms: i64, observer: &Trailer) -> bool {
+    time_ms > observer.started_ns / 1_000_000 + MAX_CLOCK_SKEW_MS
+}
+
+/// Sorts generations from the oldest to the newest.
+///
+/// If a later backup found a generation dated in the future, one of their clocks was wrong. Whichever it was,
+/// that generation is the older one, so it is placed before that backup.
+pub(super) fn sort(generations: &mut [Generation]) {
+    let trailers: Vec<Trailer> = generations.iter().map(|generation| generation.trailer.clone()).collect();
+    generations.sort_by_cached_key(|Generation { trailer, .. }| {
+        let observers = trailers
+            .iter()
+            .filter(|later| later.sequence > trailer.sequence && is_future(trailer.time_ms, later));
+        let time_ms = observers.map(|later| later.time_ms).fold(trailer.time_ms, i64::min);
+        (time_ms, trailer.sequence, trailer.started_ns)
+    });
+}
+
+/// Returns a generation that is known to be from another source than `source`.
+pub(super) fn find_foreign<'a>(generations: &'a [Generation], source: &str) -> Option<&'a Generation> {
+    generations.iter().rfind(|generation| !generation.is_damaged && generation.trailer.source != source)
+}
+
+/// The value of the `restore` option.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Selector {
+    Latest,
+    Name(String),
+    /// The newest generation that is dated before this time, and if possible was also read before it.
+    Before(Timestamp),
+    /// The newest generation that is dated before this time, whenever it was read.
+    DatedBefore(Timestamp),
+}
+
+impl Selector {
+    pub(super) fn parse(text: &str) -> Result<Selector, Error> {
+        if text == "latest" {
+            return Ok(Selector::Latest);
+        }
+        if time_of(text).is_some() {
+            return Ok(Selector::Name(text.to_owned()));
+        }
+        end_of(text).map(Selector::Before).ok_or_else(|| {
+            let remedy =
+                "use latest, the name of a generation, or a time such as 2026-01-31 or 2026-01-31T18:00";
+            Error::invalid(format!("cannot restore `{text}`: it is not a valid time; {remedy}"))
+        })
+    }
+
+    /// Returns `true` if the selector allows a generation, whatever its state.
+    fn matches(&self, generation: &Generation) -> bool {
+        match self {
+            Selector::Latest => true,
+            Selector::Name(name) => generation.name == *name,
+            Selector::Before(end) | Selector::DatedBefore(end) => {
+                generation.trailer.time_ms < end.as_millisecond()
+            }
+        }
+    }
+
+    /// Returns `true` if a generation may have data from after the selected time.
+    fn is_read_late(&self, generation: &Generation) -> bool {
+        matches!(self, Selector::Before(end) if generation.trailer.finished_ms >= end.as_millisecond())
+    }
+
+    /// Returns the ways in which `selected` may not be the generation that the user expects.
+    pub(super) fn caveats(&self, generations: &[Generation], selected: &Generation) -> Vec<String> {
+        let read_late = |Generation { name, trailer, .. }: &Generation| {
+            let time = Timestamp::from_millisecond(trailer.finished_ms).unwrap_or(Timestamp::MAX);
+            format!("generation {name} has data that was read after the requested time, until {time:.0}")
+        };
+        let mut caveats = Vec::new();
+        if self.is_read_late(selected) {
+            caveats.push(read_late(selected));
+        }
+        let newest = generations.iter().rfind(|other| self.matches(other));
+        if let Some(newest) = newest.filter(|newest| newest.name != selected.name) {
+            let reason = if newest.trailer.complete {
+                read_late(newest)
+            } else {
+                format!("generation {} is newer but incomplete", newest.name)
+            };
+            caveats.push(format!("{reason}; restore it by its name"));
+        }
+        let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
+        if let Some(other) = find_foreign(generations, &selected.trailer.source).filter(|_| is_ambiguous) {
+            caveats.push(format!("generation {} is from another source; restore it by its name", other.name));
+        }
+        caveats
+    }
+
+    /// Selects the newest matching generation of a sorted list, and one that is incomplete or was read late
+    /// only if there is no other. A damaged one counts as complete, so that a restore fails instead of
+    /// returning older data.
+    pub(super) fn select<'a>(
+        &self,
+        generations: &'a [Generation],
+        location: &str,
+    ) -> Result<&'a Generation, Error> {
+        let matching = generations.iter().filter(|generation| self.matches(generation));
+        let rank = |it: &&Generation| (it.trailer.complete || it.is_damaged, !self.is_read_late(it));
+        matching.max_by_key(rank).ok_or_else(|| {
+            let newest: Vec<&str> =
+                generations.iter().rev().take(MAX_SUGGESTED).map(|it| &*it.name).collect();
+            let reason = if newest.is_empty() {
+                "it has no generations; check the location".to_owned()
+            } else {
+                format!("no generation matches; the newest are {}", newest.join(", "))
+            };
+            Error::new(Kind::NotFound, format!("cannot read a backup from {location}: {reason}"))
+        })
+    }
+}
+
+/// Returns the end of the period that a time denotes, from a year down to a second. The default offset is UTC.
+fn end_of(text: &str) -> Option<Timestamp> {
+    const YEAR_START: &str = "0000-01-01T00:00:00";
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return time.checked_add(1.millisecond()).ok();
+    }
+    let period = match text.len() {
+        4 => 1.year(),
+        7 => 1.month(),
+        10 => 1.day(),
+        13 => 1.hour(),
+        16 => 1.minute(),
+        19 => 1.second(),
+        _ => return None,
+    };
+    let start: DateTime = format!("{text}{}", &YEAR_START[text.len()..]).parse().ok()?;
+    TimeZone::UTC.to_timestamp(start.checked_add(period).ok()?).ok()
+}
+
+/// Returns the generations of a sorted list that retention deletes.
+///
+/// The complete generations of the newest `retain` runs stay, so a retry neither replaces nor displaces one.
+/// Incomplete ones are counted separately, and stay only until their run has a newer or a complete one.
+/// `own`, the name of the generation that was just written, always stays, and so do those of other sources.
+pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str) -> Vec<&'a Generation> {
+    let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
+    // The source of a damaged generation is unknown.
+    let is_shared = find_foreign(generations, &own.trailer.source).is_some();
+    let has_own_source =
+        |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.source == own.trailer.source };
+    let (mut kept_runs, mut expired) = (HashSet::new(), Vec::new());
+    // Once enough complete generations exist, nothing older than the last of them is of use.
+    let mut horizon = 0;
+    for complete in [true, false] {
+        let mut kept = 0;
+        for (position, generation) in generations.iter().enumerate().rev() {
+            if generation.trailer.complete != complete || !has_own_source(generation) {
+                continue;
+            }
+            let run = &generation.trailer.run;
+            if kept < retain && position >= horizon && kept_runs.insert(run) {
+                kept += 1;
+                if kept == retain {
+                    horizon = position;
+                }
+            } else if generation.name != own.name && !(complete && kept_runs.contains(run)) {
+                expired.push(generation);
+            }
+        }
+    }
+    expired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies retention to generations written as letters, from the oldest to the newest. Each letter is a
+    /// run, in lowercase if the attempt is incomplete. Returns the generations that stay.
+    fn retained(history: &str, retain: u64, own: usize) -> String {
+        let generation = |(time_ms, run): (i64, char)| Generation {
+            name: time_ms.to_string(),
+            trailer: Trailer {
+                time_ms,
+                run: run.to_ascii_lowercase().to_string(),
+                complete: run.is_ascii_uppercase(),
+                ..Trailer::default()
+            },
+            ..Generation::default()
+        };
+        let generations: Vec<Generation> = (0..).zip(history.chars()).map(generation).collect();
+        let expired = expired(&generations, retain, &own.to_string());
+        let stays = |index: &usize| expired.iter().all(|generation| generation.name != index.to_string());
+        history.char_indices().filter(|(index, _)| stays(index)).map(|(_, run)| run).collect()
+    }
+
+    #[test]
+    fn time_selects_until_end_of_its_period() {
+        for (text, end) in [
+            ("2026", "2027-01-01T00:00:00Z"),
+            ("2026-02", "2026-03-01T00:00:00Z"),
+            ("2026-01-31", "2026-02-01T00:00:00Z"),
+            ("2026-01-31T18:00", "2026-01-31T18:01:00Z"),
+            ("2026-01-31T18:00:00+01:00", "2026-01-31T17:00:00.001Z"),
+        ] {
+            assert_eq!(Selector::parse(text), Ok(Selector::Before(end.parse().unwrap())), "{text}");
+        }
+        for text in ["", "last", "2026-02-30", "31.01.2026", "20\u{e9}"] {
+            assert!(Selector::parse(text).is_err(), "{text}");
+        }
+        let name = name(Timestamp::UNIX_EPOCH, "5f0c2a91d3e7");
+        assert_eq!(Selector::parse(&name), Ok(Selector::Name(name)));
+    }
+
+    #[test]
+    fn keeps_newest_generations_and_own() {
+        assert_eq!(retained("ABCD", 2, 3), "CD");
+        assert_eq!(retained("ABCD", 2, 0), "ACD");
+    }
+
+    #[test]
+    fn incomplete_generations_displace_no_complete_one() {
+        assert_eq!(retained("Abcd", 1, 3), "Ad");
+        assert_eq!(retained("aBcD", 2, 3), "BcD");
+        assert_eq!(retained("AbC", 1, 2), "C");
+    }
+
+    #[test]
+    fn attempts_of_one_run_count_once() {
+        assert_eq!(retained("ABB", 2, 2), "ABB");
+        assert_eq!(retained("AAB", 2, 1), "AAB");
+        assert_eq!(retained("AABC", 2, 3), "BC");
+        assert_eq!(retained("AbB", 3, 2), "AB");
+        assert_eq!(retained("Abb", 3, 2), "Ab");
+        assert_eq!(retained("ABb", 3, 2), "ABb");
+    }
+}

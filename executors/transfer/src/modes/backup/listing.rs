@@ -1,0 +1,129 @@
+//! Lists what a backup selects, and pairs it with the records of an earlier generation.
+
+use std::iter::Peekable;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::manifest::{Manifest, Record};
+use crate::error::{Error, Kind};
+use crate::spec::filter::Filter;
+use crate::spec::{TransferSpec, location};
+use crate::store::sort::Sorter;
+use crate::store::{Entries, Entry, EntryKind, Source};
+use crate::task::progress::Counts;
+
+/// Lists the selected entries of the source and the directories above them, sorted by path.
+///
+/// # Errors
+/// Returns [`Kind::NotFound`] if no file is selected and the spec does not allow that.
+pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) -> Result<Selection, Error> {
+    let filter = Filter::new(&spec.options)?;
+    location::ensure_separate(spec, &filter.prune())?;
+    let mut listed = source.list(filter.prune()).peekable();
+    listed.next_if(|first| {
+        spec.options.allow_empty && matches!(first, Err(Error { kind: Kind::NotFound, .. }))
+    });
+    let (mut sorter, mut is_empty) = (Sorter::default(), true);
+    for entry in listed {
+        let entry = entry?;
+        // An object store may have a marker for the listed directory itself.
+        if (entry.is_dir() && !entry.path.is_empty()) || (!entry.is_dir() && filter.matches(&entry)?) {
+            is_empty &= entry.is_dir() || matches!(entry.kind, EntryKind::Special { .. });
+            counts.files.fetch_add(is_counted(&entry).into(), Relaxed);
+            counts.bytes.fetch_add(entry.size, Relaxed);
+            sorter.push(&entry)?;
+        }
+    }
+    counts.is_listed.store(true, Relaxed);
+    if is_empty {
+        accept_empty(spec)?;
+    }
+    Ok(Selection {
+        sorted: sorter.finish()?,
+        filter,
+        last_path: None,
+        parents: Vec::new(),
+        ready: Vec::new(),
+    })
+}
+
+/// Fails unless the spec allows an empty generation. Empty generations would displace the good ones.
+pub(super) fn accept_empty(spec: &TransferSpec) -> Result<(), Error> {
+    if spec.options.allow_empty {
+        return Ok(());
+    }
+    let cause = "it has no files, so the older generations were kept";
+    let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
+    Err(Error::new(
+        Kind::NotFound,
+        format!("cannot back up {}: {cause}; {remedy}", location::masked(&spec.from)),
+    ))
+}
+
+/// Returns `true` for the entries that summaries count as files.
+pub(super) fn is_counted(entry: &Entry) -> bool {
+    matches!(entry.kind, EntryKind::File | EntryKind::Symlink { .. })
+}
+
+/// The entries of a backup. A directory that the filter does not select is included if something below it is
+/// selected, so that it is restored with its mode.
+pub(super) struct Selection {
+    sorted: Entries<'static>,
+    filter: Filter,
+    last_path: Option<Vec<u8>>,
+    /// The directories above the current position that have not been selected, from the top down.
+    parents: Vec<Entry>,
+    /// The next entries, in reverse order.
+    ready: Vec<Entry>,
+}
+
+impl Selection {
+    fn advance(&mut self) -> Result<Option<Entry>, Error> {
+        while self.ready.is_empty() {
+            let Some(entry) = self.sorted.next().transpose()? else { break };
+            let path = entry.path_bytes();
+            // A path is listed twice if its directory changes while it is read.
+            if self.last_path.replace(path.to_vec()).is_some_and(|last| last == path) {
+                continue;
+            }
+            self.parents.retain(|dir| path.starts_with(dir.path_bytes()));
+            if entry.is_dir() && !self.filter.matches(&entry)? {
+                self.parents.push(entry);
+            } else {
+                self.ready.push(entry);
+                self.ready.extend(self.parents.drain(..).rev());
+            }
+        }
+        Ok(self.ready.pop())
+    }
+}
+
+impl Iterator for Selection {
+    type Item = Result<Entry, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.advance().transpose()
+    }
+}
+
+/// One side of a merge join: finds the records of a manifest for paths that arrive in sorted order.
+pub(super) struct Cursor<'a>(Peekable<Box<dyn Iterator<Item = Result<Record, Error>> + 'a>>);
+
+impl<'a> Cursor<'a> {
+    pub(super) fn new(manifest: Option<&'a Manifest>) -> Cursor<'a> {
+        let records: Box<dyn Iterator<Item = _>> = Box::new(manifest.into_iter().flat_map(Manifest::records));
+        Cursor(records.peekable())
+    }
+
+    /// Returns the record with the path of `entry`, skipping those before it.
+    pub(super) fn seek(&mut self, entry: &Entry) -> Result<Option<Record>, Error> {
+        let path = entry.path_bytes();
+        let is_beyond =
+            |next: &Result<Record, Error>| next.as_ref().is_ok_and(|it| it.entry.path_bytes() > path);
+        while let Some(record) = self.0.next_if(|next| !is_beyond(next)).transpose()? {
+            if record.entry.path_bytes() == path {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,74 @@
+//! An order-preserving parallel map with bounded memory.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+use crate::error::{Error, Kind};
+use crate::task::shutdown;
+
+/// Number of results per worker that may wait for a slower, earlier one.
+const WINDOW_PER_WORKER: usize = 16;
+
+/// Runs `work` for each job on `workers` threads, and passes the results to `consume` in the order of the
+/// jobs. Results are buffered, so they should be small.
+///
+/// # Errors
+/// Stops at the first error of `jobs`, `work` or `consume`, and when shutdown is requested.
+pub(super) fn map_in_order<J: Send, R: Send>(
+    workers: usize,
+    jobs: impl Iterator<Item = Result<J, Error>>,
+    work: impl Fn(J) -> Result<R, Error> + Sync,
+    mut consume: impl FnMut(R) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let (sender, receiver) = sync_channel::<(J, SyncSender<Result<R, Error>>)>(workers);
+    let receiver = Mutex::new(receiver);
+    let next_job = || receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
+    let lost = || Error::new(Kind::Failed, "cannot continue: a worker thread has failed");
+    let wait = |result: Receiver<Result<R, Error>>| result.recv().map_err(|_| lost())?;
+    thread::scope(|scope| {
+        // Dropping the sender, also on an error, ends the workers.
+        let sender = sender;
+        for _ in 0..workers {
+            scope.spawn(|| {
+                while let Ok((job, reply)) = next_job() {
+                    // Nobody waits for the result after an earlier job has failed.
+                    let _ = reply.send(work(job));
+                }
+            });
+        }
+        let mut pending = VecDeque::new();
+        for job in jobs {
+            if shutdown::is_requested() {
+                return Err(Error::stopped());
+            }
+            let (reply, result) = sync_channel(1);
+            sender.send((job?, reply)).map_err(|_| lost())?;
+            pending.push_back(result);
+            if pending.len() > workers * WINDOW_PER_WORKER
+                && let Some(oldest) = pending.pop_front()
+            {
+                consume(wait(oldest)?)?;
+            }
+        }
+        pending.into_iter().try_for_each(|result| consume(wait(result)?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_order_and_stops_at_first_error() {
+        let mut seen = Vec::new();
+        let work = |number| if number < 500 { Ok(number) } else { Err(Error::invalid(number)) };
+        let result = map_in_order(4, (0..).map(Ok), work, |number| {
+            seen.push(number);
+            Ok(())
+        });
+        assert_eq!(result, Err(Error::invalid(500)));
+        assert_eq!(seen, Vec::from_iter(0..500));
+    }
+}

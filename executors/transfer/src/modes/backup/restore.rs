@@ -1,0 +1,176 @@
+//! Restores a generation by presenting it as a [`Source`] to the copy engine.
+//!
+//! The engine therefore provides filters, resuming, mirroring, shards, dry runs and verification, and its sinks
+//! keep the paths and symlinks of a hostile manifest inside the destination.
+
+use std::sync::Arc;
+
+use berth_transfer_spec::Store;
+use jiff::Timestamp;
+
+use super::generation::Selector;
+use super::listing::Cursor;
+use super::manifest::{Manifest, Record, buffer_of};
+use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
+use super::repository::Repository;
+use crate::error::{Error, Kind};
+use crate::spec::filter::Filter;
+use crate::spec::options::Options;
+use crate::spec::{TransferSpec, location};
+use crate::store::{Entries, Entry, EntryKind, Prune, Source, sort};
+use crate::task::progress;
+
+/// An open generation. The version of each file that it lists consists of the digests of the file's pieces,
+/// followed by a hash of its attributes. Reading thus needs no lookup, and any difference causes a new copy.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    location: String,
+    opened: Timestamp,
+    manifest: Arc<Manifest>,
+    pieces: Arc<Pieces>,
+}
+
+impl Snapshot {
+    /// Opens the generation of `spec.from` that `selector`, the value of `restore`, denotes.
+    pub(crate) fn open(spec: &TransferSpec, selector: &str) -> Result<Snapshot, Error> {
+        let selector = Selector::parse(selector)?;
+        let repository = Repository::open(spec, &spec.from)?;
+        let generations = repository.generations()?;
+        let generation = selector.select(&generations, &spec.from)?;
+        for caveat in selector.caveats(&generations, generation) {
+            spec.report.warn(format_args!("{caveat}"));
+        }
+        progress::note(&format!("from generation {}", generation.name));
+        Ok(Snapshot {
+            location: repository.location().to_owned(),
+            opened: Timestamp::now(),
+            manifest: Arc::new(repository.manifest(generation)?),
+            pieces: Arc::new(Pieces::list(repository.objects())?),
+        })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.manifest.name
+    }
+
+    /// Returns the backup location, with a trailing slash.
+    pub(crate) fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// Returns `spec` as an ordinary transfer from this generation.
+    pub(crate) fn as_source_of(&self, spec: &TransferSpec) -> TransferSpec {
+        let concurrency = super::workers(&spec.options);
+        let options = Options { restore: None, concurrency, ..spec.options.clone() };
+        TransferSpec { from: self.location.clone(), options, snapshot: Some(self.clone()), ..spec.clone() }
+    }
+
+    /// Lists the destination after a restore, and reports the attributes that it did not take.
+    pub(crate) fn report_lost_attributes(&self, spec: &TransferSpec) -> Result<(), Error> {
+        if !Store::of(&spec.to).is_some_and(Store::has_files) {
+            return Ok(());
+        }
+        let (filter, sink) = (Filter::new(&spec.options)?, location::open(spec)?.sink);
+        let mut cursor = Cursor::new(Some(&self.manifest));
+        let mut losses = ["owner", "mode", "modification time"].map(Loss::new);
+        for found in sort::sorted(sink.list(filter.prune()))? {
+            let found = found?;
+            let Some(Record { entry, .. }) = cursor.seek(&found)? else { continue };
+            let is_own = spec.options.shard.is_none_or(|shard| shard.has_file(&entry.path));
+            if is_own && entry.kind == found.kind && filter.matches(&entry)? {
+                let [owner, mode, time] = &mut losses;
+                owner.check(&entry.path, entry.owner, found.owner);
+                mode.check(&entry.path, entry.mode, found.mode);
+                // The time of an object is that of its upload, and is not an attribute to restore.
+                time.check(&entry.path, entry.mode.and(entry.modified), found.modified);
+            }
+        }
+        for Loss { attribute, count, first } in losses {
+            let subject = if count > 1 { format!("{first} and {} more", count - 1) } else { first };
+            let reason = format!("the original {attribute} was not restored");
+            spec.report.altered_many(count, subject, reason);
+        }
+        Ok(())
+    }
+}
+
+/// The entries that were restored without one attribute.
+struct Loss {
+    attribute: &'static str,
+    count: u64,
+    first: String,
+}
+
+impl Loss {
+    fn new(attribute: &'static str) -> Loss {
+        Loss { attribute, count: 0, first: String::new() }
+    }
+
+    fn check<T: PartialEq>(&mut self, path: &str, expected: Option<T>, found: Option<T>) {
+        if expected.is_some() && expected != found {
+            self.count += 1;
+            if self.count == 1 {
+                path.clone_into(&mut self.first);
+            }
+        }
+    }
+}
+
+fn entry_of(Record { mut entry, digests }: Record) -> Entry {
+    if let EntryKind::Unreadable { reason } = &mut entry.kind {
+        *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
+    }
+    // An object store accepts such a name, but a server or proxy may resolve it.
+    if entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..") {
+        let reason = format!("cannot restore {}: its path contains `..`; exclude it", entry.path);
+        entry.kind = EntryKind::Unreadable { reason };
+    }
+    let modified = entry.modified.map(|time| time.to_string());
+    let attributes = serde_json::json!([entry.mode, entry.owner, modified, entry.properties]);
+    entry.version = digests.iter().map(Digest::to_string).collect();
+    entry.version.push_str(&super::short_hash(&attributes.to_string()));
+    entry
+}
+
+/// Returns a piece of a file that a [`Snapshot`] has listed.
+fn piece_of(file: &Entry, number: u64) -> Option<Piece> {
+    let start = usize::try_from(number).ok()? * Digest::HEX_LEN;
+    let digest = Digest::parse(file.version.get(start..start + Digest::HEX_LEN)?)?;
+    Some(Piece::of_file(file.size, number, digest))
+}
+
+impl Source for Snapshot {
+    fn list(&self, _: Prune) -> Entries<'_> {
+        // A disk that cannot record versions compares times instead. It must not trust a file that was there
+        // before the restore, which may be damaged or from another generation.
+        let changed = Some(self.opened);
+        Box::new(self.manifest.records().map(move |record| Ok(Entry { changed, ..entry_of(record?) })))
+    }
+
+    fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {
+        let failed = |error: Error| match error.kind {
+            Kind::Rejected => {
+                let (path, name) = (&file.path, self.name());
+                Error::new(Kind::Rejected, format!("cannot restore {path}: {error} (generation {name})"))
+            }
+            _ => error,
+        };
+        while !buffer.is_empty() {
+            let piece = piece_of(file, offset / PIECE_SIZE).filter(|_| offset < file.size);
+            let Some(piece) = piece else { return Ok(None) };
+            let [start, length] = [offset % PIECE_SIZE, piece.length]
+                .map(|bytes| usize::try_from(bytes).expect("a piece fits in memory"));
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(length - start));
+            if part.len() == length {
+                self.pieces.read(piece.digest, part).map_err(failed)?;
+            } else {
+                // Only a whole piece can be verified.
+                let mut whole = buffer_of(piece.length);
+                self.pieces.read(piece.digest, &mut whole).map_err(failed)?;
+                part.copy_from_slice(&whole[start..start + part.len()]);
+            }
+            (offset, buffer) = (offset + part.len() as u64, rest);
+        }
+        Ok(Some(()))
+    }
+}

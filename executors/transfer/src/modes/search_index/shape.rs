@@ -1,0 +1,301 @@
+//! Derives a mapping from the source's column types and, where it has none, from all of its values.
+//!
+//! The server's dynamic mapping goes by the first value of a field. If that is `10`, it indexes a later `10.5`
+//! as `10`.
+
+use std::collections::BTreeMap;
+
+use jiff::fmt::temporal::Pieces;
+use serde_json::{Map, Value, json};
+
+use super::json::Json;
+use crate::table::column::{Column, Kind};
+
+/// The longest string, in characters, that always fits into Lucene's limit of 32,766 bytes for a term.
+const MAX_KEYWORD_CHARS: usize = 8191;
+/// An object with more fields than this, at any depth, is taken for a map with arbitrary keys and is not
+/// indexed. A whole index has at most 1,000 fields by default.
+const MAX_NESTED_FIELDS: usize = 200;
+/// Objects that are nested more deeply are not indexed. The server's default limit is 20.
+const MAX_DEPTH: usize = 16;
+/// Maximum number of top-level fields.
+const MAX_FIELDS: usize = 5_000;
+
+/// The type of one value, or the narrowest type for several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Type {
+    Boolean,
+    Long,
+    /// An integer beyond 64 bits, which is more likely an identifier than a quantity.
+    BigInteger,
+    Double,
+    Date,
+    DateNanos,
+    Keyword,
+    Text,
+    Binary,
+    Object,
+    /// Stored, but not indexed.
+    Opaque,
+}
+
+impl Type {
+    fn of_column(column: &Column) -> Option<Type> {
+        let kind = if column.kind == Kind::Array { column.element? } else { column.kind };
+        Some(match kind {
+            Kind::Bool => Type::Boolean,
+            Kind::Int(_) => Type::Long,
+            Kind::Decimal(_) | Kind::Float(_) => Type::Double,
+            Kind::Date | Kind::DateTime(..=3) | Kind::TimestampTz(..=3) => Type::Date,
+            Kind::DateTime(_) | Kind::TimestampTz(_) => Type::DateNanos,
+            Kind::Time(_) | Kind::Uuid => Type::Keyword,
+            Kind::Text(_) | Kind::Char(_) => Type::Text,
+            Kind::Bytes => Type::Binary,
+            Kind::Json | Kind::Array | Kind::Native => return None,
+        })
+    }
+
+    fn of_number(text: &str) -> Type {
+        if text.parse::<i64>().is_ok() {
+            Type::Long
+        } else if !text.contains(['.', 'e', 'E']) {
+            Type::BigInteger
+        } else if text.parse().is_ok_and(f64::is_finite) {
+            Type::Double
+        } else {
+            Type::Text
+        }
+    }
+
+    fn union(self, other: Type) -> Type {
+        match (self, other) {
+            _ if self == other => self,
+            (Type::Object | Type::Opaque, _) | (_, Type::Object | Type::Opaque) => Type::Opaque,
+            (Type::Long | Type::BigInteger, Type::Long | Type::BigInteger) => Type::BigInteger,
+            (Type::Long | Type::BigInteger | Type::Double, Type::Long | Type::BigInteger | Type::Double) => {
+                Type::Double
+            }
+            (Type::Date | Type::DateNanos, Type::Date | Type::DateNanos) => Type::DateNanos,
+            _ => Type::Text,
+        }
+    }
+}
+
+/// A date or timestamp in the format that date fields accept by default.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct IsoDate {
+    /// It has digits beyond milliseconds, which a `date` field drops.
+    pub(super) has_nanos: bool,
+    /// It is within the range of a `date_nanos` field.
+    pub(super) fits_nanos: bool,
+}
+
+impl IsoDate {
+    /// Parses `2026-01-31`, optionally with a time and an offset. Untyped text may have a space for the `T`.
+    pub(super) fn parse(text: &str, is_untyped: bool) -> Option<IsoDate> {
+        let has_date = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, ..]);
+        let is_strict = match text.as_bytes().get(10..)? {
+            [] | [b'T', _, _, b':', ..] => true,
+            [b' ', _, _, b':', ..] => is_untyped,
+            _ => false,
+        };
+        if !has_date || !is_strict || text.contains(['[', ',', 'z']) {
+            return None;
+        }
+        let pieces = Pieces::parse(text).ok()?;
+        let time = pieces.time().unwrap_or_default();
+        let offset = pieces.to_numeric_offset().unwrap_or(jiff::tz::Offset::UTC);
+        let nanos = offset.to_timestamp(pieces.date().to_datetime(time)).map(|at| at.as_nanosecond());
+        Some(IsoDate {
+            has_nanos: time.subsec_nanosecond() % 1_000_000 != 0,
+            fits_nanos: nanos.is_ok_and(|nanos| (0..=i128::from(i64::MAX)).contains(&nanos)),
+        })
+    }
+}
+
+/// What is known about the values of a field. The shape of a document has only `fields`.
+#[derive(Debug, Default)]
+pub(super) struct Shape {
+    declared: Option<Type>,
+    observed: Option<Type>,
+    has_long_text: bool,
+    has_date_beyond_nanos: bool,
+    fields: BTreeMap<String, Shape>,
+    /// Number of fields at any depth.
+    size: usize,
+}
+
+impl Shape {
+    /// Creates the shape of a table's rows.
+    pub(super) fn of_table<'a>(columns: impl Iterator<Item = &'a Column>) -> Shape {
+        let mut root = Shape::default();
+        for column in columns {
+            let mut shape = &mut root;
+            for name in column.name.split('.').take(MAX_DEPTH) {
+                shape.observed = Some(Type::Object);
+                shape = shape.fields.entry(name.to_owned()).or_default();
+            }
+            shape.declared = Type::of_column(column);
+        }
+        root
+    }
+
+    /// Takes the values of a document into account.
+    ///
+    /// # Errors
+    /// Returns an error if the documents have too many different fields.
+    pub(super) fn add_document(&mut self, document: &Json, is_untyped: bool) -> Result<(), String> {
+        let Json::Object(members) = document else { return Ok(()) };
+        for (name, value) in members {
+            self.add_member(name, value, is_untyped, 0);
+        }
+        if self.fields.len() > MAX_FIELDS {
+            return Err(format!("the documents have more than {MAX_FIELDS} different fields"));
+        }
+        Ok(())
+    }
+
+    fn add_member(&mut self, path: &str, value: &Json, is_untyped: bool, depth: usize) {
+        // To the server, `a.b` is the field `b` of the object `a`.
+        let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
+        if !self.fields.contains_key(name) {
+            self.size += 1;
+        }
+        let field = self.fields.entry(name.to_owned()).or_default();
+        let size_before = field.size;
+        match rest {
+            Some(rest) => field.add_members([(rest, value)], is_untyped, depth + 1),
+            None => field.add_value(value, is_untyped, depth + 1),
+        }
+        self.size += field.size - size_before;
+    }
+
+    fn add_members<'a>(
+        &mut self,
+        members: impl IntoIterator<Item = (&'a str, &'a Json)>,
+        is_untyped: bool,
+        depth: usize,
+    ) {
+        self.observe(Type::Object);
+        for (name, value) in members {
+            if depth >= MAX_DEPTH || name.split('.').any(|part| part.trim().is_empty()) {
+                self.observe(Type::Opaque);
+            }
+            if self.observed == Some(Type::Opaque) {
+                return;
+            }
+            self.add_member(name, value, is_untyped, depth);
+            if self.size > MAX_NESTED_FIELDS {
+                self.observe(Type::Opaque);
+            }
+        }
+    }
+
+    fn add_value(&mut self, value: &Json, is_untyped: bool, depth: usize) {
+        self.has_long_text |= value.scalar().is_some_and(exceeds_keyword);
+        match value {
+            Json::Null => {}
+            Json::Bool(_) => self.observe(Type::Boolean),
+            Json::Number(text) => self.observe(Type::of_number(text)),
+            Json::String(text) if is_untyped && text.is_empty() => {}
+            Json::String(text) => match is_untyped.then(|| Json::from_untyped(text)).flatten() {
+                Some(typed) => self.add_value(&typed, false, depth),
+                None => self.add_text(text, is_untyped),
+            },
+            Json::Array(items) => items.iter().for_each(|item| self.add_value(item, is_untyped, depth)),
+            Json::Object(members) => {
+                self.add_members(
+                    members.iter().map(|(name, value)| (name.as_str(), value)),
+                    is_untyped,
+                    depth,
+                );
+            }
+        }
+    }
+
+    fn add_text(&mut self, text: &str, is_untyped: bool) {
+        let Some(date) = IsoDate::parse(text, is_untyped) else { return self.observe(Type::Text) };
+        self.has_date_beyond_nanos |= !date.fits_nanos;
+        self.observe(if date.has_nanos { Type::DateNanos } else { Type::Date });
+    }
+
+    fn observe(&mut self, found: Type) {
+        self.observed = Some(self.observed.map_or(found, |known| known.union(found)));
+    }
+
+    pub(super) fn fields(&self) -> &BTreeMap<String, Shape> {
+        &self.fields
+    }
+
+    /// Returns the field's definition for a mapping, or `None` if it has neither a type nor a value.
+    pub(super) fn definition(&self) -> Option<Value> {
+        let simple = |name: &str| json!({ "type": name });
+        let found = match (self.declared, self.observed) {
+            // A Boolean of MySQL can hold any small integer.
+            (Some(Type::Boolean), Some(observed)) => observed,
+            (declared, observed) => declared.or(observed)?,
+        };
+        Some(match found {
+            Type::Boolean => simple("boolean"),
+            Type::Long => simple("long"),
+            Type::Double => simple("double"),
+            Type::DateNanos if !self.has_date_beyond_nanos => simple("date_nanos"),
+            Type::Date | Type::DateNanos => simple("date"),
+            Type::Keyword | Type::BigInteger if !self.has_long_text => simple("keyword"),
+            Type::Text if !self.has_long_text => {
+                json!({ "type": "text", "fields": { "keyword": { "type": "keyword", "ignore_above": MAX_KEYWORD_CHARS } } })
+            }
+            Type::Text | Type::Keyword | Type::BigInteger => simple("text"),
+            Type::Binary => simple("binary"),
+            Type::Object => {
+                let fields =
+                    self.fields.iter().filter_map(|(name, shape)| Some((name.clone(), shape.definition()?)));
+                json!({ "type": "object", "properties": fields.collect::<Map<_, _>>() })
+            }
+            Type::Opaque => json!({ "type": "object", "enabled": false }),
+        })
+    }
+}
+
+fn exceeds_keyword(text: &str) -> bool {
+    text.len() > MAX_KEYWORD_CHARS && text.encode_utf16().count() > MAX_KEYWORD_CHARS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn definition(values: &[&str], is_untyped: bool) -> Value {
+        let mut shape = Shape::default();
+        for value in values {
+            shape.add_document(&Json::parse(&format!("{{\"v\":{value}}}")).unwrap(), is_untyped).unwrap();
+        }
+        shape.fields["v"].definition().unwrap_or_default()
+    }
+
+    #[test]
+    fn chooses_a_type_that_holds_all_values() {
+        for (values, is_untyped, expected) in [
+            (&["10", "null", "10.5"][..], false, "double"),
+            (&["1", "[2, 3]"], false, "long"),
+            (&["1", "123456789012345678901"], false, "keyword"),
+            (&["\"1\"", "\"2\""], false, "text"),
+            (&["\"1\"", "\"\"", "\"2.5\""], true, "double"),
+            (&["\"1\"", "\"007\""], true, "text"),
+            (&["\"2026-01-31\"", "\"2026-01-31 02:00:00.000001+00\""], true, "date_nanos"),
+            (&["\"1969-01-31\"", "\"2026-01-31T02:00:00.000001Z\""], false, "date"),
+            (&["\"2026-01-31\"", "\"2026-02-31\""], false, "text"),
+        ] {
+            assert_eq!(definition(values, is_untyped)["type"], expected, "{values:?}");
+        }
+    }
+
+    #[test]
+    fn does_not_index_objects_without_a_common_structure() {
+        let dotted = definition(&["{\"a.b\":1}", "{\"a\":{\"b\":1.5}}"], false);
+        assert_eq!(dotted["properties"]["a"]["properties"]["b"]["type"], "double");
+        assert_eq!(definition(&["{\"a\":1}", "2"], false)["enabled"], false);
+        let keys: Vec<String> = (0..=MAX_NESTED_FIELDS).map(|n| format!("{{\"k{n}\":1}}")).collect();
+        assert_eq!(definition(&keys.iter().map(String::as_str).collect::<Vec<_>>(), false)["enabled"], false);
+    }
+}

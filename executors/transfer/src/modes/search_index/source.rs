@@ -1,0 +1,227 @@
+//! Reads a table or files into the spool, as documents with IDs.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::json;
+
+use super::json::Json;
+use super::rejects::Rejects;
+use super::shape::Shape;
+use super::spool::{Header, Record, Spool, SpoolWriter};
+use super::transform::FieldTransformer;
+use crate::error::Error;
+use crate::format::{self, ObjectWriter, ReadOptions, RecordReader};
+use crate::modes::table_copy::feed::{self, TableFeed};
+use crate::modes::table_copy::reader;
+use crate::spec::TransferSpec;
+use crate::spec::location;
+use crate::spec::options::RowsMode;
+use crate::table::column::{self, Column, Kind};
+use crate::table::rows;
+use crate::task::shutdown;
+
+/// The server's limit for a document ID.
+const MAX_ID_BYTES: usize = 512;
+/// The name under which exported documents carry their ID. The server does not accept it as a field.
+const ID_FIELD: &str = "_id";
+
+/// What the source contained.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    /// Number of rows that were read, including rejected ones.
+    pub(super) rows: u64,
+    /// The fields that identify a row. Empty if there are none.
+    pub(super) key: Vec<String>,
+    pub(super) shape: Shape,
+    /// For an incremental load, its ID and the watermark for the next load.
+    pub(super) watermark: Option<(String, String)>,
+}
+
+/// Reads the whole source or, with `newer_by`, what is new since its entry in `watermarks`.
+pub(super) fn read(
+    spec: &TransferSpec,
+    watermarks: &BTreeMap<String, String>,
+    rejects: &mut Rejects<'_>,
+) -> Result<(Contents, Spool), Error> {
+    let mut collector =
+        Collector { spec, rejects, spool: SpoolWriter::new()?, contents: Contents::default() };
+    match TableFeed::open(spec)? {
+        Some(table) => collector.read_table(table, watermarks)?,
+        None => collector.read_files()?,
+    }
+    Ok((collector.contents, collector.spool.finish()?))
+}
+
+struct Collector<'a, 'r> {
+    spec: &'a TransferSpec,
+    rejects: &'a mut Rejects<'r>,
+    spool: SpoolWriter,
+    contents: Contents,
+}
+
+impl Collector<'_, '_> {
+    /// Chooses the key: the fields in `id`, or else the table's primary key.
+    fn set_key(&mut self, primary_key: &[&str]) -> Result<(), Error> {
+        let TransferSpec { to, options, .. } = self.spec;
+        let key =
+            options.id.as_ref().map_or(primary_key.to_vec(), |id| id.split(',').map(str::trim).collect());
+        if key.is_empty() && options.rows == RowsMode::Merge {
+            let remedy = "set `id` to the fields that identify a row";
+            return Err(Error::invalid(format!(
+                "cannot merge into {to}: the source has no primary key; {remedy}"
+            )));
+        }
+        self.contents.key = key.into_iter().map(str::to_owned).collect();
+        Ok(())
+    }
+
+    fn read_table(
+        &mut self,
+        table: TableFeed<'_>,
+        watermarks: &BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        let columns = table.columns().to_vec();
+        let names: Vec<String> = column::names(&columns);
+        self.set_key(&column::primary_key(&columns))?;
+        if let Some(missing) = self.contents.key.iter().find(|name| !names.contains(name)) {
+            let cause = format!("there is no such column; the columns are {}", names.join(", "));
+            return Err(Error::invalid(format!("cannot use `{missing}` as the document ID: {cause}")));
+        }
+        self.rejects.set_columns(&names);
+        self.contents.shape = Shape::of_table(columns.iter().filter(|column| column.name != ID_FIELD));
+        let mut writer = ObjectWriter::new(&columns);
+        let read = table.read(watermarks, |row| {
+            let mut text = Vec::new();
+            writer.write(&row, &mut text);
+            let (origin, text) = (format!("row {}", self.contents.rows + 1), String::from_utf8_lossy(&text));
+            match Json::parse(&text) {
+                Ok(mut document) => {
+                    encode_bytes(&mut document, &columns);
+                    self.add(origin, document, false)
+                }
+                Err(reason) => {
+                    self.add_malformed(text.into_owned(), &format!("cannot index {origin}: {reason}"))
+                }
+            }
+        })?;
+        (self.contents.files, self.contents.bytes, self.contents.watermark) = (1, read.bytes, read.watermark);
+        Ok(())
+    }
+
+    fn read_files(&mut self) -> Result<(), Error> {
+        self.set_key(&[])?;
+        let mut transformer = FieldTransformer::new(self.spec)?;
+        let (source, options) = (location::source(self.spec)?, ReadOptions::new(self.spec));
+        for entry in feed::list_files(self.spec, &*source)? {
+            self.contents.files += 1;
+            let path = entry.path.clone();
+            self.contents.bytes += entry.size;
+            if let Some(mut file) = RecordReader::open(&path, reader(&*source, entry), &options)? {
+                self.read_file(&path, &mut file, &mut transformer)?;
+            }
+        }
+        transformer.report(&self.spec.report);
+        if self.contents.rows == 0 { Ok(()) } else { transformer.ensure_all_seen() }
+    }
+
+    fn read_file(
+        &mut self,
+        path: &str,
+        file: &mut RecordReader<'_>,
+        transformer: &mut FieldTransformer<'_>,
+    ) -> Result<(), Error> {
+        if !file.names().is_empty() {
+            self.rejects.set_columns(&transformer.names(file.names())?);
+        }
+        while let Some(record) = file.next()? {
+            let members = match record {
+                format::Record::Values(values) => {
+                    let values = values.into_iter().map(|value| value.map_or(Json::Null, Json::String));
+                    Ok(file.names().iter().cloned().zip(values).collect())
+                }
+                format::Record::Object(object) => {
+                    let members = object.members.iter().map(|(name, value)| (name.clone(), &**value));
+                    Json::parse_members(members).map_err(|reason| (object.to_string(), file.error(reason)))
+                }
+                format::Record::Malformed { text, error } => Err((text, error)),
+            };
+            match members {
+                Ok(members) => {
+                    let document = Json::Object(transformer.apply(members)?);
+                    self.add(format!("{path}, line {}", file.line()), document, !file.is_json())?;
+                }
+                Err((text, error)) => self.add_malformed(text, &error.message)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, origin: String, mut document: Json, is_untyped: bool) -> Result<(), Error> {
+        if shutdown::is_requested() {
+            return Err(Error::stopped());
+        }
+        self.contents.rows += 1;
+        let id = match take_id(&self.contents.key, &mut document) {
+            Ok(id) => id,
+            Err(reason) => return self.rejects.document(&origin, &document, &reason),
+        };
+        let added = self.contents.shape.add_document(&document, is_untyped);
+        added.map_err(|cause| Error::invalid(format!("cannot index {origin}: {cause}")))?;
+        self.spool.push(&Record { header: Header { origin, id, is_untyped }, document })
+    }
+
+    /// Rejects a record that cannot be made into a document.
+    fn add_malformed(&mut self, text: String, reason: &str) -> Result<(), Error> {
+        self.contents.rows += 1;
+        self.rejects.text(text, reason)
+    }
+}
+
+/// Converts the values of binary columns to base64, as `binary` fields require.
+fn encode_bytes(document: &mut Json, columns: &[Column]) {
+    fn encode(value: &mut Json) {
+        match value {
+            Json::String(text) => {
+                *text = rows::bytes(text).map_or_else(|| text.clone(), |bytes| BASE64.encode(bytes))
+            }
+            Json::Array(items) => items.iter_mut().for_each(encode),
+            _ => {}
+        }
+    }
+    let Json::Object(members) = document else { return };
+    for column in columns.iter().filter(|column| column.element.unwrap_or(column.kind) == Kind::Bytes) {
+        members.iter_mut().filter(|(name, _)| *name == column.name).for_each(|(_, value)| encode(value));
+    }
+}
+
+/// Returns the ID that a key gives a document, and removes the field `_id` if it is that key.
+fn take_id(key: &[String], document: &mut Json) -> Result<Option<String>, String> {
+    let value = |name: &String| {
+        document
+            .get(name)
+            .and_then(Json::scalar)
+            .ok_or_else(|| format!("the ID field `{name}` has no string or number"))
+    };
+    let id = match &key.iter().map(value).collect::<Result<Vec<&str>, String>>()?[..] {
+        [] => None,
+        [only] => Some((*only).to_owned()),
+        // Unlike a separator, quoting keeps `a,b` + `c` apart from `a` + `b,c`.
+        parts => Some(json!(parts).to_string()),
+    };
+    if let Json::Object(members) = document
+        && let Some(at) = members.iter().position(|(name, _)| name == ID_FIELD)
+    {
+        if key != [ID_FIELD] {
+            return Err(format!("the field `{ID_FIELD}` is reserved; set `id: {ID_FIELD}`, or use `rename`"));
+        }
+        members.remove(at);
+    }
+    let is_valid = |id: &String| (1..=MAX_ID_BYTES).contains(&id.len());
+    Ok(id.map(
+        |id| if is_valid(&id) { id } else { format!("blake3:{}", blake3::hash(id.as_bytes()).to_hex()) },
+    ))
+}

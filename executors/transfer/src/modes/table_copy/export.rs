@@ -1,0 +1,83 @@
+//! Writes the rows of a table to a local file, which the caller then copies to the destination.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Write};
+
+use super::feed::TableFeed;
+use super::verify;
+use crate::copy::Summary;
+use crate::error::Error;
+use crate::format::{self, ExportedRows, Format};
+use crate::modes::compression;
+use crate::spec::TransferSpec;
+use crate::spec::options::{Options, Transforms, Verify};
+use crate::table::BUFFER_SIZE;
+
+/// Exports all rows to a temporary file, and calls `next` with a spec whose source is that file. The extension
+/// of `name` selects the format.
+///
+/// The file is complete and checked before any of it is published. An interrupted export starts over, because
+/// the next attempt reads another snapshot into another file.
+pub(super) fn to_file(
+    spec: &TransferSpec,
+    name: &str,
+    next: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
+) -> Result<Summary, Error> {
+    let mut feed = TableFeed::require(spec)?;
+    let format = Format::of(name).unwrap_or(Format::Csv);
+    let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
+    let failed = |error: io::Error| Error::from_disk("keep the rows in a temporary file", &error);
+    // The directory is private to this user.
+    let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
+    let path = dir.path().join(format!("{table}.{}", format.extension()));
+    let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
+    let (columns, mut records) = (feed.columns().to_vec(), 0);
+    feed.with_text(|from| {
+        let counter = RecordCounter { from, records: &mut records, is_quoted: false };
+        let text = format::export(spec, format, &columns, BufReader::with_capacity(BUFFER_SIZE, counter))?;
+        copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
+    })?;
+    file.flush().map_err(failed)?;
+    if spec.options.verify == Verify::ReadBack {
+        // `next` compares the destination with this file, byte for byte.
+        let written = BufReader::with_capacity(BUFFER_SIZE, File::open(&path).map_err(failed)?);
+        let written = ExportedRows::open(spec, format, &columns, written)?;
+        verify::compare_export(&mut feed, written)?.ensure_match(spec, 0)?;
+    }
+    feed.finish();
+    spec.report.ensure_exact()?;
+    let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
+    let summary = next(&TransferSpec { from: path.display().to_string(), options, ..spec.clone() })?;
+    // The first record is the header.
+    Ok(Summary { rows: Some(records.saturating_sub(1)), ..summary })
+}
+
+/// Counts the records of the common row format as they are read, without parsing their values.
+struct RecordCounter<'a, R> {
+    from: R,
+    records: &'a mut u64,
+    is_quoted: bool,
+}
+
+impl<R: Read> Read for RecordCounter<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(into)?;
+        for byte in &into[..count] {
+            self.is_quoted ^= *byte == b'"';
+            *self.records += u64::from(*byte == b'\n' && !self.is_quoted);
+        }
+        Ok(count)
+    }
+}
+
+/// Copies `from` to `to`, distinguishing read errors from write errors.
+fn copy_stream(mut from: impl Read, to: &mut dyn Write) -> Result<(), Error> {
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let count = from.read(&mut buffer).map_err(Error::from_read)?;
+        if count == 0 {
+            return Ok(());
+        }
+        to.write_all(&buffer[..count]).map_err(|error| Error::from_disk("write the rows", &error))?;
+    }
+}

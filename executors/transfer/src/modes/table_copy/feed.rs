@@ -1,0 +1,396 @@
+//! The rows of a transfer's source, after its transformations. Every destination of rows reads them here.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+
+use jiff::Timestamp;
+
+use super::columns_of;
+pub(crate) use super::file::list_files;
+use super::incremental::{self, Window};
+use super::lookup::LookupTable;
+use super::stream::{self, Meter};
+use super::transform::{self, Mask, Transformer};
+use crate::error::{Error, Kind};
+use crate::format::FileRows;
+use crate::modes::compression;
+use crate::report::Report;
+use crate::spec::options::{Lookup, Verify};
+use crate::spec::{TransferSpec, location};
+use crate::store::{Entry, Source};
+use crate::table::column::{self, Column};
+use crate::table::rows::{self, Reader, Row, Rows};
+use crate::table::{Export, Table};
+
+/// Receives a record that cannot be parsed. The record is skipped if this succeeds.
+pub(super) type Reject<'a> = dyn FnMut(&Row, Error) -> Result<(), Error> + 'a;
+
+/// Opens the source unless it is a table.
+pub(super) fn file_source(spec: &TransferSpec) -> Result<Option<Box<dyn Source>>, Error> {
+    (!location::is_table(&spec.from)).then(|| location::source(spec)).transpose()
+}
+
+/// A source of rows that can be read more than once.
+pub(super) enum Feed<'a> {
+    Table(Box<TableFeed<'a>>),
+    Files(Box<FileFeed<'a>>),
+}
+
+impl<'a> Feed<'a> {
+    /// `files` is the result of [`file_source`]. The destination's columns, `expected`, decide how files are read.
+    pub(super) fn open(
+        spec: &'a TransferSpec,
+        files: Option<&'a dyn Source>,
+        expected: &[Column],
+    ) -> Result<Feed<'a>, Error> {
+        Ok(match files {
+            Some(source) => Feed::Files(Box::new(FileFeed::open(spec, source, expected)?)),
+            None => Feed::Table(Box::new(TableFeed::require(spec)?)),
+        })
+    }
+
+    pub(super) fn columns(&self) -> &[Column] {
+        match self {
+            Feed::Table(table) => table.columns(),
+            Feed::Files(files) => files.transformer.columns(),
+        }
+    }
+
+    pub(super) fn as_table(&mut self) -> Option<&mut TableFeed<'a>> {
+        match self {
+            Feed::Table(table) => Some(table),
+            Feed::Files(_) => None,
+        }
+    }
+
+    /// Passes the rows to `consume`.
+    pub(super) fn with_rows<T>(
+        &mut self,
+        reject: &mut Reject<'_>,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match self {
+            Feed::Table(table) => table.with_rows(consume),
+            Feed::Files(files) => files.with_rows(reject, consume),
+        }
+    }
+
+    /// Counts the rows that can be parsed.
+    pub(super) fn count(&mut self) -> Result<u64, Error> {
+        match self {
+            Feed::Table(table) => table.count(),
+            Feed::Files(files) => files.with_rows(&mut |_, _| Ok(()), |next| {
+                std::iter::from_fn(|| next().transpose()).map(|row| row.map(|_| 1)).sum()
+            }),
+        }
+    }
+
+    /// Returns the number of files. A table counts as one.
+    pub(super) fn files(&self) -> u64 {
+        match self {
+            Feed::Table(_) => 1,
+            Feed::Files(files) => files.entries.len() as u64,
+        }
+    }
+
+    /// Returns the size of the rows that were read last.
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Feed::Table(table) => table.bytes,
+            Feed::Files(files) => files.entries.iter().map(|entry| entry.size).sum(),
+        }
+    }
+
+    /// Returns the transformer, which has counted what it did to the rows that were read last.
+    pub(super) fn transformer(&self) -> &Transformer<'a> {
+        match self {
+            Feed::Table(table) => &table.transformer,
+            Feed::Files(files) => &files.transformer,
+        }
+    }
+}
+
+/// The rows of a table or query. All reads see one snapshot, if the store has snapshots.
+pub(crate) struct TableFeed<'a> {
+    spec: &'a TransferSpec,
+    table: Box<dyn Table>,
+    /// The columns before the transformations.
+    source_columns: Vec<Column>,
+    transformer: Transformer<'a>,
+    /// Selects the rows of an incremental load.
+    pub(super) window: Option<Window>,
+    /// The source's clock when the snapshot began.
+    started: Option<Timestamp>,
+    bytes: u64,
+}
+
+/// The result of [`TableFeed::read`].
+pub(crate) struct TableRead {
+    pub(crate) bytes: u64,
+    /// For an incremental load, its ID and the watermark for the next one.
+    pub(crate) watermark: Option<(String, String)>,
+}
+
+impl<'a> TableFeed<'a> {
+    /// Returns `None` if the source is not a table.
+    ///
+    /// # Errors
+    /// Returns an error if the table does not exist, or lacks a column that the spec names.
+    pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableFeed<'a>>, Error> {
+        let Some(mut table) = open_table(spec, &spec.from, spec.options.query.as_deref())? else {
+            return Ok(None);
+        };
+        let source_columns = columns_of(&mut *table, &spec.from)?;
+        Ok(Some(TableFeed {
+            spec,
+            table,
+            transformer: Transformer::new(spec, &source_columns)?,
+            window: Window::new(&spec.options, &source_columns)?,
+            source_columns,
+            started: None,
+            bytes: 0,
+        }))
+    }
+
+    pub(super) fn require(spec: &'a TransferSpec) -> Result<TableFeed<'a>, Error> {
+        TableFeed::open(spec)?.ok_or_else(|| Error::invalid("the source is not a table"))
+    }
+
+    /// Returns the columns after the transformations.
+    pub(crate) fn columns(&self) -> &[Column] {
+        self.transformer.columns()
+    }
+
+    /// Calls `visit` for all rows or, with `newer_by`, for those since this load's entry in `watermarks`.
+    ///
+    /// This is for a destination that cannot roll back, so late rows must be found before reading: an entry also
+    /// has the number of rows that the next load does not expect to need. If there are more by then, it reads all.
+    pub(crate) fn read(
+        mut self,
+        watermarks: &BTreeMap<String, String>,
+        mut visit: impl FnMut(Row) -> Result<(), Error>,
+    ) -> Result<TableRead, Error> {
+        let load_id = incremental::load_id(self.spec, self.columns())?;
+        if let Some((value, older)) = watermarks.get(&load_id).and_then(|entry| entry.split_once(';')) {
+            self.resume(Some(value));
+            if self.count_older()? > older.parse().unwrap_or_default() {
+                self.resume(None);
+            }
+        }
+        self.with_rows(|next| std::iter::from_fn(|| next().transpose()).try_for_each(|row| visit(row?)))?;
+        let watermark = self.next_entry()?.map(|entry| (load_id, entry));
+        let bytes = self.bytes;
+        self.finish();
+        Ok(TableRead { bytes, watermark })
+    }
+
+    /// Returns the entry for the next [`TableFeed::read`], if the load is incremental.
+    fn next_entry(&mut self) -> Result<Option<String>, Error> {
+        let Some(window) = &self.window else { return Ok(None) };
+        if window.has_regressed() {
+            self.spec
+                .report
+                .warn("the source no longer has its newest rows; the next load will read all rows");
+            return Ok(Some(String::new()));
+        }
+        let value = window.watermark();
+        self.resume(Some(&value));
+        Ok(Some(format!("{value};{}", self.count_older()?)))
+    }
+
+    /// Counts the rows that are too old for the next read. Returns 0 with `verify: none` or without snapshots.
+    fn count_older(&mut self) -> Result<u64, Error> {
+        let (started, options) = (self.begin()?, &self.spec.options);
+        let bound = self.window.as_mut().and_then(|window| window.start(started));
+        let since = options.newer_by.as_deref().zip(bound.as_deref());
+        match self.table.as_sql().filter(|_| since.is_some() && options.verify != Verify::None) {
+            Some(table) => Ok(table.count()?.saturating_sub(table.count_exported(&Export { since })?)),
+            None => Ok(0),
+        }
+    }
+
+    /// Makes the next read start at a watermark, or at the beginning.
+    pub(super) fn resume(&mut self, watermark: Option<&str>) {
+        self.window.iter_mut().for_each(|window| window.resume(watermark));
+    }
+
+    /// Reports what the transformations did, and releases the snapshot.
+    pub(super) fn finish(self) {
+        self.transformer.report();
+    }
+
+    /// Counts all rows, regardless of the watermark.
+    pub(super) fn count(&mut self) -> Result<u64, Error> {
+        self.begin()?;
+        self.table.count()
+    }
+
+    pub(super) fn with_rows<T>(
+        &mut self,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let started = self.begin()?;
+        let TableFeed { spec, table, source_columns, transformer, window, .. } = self;
+        let bound = window.as_mut().and_then(|window| window.start(started));
+        let export = Export { since: spec.options.newer_by.as_deref().zip(bound.as_deref()) };
+        let mut meter = Meter::new(None, spec.options.rate);
+        transformer.reset();
+        let result = stream::pipe(
+            |to| table.export(&export, to),
+            |from| {
+                let mut from = Reader::new(meter.reader(from));
+                if from.read_header().map_err(Error::from_read)? != column::names(source_columns) {
+                    return Err(columns_changed(spec));
+                }
+                consume(&mut || {
+                    let Some(row) = from.next_checked().map_err(Error::from_read)? else { return Ok(None) };
+                    window.iter_mut().for_each(|window| window.observe(&row));
+                    Ok(Some(transformer.apply(row)))
+                })
+            },
+        );
+        self.bytes = meter.bytes;
+        result
+    }
+
+    /// Passes the rows to `consume` in the common row format. They are parsed only if they are transformed.
+    pub(super) fn with_text(
+        &mut self,
+        consume: impl FnOnce(&mut dyn BufRead) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if !self.spec.options.transforms.is_empty() {
+            let names = column::names(self.columns());
+            return self.with_rows(|next| consume(&mut BufReader::new(rows::encode(&names, next))));
+        }
+        self.begin()?;
+        let mut meter = Meter::new(None, self.spec.options.rate);
+        stream::pipe(|to| self.table.export(&Export::default(), to), |from| consume(&mut meter.reader(from)))
+    }
+
+    /// Returns `true` if the rows can be passed on without being parsed.
+    pub(super) fn has_binary(&mut self) -> bool {
+        self.spec.options.transforms.is_empty() && self.window.is_none() && self.table.as_binary().is_some()
+    }
+
+    /// Passes these columns to `consume` in the database's binary format, and returns the number of rows.
+    pub(super) fn with_binary(
+        &mut self,
+        columns: &[Column],
+        consume: impl FnOnce(&mut dyn BufRead) -> Result<(), Error>,
+    ) -> Result<u64, Error> {
+        self.begin()?;
+        let table = self.table.as_binary().ok_or_else(|| columns_changed(self.spec))?;
+        let (mut meter, mut count) = (Meter::new(None, self.spec.options.rate), 0);
+        stream::pipe(
+            |to| table.export_binary(columns, to).map(|rows| count = rows),
+            |from| consume(&mut meter.reader(from)),
+        )?;
+        self.bytes = meter.bytes;
+        Ok(count)
+    }
+
+    /// Begins the snapshot, once. It begins late, because its locks could block changes to the destination's schema.
+    fn begin(&mut self) -> Result<Timestamp, Error> {
+        if let Some(started) = self.started {
+            return Ok(started);
+        }
+        let started = self.table.begin_snapshot()?;
+        if self.table.columns()?.as_ref() != Some(&self.source_columns) {
+            return Err(columns_changed(self.spec));
+        }
+        Ok(*self.started.insert(started))
+    }
+}
+
+/// Opens a table for reading. Returns `None` if the location is not a table.
+pub(super) fn open_table(
+    spec: &TransferSpec,
+    location: &str,
+    query: Option<&str>,
+) -> Result<Option<Box<dyn Table>>, Error> {
+    let mut table = location::table(&spec.dir, location, query)?;
+    if let Some(table) = table.as_mut().filter(|_| spec.options.row_security) {
+        table.accept_row_security()?;
+    }
+    Ok(table)
+}
+
+fn columns_changed(spec: &TransferSpec) -> Error {
+    let cause = "its columns changed during the transfer; run it again";
+    Error::new(Kind::Unavailable, format!("cannot read {}: {cause}", spec.from))
+}
+
+/// The lookup tables and the mask key, for transforming records that have no fixed columns.
+pub(crate) struct Resources {
+    /// One table for each `lookup`.
+    pub(crate) lookups: Vec<LookupTable>,
+    mask: Option<Mask>,
+}
+
+impl Resources {
+    pub(crate) fn load(spec: &TransferSpec) -> Result<Resources, Error> {
+        let load = |lookup: &Lookup| LookupTable::load(spec, lookup, &Column::text(&lookup.by));
+        let lookups = spec.options.transforms.lookups.iter().map(load).collect::<Result<_, Error>>()?;
+        Ok(Resources { lookups, mask: Mask::load(spec)? })
+    }
+
+    /// Returns the masked form of a value. It is empty if the spec has no `mask`.
+    pub(crate) fn mask(&self, value: &str) -> String {
+        self.mask.as_ref().map(|mask| mask.hash(value)).unwrap_or_default()
+    }
+
+    /// Reports the records that a lookup did not match. Call it after the last one.
+    pub(crate) fn report(&self, report: &Report) {
+        self.lookups.iter().for_each(|table| table.report(report));
+    }
+}
+
+/// The rows of CSV or JSON files.
+pub(super) struct FileFeed<'a> {
+    spec: &'a TransferSpec,
+    source: &'a dyn Source,
+    entries: Vec<Entry>,
+    /// The destination's columns, under their names in the files.
+    expected: Vec<Column>,
+    /// The reader that found the columns, until the first read uses it.
+    unread: Option<FileRows<'a>>,
+    transformer: Transformer<'a>,
+}
+
+impl<'a> FileFeed<'a> {
+    fn open(
+        spec: &'a TransferSpec,
+        source: &'a dyn Source,
+        expected: &[Column],
+    ) -> Result<FileFeed<'a>, Error> {
+        let entries = list_files(spec, source)?;
+        let expected = transform::source_columns(&spec.options.transforms, expected);
+        let rows = FileRows::open(spec, source, entries.clone(), &expected)?;
+        let columns: Vec<Column> = rows.names().iter().map(|name| Column::text(name)).collect();
+        let transformer = Transformer::new(spec, &columns)?;
+        Ok(FileFeed { spec, source, entries, expected, unread: Some(rows), transformer })
+    }
+
+    fn with_rows<T>(
+        &mut self,
+        reject: &mut Reject<'_>,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut rows = match self.unread.take() {
+            Some(rows) => rows,
+            None => FileRows::open(self.spec, self.source, self.entries.clone(), &self.expected)?,
+        };
+        if rows.names().len() != self.transformer.input_width() {
+            return Err(columns_changed(self.spec));
+        }
+        let is_plain = self.entries.iter().all(|entry| compression::inner_name(&entry.path).is_none());
+        let total = is_plain.then(|| self.entries.iter().map(|entry| entry.size).sum());
+        let mut meter = Meter::new(total, self.spec.options.rate);
+        self.transformer.reset();
+        consume(&mut || {
+            let Some(row) = rows.next(reject)? else { return Ok(None) };
+            meter.add(row.len() + row.iter().flatten().map(String::len).sum::<usize>())?;
+            Ok(Some(self.transformer.apply(row)))
+        })
+    }
+}

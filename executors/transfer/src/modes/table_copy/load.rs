@@ -1,0 +1,249 @@
+//! Writes rows to a table. An SQL table commits only after the counts and, if requested, the values were checked.
+
+use std::path::Path;
+
+use super::columns_of;
+use super::feed::{self, Feed};
+use super::incremental::Checkpoint;
+use super::mapping::{self, Mapping};
+use super::verify::{self, Difference};
+use crate::copy::Summary;
+use crate::error::{Error, Kind};
+use crate::spec::TransferSpec;
+use crate::spec::options::{NewColumns, RowsMode, Verify};
+use crate::table::column::{self, Column};
+use crate::table::rejected::RejectedRows;
+use crate::table::{Import, SqlTable, Table, rows};
+use crate::task::{self, progress};
+
+/// Loads the source into a table, which the caller has locked.
+pub(super) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
+    let (files, existing) = (feed::file_source(spec)?, table.import_columns()?);
+    let Some(table) = table.as_sql() else {
+        let existing = existing.unwrap_or_default();
+        return load_schemaless(spec, Feed::open(spec, files.as_deref(), &existing)?, table, &existing);
+    };
+    if existing.is_none() && files.is_some() && spec.options.types.is_empty() {
+        let cause = "and column types cannot be inferred from a file; create the table first, or set `types`";
+        return Err(Error::new(Kind::NotFound, format!("{} does not exist, {cause}", spec.to)));
+    }
+    let declared = mapping::declared_columns(spec, table, existing.as_deref().unwrap_or_default())?;
+    let feed = Feed::open(spec, files.as_deref(), &declared)?;
+    let definitions = mapping::definitions(spec, feed.columns(), &declared)?;
+    let Some(existing) = existing else {
+        table.create(&definitions)?;
+        // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
+        return load_sql(spec, feed, table).inspect_err(|_| drop(drop_if_empty(table)));
+    };
+    for column in definitions.iter().filter(|_| spec.options.new_columns == NewColumns::Add) {
+        if mapping::find(table, &existing, &column.name).is_none() {
+            table.add_column(column)?;
+        }
+    }
+    load_sql(spec, feed, table)
+}
+
+fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
+    table.rollback()?;
+    if table.count()? == 0 { table.drop_table() } else { Ok(()) }
+}
+
+/// Loads a store that converts the values itself, and publishes them as it goes.
+fn load_schemaless(
+    spec: &TransferSpec,
+    feed: Feed<'_>,
+    table: &mut dyn Table,
+    existing: &[Column],
+) -> Result<Summary, Error> {
+    let mapping = Mapping::schemaless(feed.columns(), &[], |_| true);
+    let mut load = Load { spec, feed, mapping };
+    let columns = if load.feed.as_table().is_some() { load.feed.columns() } else { existing }.to_vec();
+    let mut summary = load.write(table, columns)?;
+    load.report(&summary);
+    if spec.options.verify == Verify::ReadBack {
+        load.mapping = verify::schemaless_mapping(load.feed.columns(), &columns_of(table, &spec.to)?);
+        let difference = load.compare(table)?;
+        load.confirm(&difference, &mut summary)?;
+    }
+    Ok(summary)
+}
+
+fn load_sql(spec: &TransferSpec, mut feed: Feed<'_>, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+    let existing = columns_of(table, &spec.to)?;
+    let mapping = Mapping::new(spec, table, feed.columns(), &existing)?;
+    let incremental = feed.as_table().filter(|feed| feed.window.is_some());
+    let checkpoint =
+        incremental.map(|feed| Checkpoint::resume(spec, feed, table, &mapping.columns())).transpose()?;
+    let mut load = Load { spec, feed, mapping };
+    let summary = match checkpoint {
+        Some(checkpoint) => load.write_increment(table, checkpoint)?,
+        None => load.write_all(table)?,
+    };
+    if summary.is_repeated {
+        return table.rollback().map(|()| summary);
+    }
+    if spec.options.rows == RowsMode::Replace {
+        table.forget_watermarks()?;
+    }
+    load.report(&summary);
+    spec.report.ensure_exact()?;
+    table.commit()?;
+    Ok(summary)
+}
+
+struct Load<'a> {
+    spec: &'a TransferSpec,
+    feed: Feed<'a>,
+    mapping: Mapping,
+}
+
+impl Load<'_> {
+    /// Writes all rows and, if the spec asks for it, reads them back.
+    fn write_all(&mut self, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+        let mut summary = self.write(table, self.mapping.written_columns())?;
+        if self.spec.options.verify == Verify::ReadBack && !summary.is_repeated {
+            let difference = self.compare(table)?;
+            self.confirm(&difference, &mut summary)?;
+        }
+        Ok(summary)
+    }
+
+    /// Writes the rows since the watermark, or all rows if that turns out to miss some.
+    fn write_increment(
+        &mut self,
+        table: &mut dyn SqlTable,
+        mut checkpoint: Checkpoint,
+    ) -> Result<Summary, Error> {
+        if checkpoint.is_partial() {
+            let mut summary = self.write(table, self.mapping.written_columns())?;
+            let mut gap = self.record(table, &mut checkpoint, &summary)?;
+            self.feed.as_table().into_iter().for_each(|feed| feed.resume(None));
+            if gap.is_none() && self.spec.options.verify == Verify::ReadBack {
+                // The comparison reads all rows, which changes the counts that are reported.
+                let difference = self.compare(table)?;
+                gap = self.confirm(&difference, &mut summary).err().map(|_| "older rows differ");
+            }
+            let Some(gap) = gap else { return checkpoint.save(table).map(|()| summary) };
+            progress::note(&format!("reading all rows, because {gap}"));
+            table.rollback()?;
+            checkpoint.restart();
+        }
+        let summary = self.write_all(table)?;
+        self.record(table, &mut checkpoint, &summary)?;
+        checkpoint.save(table).map(|()| summary)
+    }
+
+    fn record(
+        &mut self,
+        table: &mut dyn SqlTable,
+        checkpoint: &mut Checkpoint,
+        summary: &Summary,
+    ) -> Result<Option<&'static str>, Error> {
+        let window = self.feed.as_table().and_then(|feed| feed.window.as_ref());
+        window.map_or(Ok(None), |window| checkpoint.record(window, table, summary.rejected_rows))
+    }
+
+    /// Imports the rows, and checks that each of them was either stored or rejected.
+    fn write(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
+        let options = &self.spec.options;
+        let mut import = Import {
+            rows: options.rows,
+            columns,
+            binary: false,
+            receipt: task::run_key(),
+            is_repeated: false,
+            rejected: RejectedRows::new(options.bad_rows, Path::new("")),
+            report: self.spec.report.clone(),
+        };
+        let is_unparsed = options.bad_rows == 0 && self.mapping.is_identity() && table.as_binary().is_some();
+        import.binary = is_unparsed && self.feed.as_table().is_some_and(|feed| feed.has_binary());
+        let mut written = 0;
+        let sent = match self.feed.as_table().filter(|_| import.binary) {
+            Some(feed) => feed.with_binary(&import.columns.clone(), |from| {
+                table.import(from, &mut import).map(|count| written = count)
+            })?,
+            None => self.write_text(table, &mut import, &mut written)?,
+        };
+        if import.is_repeated {
+            return Ok(Summary { rows: Some(0), is_repeated: true, ..Summary::default() });
+        }
+        if written + import.rejected.count != sent {
+            let (to, sent) = (&self.spec.to, sent - import.rejected.count);
+            let cause =
+                format!("it stored {written} of {sent} rows; look for a trigger or rule that drops rows");
+            return Err(Error::new(Kind::Rejected, format!("cannot write to {to}: {cause}")));
+        }
+        refuse_empty(self.spec, written)?;
+        Ok(Summary {
+            files: self.feed.files(),
+            bytes: self.feed.bytes(),
+            copied: u64::from(written > 0),
+            rows: Some(written),
+            rejected_rows: import.rejected.total(),
+            ..Summary::default()
+        })
+    }
+
+    /// Converts and imports the rows. Returns the number of rows that were sent to the table.
+    fn write_text(
+        &mut self,
+        table: &mut dyn Table,
+        import: &mut Import,
+        written: &mut u64,
+    ) -> Result<u64, Error> {
+        let Load { spec, feed, mapping } = self;
+        let names = column::names(&mapping.written_columns());
+        import.rejected.set_columns(&names);
+        let (mut malformed, mut misfits) = (import.rejected.clone(), import.rejected.clone());
+        let mut sent = 0;
+        mapping.reset();
+        *written = feed.with_rows(&mut |row, error| malformed.skip(row, &error.message), |next| {
+            let convert = || {
+                while let Some(row) = next()? {
+                    let number = sent + misfits.count + 1;
+                    match mapping.convert(row) {
+                        Ok(mut row) => {
+                            sent += 1;
+                            row.truncate(names.len());
+                            return Ok(Some(row));
+                        }
+                        Err(misfit) => {
+                            misfits.skip(&misfit.row, &format!("{} (row {number})", misfit.reason))?
+                        }
+                    }
+                }
+                // A store without transactions must not get as far as deleting its old rows.
+                refuse_empty(spec, sent).map(|()| None)
+            };
+            table.import(&mut rows::encode(&names, convert), import)
+        })?;
+        Ok(sent)
+    }
+
+    fn compare(&mut self, table: &mut dyn Table) -> Result<Difference, Error> {
+        verify::compare(&mut self.feed, &mut self.mapping, table)
+    }
+
+    /// Fails unless the rejected rows explain the difference.
+    fn confirm(&self, difference: &Difference, summary: &mut Summary) -> Result<(), Error> {
+        difference.ensure_match(self.spec, summary.rejected_rows)?;
+        (summary.is_verified, summary.data_version) = (true, Some(difference.data_version.clone()));
+        Ok(())
+    }
+
+    fn report(&self, summary: &Summary) {
+        let count = summary.rejected_rows;
+        self.spec.report.skipped_many(count, format_args!("{count} rows"), "see bad-rows.csv");
+        self.mapping.report(&self.spec.report);
+        self.feed.transformer().report();
+    }
+}
+
+/// Keeps a truncated export or a wrong filter from emptying a table.
+fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
+    if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty {
+        return Ok(());
+    }
+    let cause = "the source is empty or has no valid rows; set `allow_empty` to empty the table";
+    Err(Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", spec.to)))
+}

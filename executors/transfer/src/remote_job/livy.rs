@@ -1,0 +1,78 @@
+//! Batches of Apache Livy (<https://livy.apache.org/docs/latest/rest-api.html>).
+//!
+//! The key is the batch's name. Livy rejects a second batch with the same name, and accepts a name wherever
+//! it accepts an ID. Requests never use the ID, because IDs start over when Livy restarts.
+
+use serde_json::Value;
+use ureq::http::Method;
+
+use super::client::{Client, field, json, require_field};
+use super::settings::{BaseUrl, Settings};
+use super::{Api, Phase, Status};
+use crate::error::Error;
+
+pub(super) struct Livy {
+    client: Client,
+    batches_url: String,
+    batch_url: String,
+    key: String,
+    body: String,
+}
+
+impl Livy {
+    pub(super) fn new(settings: &Settings) -> Result<Livy, Error> {
+        let (key, mut body) = (settings.key()?, settings.json_body()?);
+        if body.insert("name".to_owned(), key.into()).is_some_and(|name| name != key) {
+            return Err(Error::invalid(
+                "`body` cannot set `name`, because Berth identifies the batch by its name; remove it",
+            ));
+        }
+        let url = BaseUrl::new(settings.require("url")?, "/batches");
+        Ok(Livy {
+            // Livy's protection against cross-site request forgery requires this header.
+            client: Client::new(settings, &[("x-requested-by", "berth")])?,
+            batches_url: url.join(""),
+            batch_url: url.join(&format!("/{key}")),
+            key: key.to_owned(),
+            body: Value::Object(body).to_string(),
+        })
+    }
+
+    fn batch(&self) -> Result<Option<Value>, Error> {
+        let Some(batch) = self.client.get(&self.batch_url)? else { return Ok(None) };
+        Ok((require_field(&batch, "name")? == self.key).then_some(batch))
+    }
+}
+
+impl Api for Livy {
+    fn find(&self) -> Result<Option<String>, Error> {
+        self.batch()?.map(|batch| require_field(&batch, "id")).transpose()
+    }
+
+    fn submit(&self) -> Result<Option<String>, Error> {
+        let response = self.client.send(&Method::POST, &self.batches_url, &self.body)?;
+        Ok(json(&response).ok().and_then(|batch| field(&batch, "id")))
+    }
+
+    fn status(&self, _id: &str) -> Result<Option<Status>, Error> {
+        let Some(batch) = self.batch()? else { return Ok(None) };
+        let state = require_field(&batch, "state")?;
+        let (phase, detail) = match state.as_str() {
+            "success" => (Phase::Succeeded, String::new()),
+            "dead" | "killed" | "error" => (Phase::Failed, log_tail(&batch)),
+            _ => (Phase::Running, String::new()),
+        };
+        Ok(Some(Status { phase, state, percent: None, detail }))
+    }
+
+    fn cancel(&self, _id: &str) -> Result<(), Error> {
+        self.client.query(&Method::DELETE, &self.batch_url, "").map(drop)
+    }
+}
+
+/// Returns the last lines of the batch's log, which Livy includes in its status, without empty sections.
+fn log_tail(batch: &Value) -> String {
+    let lines = batch["log"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::trim);
+    let lines = lines.filter(|line| !matches!(*line, "" | "stdout:" | "stderr:" | "YARN Diagnostics:"));
+    lines.collect::<Vec<_>>().join("\n")
+}

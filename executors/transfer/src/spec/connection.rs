@@ -1,0 +1,145 @@
+//! Connection files. `berth_transfer_spec::connection` defines their settings.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use berth_transfer_spec::connection::{self, Settings};
+
+use crate::error::Error;
+
+/// The settings and credentials of a store. In a connection file, an empty line separates the settings from
+/// the secret.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Connection {
+    settings: Settings,
+    pub secret: String,
+    /// The PEM private key of the `client_cert` setting.
+    client_key: String,
+    /// The file in which the agent keeps the token for `auth=node`.
+    token_path: Option<PathBuf>,
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connection").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    /// Reads the connection `name` from a spec's directory. `kind` is the URL scheme of its store.
+    ///
+    /// # Errors
+    /// Returns an error if the connection does not exist, is for another kind of store, or has invalid settings.
+    pub fn read(dir: &Path, name: &str, kind: &str) -> Result<Connection, Error> {
+        let connection = Connection::read_any(dir, name)?;
+        match connection.get("kind") {
+            Some(other) if other != kind => {
+                Err(Error::invalid(format!("connection `{name}` is for {other}://, not for {kind}://")))
+            }
+            _ => match connection::check(kind, &connection.settings) {
+                Ok(()) => Ok(connection),
+                Err(error) => Err(Error::invalid(format!("cannot use connection `{name}`: {error}"))),
+            },
+        }
+    }
+
+    /// Like [`Connection::read`], but accepts any kind and does not check the settings.
+    pub(crate) fn read_any(dir: &Path, name: &str) -> Result<Connection, Error> {
+        let text = fs::read_to_string(dir.join(format!("{name}.connection"))).map_err(|_| {
+            Error::invalid(format!(
+                "connection `{name}` not found; create it with `berth connection set {name}`"
+            ))
+        })?;
+        Ok(Connection { token_path: Some(dir.join(format!("{name}.token"))), ..Connection::parse(&text) })
+    }
+
+    pub fn parse(text: &str) -> Connection {
+        let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
+        let settings = head.lines().filter_map(|line| line.split_once('='));
+        let settings: Settings =
+            settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
+        let has_client_cert = settings.get("client_cert").is_some_and(|value| !value.is_empty());
+        let key_start = if has_client_cert { find_pem(secret) } else { None };
+        let (secret, client_key) = secret.split_at(key_start.unwrap_or(secret.len()));
+        let (secret, client_key) = (secret.trim().to_owned(), client_key.to_owned());
+        Connection { settings, secret, client_key, token_path: None }
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub(crate) fn client_key(&self) -> &str {
+        &self.client_key
+    }
+
+    pub(crate) fn token_path(&self) -> Option<&Path> {
+        self.token_path.as_deref()
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// Parses a database endpoint into host, port and database name.
+    pub(crate) fn database(endpoint: &str, default_port: u16) -> Result<(&str, u16, &str), Error> {
+        let none =
+            || Error::invalid("the connection's endpoint has no database name; use HOST:PORT/DATABASE");
+        let (authority, name) =
+            endpoint.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(none)?;
+        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+            Some((host, port)) => {
+                (host, port.parse().map_err(|_| Error::invalid(format!("invalid port `{port}`")))?)
+            }
+            None => (authority, default_port),
+        };
+        Ok((host.trim_matches(['[', ']']), port, name))
+    }
+
+    /// Returns a required setting.
+    pub fn require(&self, name: &str) -> Result<&str, Error> {
+        self.get(name).ok_or_else(|| Error::invalid(format!("the connection has no `{name}` setting")))
+    }
+}
+
+/// Returns the offset of the first PEM block that starts a line. The one in a service account key does not.
+fn find_pem(text: &str) -> Option<usize> {
+    text.match_indices("-----BEGIN ").map(|(at, _)| at).find(|at| *at == 0 || text[..*at].ends_with('\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_connection_of_wrong_kind() {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join("lake.connection"), "kind=az\naccount=acme\n\nkey\n").unwrap();
+        assert_eq!(Connection::read(home.path(), "lake", "az").unwrap().secret, "key");
+        let error = Connection::read(home.path(), "lake", "es").unwrap_err();
+        assert!(error.message.contains("is for az://, not for es://"), "{error}");
+    }
+
+    #[test]
+    fn separates_the_client_key_from_the_secret() {
+        let secret = r#"{"private_key": "-----BEGIN PRIVATE KEY-----"}"#;
+        let connection = Connection::parse(&format!("client_cert=QQ==\n\n{secret}\n-----BEGIN X-----\n"));
+        assert_eq!((connection.secret.as_str(), connection.client_key()), (secret, "-----BEGIN X-----\n"));
+    }
+
+    #[test]
+    fn parses_database_endpoints() {
+        let parse = |text| Connection::database(text, 1).ok();
+        assert_eq!(parse("db.acme/crm"), Some(("db.acme", 1, "crm")));
+        assert_eq!(parse("[::1]:2/crm"), Some(("::1", 2, "crm")));
+        assert_eq!((parse("db.acme"), parse("db.acme:x/crm")), (None, None));
+    }
+
+    #[test]
+    fn parses_connection_and_hides_secret_in_debug() {
+        let connection = Connection::parse("kind=az\nendpoint=http://h:1/a=b\n\nk==\n");
+        assert_eq!((connection.get("endpoint"), connection.secret.as_str()), (Some("http://h:1/a=b"), "k=="));
+        assert!(!format!("{connection:?}").contains("k=="));
+        assert_eq!(Connection::parse("kind=az\n").secret, "");
+    }
+}

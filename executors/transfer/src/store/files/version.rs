@@ -1,0 +1,125 @@
+//! Change detection on a local disk (ADR 65).
+//!
+//! The version of a file includes its inode number and change time, which no program can set back. A copy
+//! records the fingerprint of its source in an extended attribute. On a file system without extended
+//! attributes, times are compared instead.
+
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::thread;
+
+use jiff::{SignedDuration, Timestamp};
+use rustix::fs::XattrFlags;
+use rustix::io::Errno;
+
+use crate::store::Entry;
+
+/// The extended attribute with the source's fingerprint and the copy's own mtime, which reveals later edits.
+pub(super) const ATTRIBUTE: &str = "user.berth";
+/// Stands for the fingerprint of a file that could have a valid record but does not.
+const NOT_A_COPY: &str = "none";
+/// Timestamp granularities of file systems, from FAT's two seconds down to a nanosecond.
+const GRANULARITIES_NS: [i128; 7] = [2_000_000_000, 1_000_000_000, 10_000_000, 1_000_000, 1_000, 100, 1];
+/// The longest tick of the clock from which Linux takes file times.
+const CLOCK_TICK: SignedDuration = SignedDuration::from_millis(10);
+
+pub(super) fn of(found: &Metadata) -> String {
+    let (modified, changed) = (mtime_text(found), found.ctime());
+    format!("{modified} {changed}.{} {}", found.ctime_nsec(), found.ino())
+}
+
+/// Returns `true` if `found` is the file that was listed as `entry`, whether or not it has changed since.
+pub(super) fn has_inode(entry: &Entry, found: &Metadata) -> bool {
+    entry.version.ends_with(&format!(" {}", found.ino()))
+}
+
+fn mtime_text(found: &Metadata) -> String {
+    format!("{}.{}", found.mtime(), found.mtime_nsec())
+}
+
+pub(super) fn modified(found: &Metadata) -> Option<Timestamp> {
+    Timestamp::new(found.mtime(), found.mtime_nsec().try_into().ok()?).ok()
+}
+
+pub(super) fn changed(found: &Metadata) -> Option<Timestamp> {
+    Timestamp::new(found.ctime(), found.ctime_nsec().try_into().ok()?).ok()
+}
+
+/// Waits until a further write to a file would change its version. Two writes within one clock tick get the
+/// same change time.
+pub(super) fn settle(entry: &Entry) {
+    let age = entry.changed.map_or(CLOCK_TICK, |changed| Timestamp::now().duration_since(changed));
+    if age.abs() < CLOCK_TICK {
+        thread::sleep((CLOCK_TICK - age).unsigned_abs());
+    }
+}
+
+/// Records in `file`, whose metadata is `found`, that it is a copy of `source`.
+pub(super) fn record(file: &File, found: &Metadata, source: &Entry) {
+    let value = format!("{} {}", source.fingerprint(), mtime_text(found));
+    // Without the record, the next transfer compares times or copies the file again.
+    let _ = rustix::fs::fsetxattr(file, ATTRIBUTE, value.as_bytes(), XattrFlags::empty());
+}
+
+/// Returns the value of [`Entry::copied_from`], which is empty only if the file system keeps no records.
+pub(super) fn recorded(path: &Path, found: &Metadata) -> String {
+    let mut value = [0; 64];
+    let length = match rustix::fs::lgetxattr(path, ATTRIBUTE, &mut value[..]) {
+        Err(Errno::NOTSUP) => return String::new(),
+        length => length.unwrap_or(0),
+    };
+    let record = str::from_utf8(&value[..length]).ok().and_then(|value| value.split_once(' '));
+    let valid = record.filter(|(fingerprint, mtime)| !fingerprint.is_empty() && *mtime == mtime_text(found));
+    valid.map_or(NOT_A_COPY, |(fingerprint, _)| fingerprint).to_owned()
+}
+
+/// Returns `true` if `existing` is a copy of the current version of `source`.
+pub(super) fn is_copy(existing: &Entry, source: &Entry) -> bool {
+    if existing.copied_from.is_empty() {
+        times_match(existing, source).unwrap_or(false)
+    } else {
+        existing.copied_from == source.fingerprint()
+    }
+}
+
+/// Compares times: the copy must have the source's mtime, and must have been written after the source last
+/// changed. Returns `None` if a time is unknown.
+fn times_match(existing: &Entry, source: &Entry) -> Option<bool> {
+    let (modified, written) = (existing.modified?.as_nanosecond(), existing.changed?.as_nanosecond());
+    // The file system set the change time itself, so that time shows its real granularity.
+    let step = GRANULARITIES_NS.into_iter().find(|step| written % step == 0 && modified % step == 0)?;
+    let expected = source.file_time()?.as_nanosecond();
+    // Other stores report whole seconds, so the source may have changed until the end of that second.
+    let source_changed =
+        source.changed.map_or(source.modified?.as_nanosecond() + 1_000_000_000, Timestamp::as_nanosecond);
+    // FAT has no change time, and reports the mtime instead.
+    let is_later = written == modified || written > source_changed;
+    Some(modified == expected - expected.rem_euclid(step) && is_later)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(modified_ms: i64, changed_ns: Option<i128>) -> Entry {
+        let changed = changed_ns.map(|nanos| Timestamp::from_nanosecond(nanos).unwrap());
+        Entry { modified: Timestamp::from_millisecond(modified_ms).ok(), changed, ..Entry::default() }
+    }
+
+    #[test]
+    fn tolerates_only_the_real_granularity_without_a_record() {
+        let source = file(101_500, Some(101_500_000_000));
+        assert!(is_copy(&file(101_500, Some(200_123_456_789)), &source));
+        assert!(!is_copy(&file(100_000, Some(200_123_456_789)), &source), "nanoseconds");
+        assert!(is_copy(&file(100_000, Some(200_000_000_000)), &source), "two seconds");
+    }
+
+    #[test]
+    fn distrusts_copy_older_than_last_change_without_a_record() {
+        let copy = file(100_000, Some(100_400_000_001));
+        assert!(!is_copy(&copy, &file(100_000, None)), "the object may have changed in the same second");
+        assert!(!is_copy(&copy, &file(100_000, Some(300_000_000_000))), "the mtime was set back");
+        assert!(is_copy(&file(100_000, Some(101_400_000_001)), &file(100_000, None)));
+    }
+}

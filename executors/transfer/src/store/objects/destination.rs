@@ -1,0 +1,118 @@
+//! The decisions that every object store makes as a destination: what to store, when a copy is current, and
+//! what to do with credentials or services that allow less than usual.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{PoisonError, RwLock};
+
+use super::properties::{PropertyRules, Refused, Stored};
+use super::{HeaderList, Protocol};
+use crate::error::{Error, Kind};
+use crate::http::Response;
+use crate::store::{Comparison, Entries, Entry};
+
+#[derive(Debug)]
+pub(in crate::store) struct Destination {
+    rules: &'static PropertyRules,
+    refused: RwLock<Refused>,
+    /// The credentials cannot list or read, so every write is unconditional.
+    is_write_only: AtomicBool,
+    /// The service has refused a server-side copy, so it is not asked again.
+    refuses_copies: AtomicBool,
+}
+
+impl Destination {
+    pub(in crate::store) fn new(rules: &'static PropertyRules) -> Destination {
+        Destination {
+            rules,
+            refused: RwLock::default(),
+            is_write_only: AtomicBool::new(false),
+            refuses_copies: AtomicBool::new(false),
+        }
+    }
+
+    /// Passes a listing through, and notes whether it is forbidden. The engine decides whether to continue.
+    pub(in crate::store) fn entries<'a>(&'a self, entries: Entries<'a>) -> Entries<'a> {
+        Box::new(entries.map(|entry| match entry {
+            Err(Error { kind: Kind::AccessDenied, message }) if message.contains(": HTTP 403") => {
+                self.is_write_only.store(true, Relaxed);
+                let remedy = "credentials that can only write require `verify: none` (`--no-verify`)";
+                Err(Error::new(Kind::AccessDenied, format!("{message}; {remedy}")))
+            }
+            entry => entry,
+        }))
+    }
+
+    pub(in crate::store) fn is_write_only(&self) -> bool {
+        self.is_write_only.load(Relaxed)
+    }
+
+    /// Returns the header that prevents a write from overwriting a concurrent change.
+    pub(in crate::store) fn precondition(&self, existing: Option<&Entry>) -> HeaderList {
+        match existing {
+            Some(existing) => vec![("if-match".to_owned(), existing.version.clone())],
+            None if self.is_write_only() => Vec::new(),
+            None => vec![("if-none-match".to_owned(), "*".to_owned())],
+        }
+    }
+
+    pub(in crate::store) fn stored(&self, source: &Entry) -> Stored {
+        self.rules.translate(source, &self.refused.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Compares the origin that an object records with the current content and properties of its source.
+    pub(in crate::store) fn compare(&self, origin: &str, source: &Entry) -> Comparison {
+        if !origin.starts_with(&source.fingerprint()) {
+            Comparison::Different
+        } else if source.properties.is_partial {
+            Comparison::Unknown
+        } else {
+            Comparison::from(origin == self.stored(source).origin)
+        }
+    }
+
+    /// Sends a request that creates an object with the properties of `source`. If it fails because of tags or
+    /// a tier and succeeds without them, they are omitted from then on and appear in [`Stored::losses`].
+    pub(in crate::store) fn write<P: Protocol>(
+        &self,
+        source: &Entry,
+        send: impl Fn(&Stored) -> Result<Response, Error>,
+    ) -> Result<Response, Error> {
+        let mut refused = self.refused.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut is_reduced = false;
+        loop {
+            let stored = self.rules.translate(source, &refused);
+            let response = send(&stored)?;
+            if response.is_success() {
+                if is_reduced {
+                    let mut known = self.refused.write().unwrap_or_else(PoisonError::into_inner);
+                    known.tags |= refused.tags;
+                    known.tiers.extend(refused.tiers);
+                }
+                return Ok(response);
+            }
+            let code = P::error_code(&response);
+            let blames_tier =
+                code.contains("Tier") || matches!(&*code, "InvalidStorageClass" | "InvalidHeaderValue");
+            let blames_tags = matches!(response.status, 403 | 501) || code.contains("NotSupported");
+            match stored.properties.tier {
+                Some(tier) if blames_tier => refused.tiers.extend([tier]),
+                _ if blames_tags && !stored.properties.tags.is_empty() => refused.tags = true,
+                _ => return Ok(response),
+            }
+            is_reduced = true;
+        }
+    }
+
+    /// Omits a tier from now on, so that it appears in [`Stored::losses`].
+    pub(in crate::store) fn refuse_tier(&self, tier: &str) {
+        self.refused.write().unwrap_or_else(PoisonError::into_inner).tiers.insert(tier.to_owned());
+    }
+
+    pub(in crate::store) fn accepts_copies(&self) -> bool {
+        !self.refuses_copies.load(Relaxed)
+    }
+
+    pub(in crate::store) fn stop_copies(&self) {
+        self.refuses_copies.store(true, Relaxed);
+    }
+}

@@ -1,0 +1,217 @@
+//! Translates the properties of an object to what a service accepts, and to and from HTTP headers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use percent_encoding::utf8_percent_encode;
+
+use super::{HeaderList, IN_QUERY};
+use crate::http::Response;
+use crate::store::properties::{MODE, MTIME, REGULAR_FILE, is_file_attribute};
+use crate::store::{BlobType, Entry, Properties};
+
+/// The metadata that Berth adds, without the prefix `berth_` or `berth-`.
+pub(in crate::store) const ORIGIN: &str = "origin";
+pub(in crate::store) const BLAKE3: &str = "blake3";
+pub(in crate::store) const PART_SIZE: &str = "part";
+/// Bytes of a service's metadata limit that are reserved for those entries.
+const OWN_METADATA_SIZE: usize = 128;
+
+/// How a service stores properties.
+#[derive(Debug)]
+pub(in crate::store) struct PropertyRules {
+    pub(in crate::store) metadata_prefix: &'static str,
+    /// The prefix of the names of Berth's own metadata.
+    pub(in crate::store) own_prefix: &'static str,
+    /// What precedes `content-type` and similar names in the headers of a write.
+    pub(in crate::store) content_prefix: &'static str,
+    pub(in crate::store) tags_header: &'static str,
+    pub(in crate::store) tier_header: &'static str,
+    /// Maximum total length of metadata names and values, in bytes.
+    pub(in crate::store) max_metadata_size: usize,
+    /// Returns the closest valid metadata name.
+    pub(in crate::store) metadata_name: fn(&str) -> String,
+    pub(in crate::store) is_header_char: fn(char) -> bool,
+    pub(in crate::store) is_tag_char: fn(char) -> bool,
+    /// Returns the service's equivalent of any service's tier.
+    pub(in crate::store) tier: fn(&str) -> Option<&str>,
+    /// Formats the metadata `mtime` as rclone does for this service.
+    pub(in crate::store) format_mtime: fn(Timestamp) -> String,
+    pub(in crate::store) has_blob_types: bool,
+}
+
+/// What a destination has turned out not to accept.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Refused {
+    pub(super) tags: bool,
+    pub(super) tiers: BTreeSet<String>,
+}
+
+/// The properties that a destination stores for a file.
+#[derive(Debug)]
+pub(in crate::store) struct Stored {
+    pub(in crate::store) properties: Properties,
+    /// Identifies the source's version and these properties. It starts with the source's fingerprint.
+    pub(in crate::store) origin: String,
+    /// Names what the source has beyond these properties.
+    pub(in crate::store) losses: Vec<String>,
+}
+
+/// Returns the properties that are standard HTTP headers, with their names.
+fn content_fields(properties: &mut Properties) -> [(&'static str, &mut Option<String>); 5] {
+    [
+        ("content-type", &mut properties.content_type),
+        ("content-encoding", &mut properties.content_encoding),
+        ("content-disposition", &mut properties.content_disposition),
+        ("content-language", &mut properties.content_language),
+        ("cache-control", &mut properties.cache_control),
+    ]
+}
+
+impl PropertyRules {
+    /// Decides what to store for `source`.
+    pub(super) fn translate(&self, source: &Entry, refused: &Refused) -> Stored {
+        let mut losses = Vec::new();
+        let mut properties = Properties {
+            metadata: self.metadata(source, &mut losses),
+            tags: self.tags(&source.properties, refused, &mut losses),
+            tier: None,
+            md5: None,
+            unsupported: Vec::new(),
+            is_partial: false,
+            ..source.properties.clone()
+        };
+        for (name, value) in content_fields(&mut properties) {
+            if value.take_if(|value| !value.chars().all(self.is_header_char)).is_some() {
+                losses.push(name.replace('-', " "));
+            }
+        }
+        if !self.has_blob_types && std::mem::take(&mut properties.blob_type) != BlobType::Block {
+            losses.push("blob type".to_owned());
+        }
+        if let Some(tier) = &source.properties.tier {
+            let equivalent = (self.tier)(tier).filter(|tier| !refused.tiers.contains(*tier));
+            properties.tier = equivalent.map(str::to_owned);
+            losses.extend(equivalent.is_none().then(|| format!("tier {tier}")));
+        }
+        let digest = blake3::hash(&serde_json::to_vec(&properties).unwrap_or_default());
+        let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
+        // What follows is derived from the name and the version, and so is no part of the origin.
+        if properties.content_type.is_none() {
+            // Some services would otherwise guess a type from the content.
+            properties.content_type =
+                Some(mime_guess::from_path(&source.path).first_or_octet_stream().to_string());
+        }
+        self.add_file_attributes(source, &mut properties.metadata);
+        Stored { properties, origin, losses }
+    }
+
+    fn metadata(&self, source: &Entry, losses: &mut Vec<String>) -> BTreeMap<String, String> {
+        let wanted = &source.properties.metadata;
+        let (mut kept, mut room) = (BTreeMap::new(), self.max_metadata_size - OWN_METADATA_SIZE);
+        for (name, value) in wanted {
+            let valid = (self.metadata_name)(name);
+            let is_taken = valid != *name && (wanted.contains_key(&valid) || kept.contains_key(&valid));
+            let size = valid.len() + value.len();
+            if is_taken || size > room || !value.chars().all(self.is_header_char) {
+                losses.push(format!("metadata `{name}`"));
+                continue;
+            }
+            if valid != *name && !is_file_attribute(name, value) {
+                losses.push(format!("metadata name `{name}` (now `{valid}`)"));
+            }
+            room -= size;
+            kept.insert(valid, value.clone());
+        }
+        kept
+    }
+
+    /// Records the time and mode of a source that is a file in a file system.
+    fn add_file_attributes(&self, source: &Entry, metadata: &mut BTreeMap<String, String>) {
+        let Some(mode) = source.mode else { return };
+        metadata.entry(MODE.to_owned()).or_insert_with(|| format!("{:o}", REGULAR_FILE | mode));
+        if let Some(modified) = source.modified {
+            metadata.entry(MTIME.to_owned()).or_insert_with(|| (self.format_mtime)(modified));
+        }
+    }
+
+    fn tags(
+        &self,
+        source: &Properties,
+        refused: &Refused,
+        losses: &mut Vec<String>,
+    ) -> BTreeMap<String, String> {
+        let mut tags = source.tags.clone();
+        if refused.tags && !std::mem::take(&mut tags).is_empty() {
+            losses.push("tags (the destination refuses them)".to_owned());
+        }
+        tags.retain(|key, value| {
+            let is_valid = key.chars().chain(value.chars()).all(self.is_tag_char);
+            losses.extend((!is_valid).then(|| format!("tags with the key `{key}`")));
+            is_valid
+        });
+        tags
+    }
+
+    /// Returns the headers that give a new object its properties.
+    pub(in crate::store) fn headers(&self, stored: &Stored) -> HeaderList {
+        let properties = &stored.properties;
+        let mut headers = self.metadata_headers(properties);
+        headers.push(self.own_header(ORIGIN, &stored.origin));
+        headers.extend(self.content_headers(properties));
+        if !properties.tags.is_empty() {
+            let encode = |text| utf8_percent_encode(text, IN_QUERY);
+            let tags =
+                properties.tags.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value)));
+            headers.push((self.tags_header.to_owned(), tags.collect::<Vec<_>>().join("&")));
+        }
+        headers.extend(properties.tier.clone().map(|tier| (self.tier_header.to_owned(), tier)));
+        headers
+    }
+
+    pub(in crate::store) fn content_headers(&self, properties: &Properties) -> HeaderList {
+        let header = |(name, value): (&str, &mut Option<String>)| {
+            Some((format!("{}{name}", self.content_prefix), value.take()?))
+        };
+        content_fields(&mut properties.clone()).into_iter().filter_map(header).collect()
+    }
+
+    pub(in crate::store) fn metadata_headers(&self, properties: &Properties) -> HeaderList {
+        let header =
+            |(name, value): (&String, &String)| (format!("{}{name}", self.metadata_prefix), value.clone());
+        properties.metadata.iter().map(header).collect()
+    }
+
+    /// Returns the header for one entry of Berth's own metadata.
+    pub(in crate::store) fn own_header(&self, name: &str, value: impl ToString) -> (String, String) {
+        (format!("{}{}{name}", self.metadata_prefix, self.own_prefix), value.to_string())
+    }
+
+    /// Returns an entry of Berth's own metadata from the response to a GET or HEAD request.
+    pub(in crate::store) fn own_value<'a>(&self, response: &'a Response, name: &str) -> Option<&'a str> {
+        response.header(&self.own_header(name, "").0)
+    }
+
+    /// Returns `true` if a metadata name is one of Berth's own.
+    pub(in crate::store) fn is_own(&self, name: &str) -> bool {
+        name.strip_prefix(self.own_prefix).is_some_and(|name| [ORIGIN, BLAKE3, PART_SIZE].contains(&name))
+    }
+
+    /// Reads the content headers, metadata and tier from the response to a GET or HEAD request.
+    pub(in crate::store) fn parse(&self, response: &Response) -> Properties {
+        let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+        let get = |name: &str| response.headers.get(name).filter(|value| !value.is_empty()).map(text);
+        let mut properties = Properties { tier: get(self.tier_header), ..Properties::default() };
+        for (name, value) in content_fields(&mut properties) {
+            *value = get(name);
+        }
+        for header in response.headers.keys() {
+            let Some(name) = header.as_str().strip_prefix(self.metadata_prefix) else { continue };
+            if !self.is_own(name) {
+                let values: Vec<String> = response.headers.get_all(header).iter().map(text).collect();
+                properties.metadata.insert(name.to_owned(), values.join(","));
+            }
+        }
+        properties
+    }
+}

@@ -1,0 +1,99 @@
+//! Reads the columns of a table or query from PostgreSQL's catalogs.
+
+use postgres::{Client, Error, Row};
+
+use super::types;
+use crate::table::column::{Column, Generated};
+
+/// The columns of a table. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
+const COLUMNS: &str = "SELECT attname::text, atttypid, atttypmod, attnotnull, attgenerated <> '', attidentity = 'a', \
+    array_position((indkey::int2[])[0:indnkeyatts - 1], attnum) \
+    FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND indisprimary \
+    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
+/// Follows domains and arrays down to a base type, and takes enums for text. Also returns whether the binary form
+/// is that of a built-in type. An array's binary form contains the OID of its element type.
+const BASE_TYPES: &str = r"WITH RECURSIVE step (position, type_id, modifier, is_array, depth) AS (
+        SELECT position, type_id, modifier, false, 0
+        FROM unnest($1::oid[], $2::int4[]) WITH ORDINALITY AS declared (type_id, modifier, position)
+    UNION ALL
+        SELECT position, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
+            CASE typtype WHEN 'd' THEN typtypmod ELSE modifier END, is_array OR typtype <> 'd', depth + 1
+        FROM step JOIN pg_type ON pg_type.oid = type_id
+        WHERE typtype = 'd' OR typcategory = 'A' AND typname LIKE E'\\_%' AND NOT is_array
+    )
+    SELECT DISTINCT ON (position)
+        CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END || CASE WHEN is_array THEN '[]' ELSE '' END,
+        CASE typtype WHEN 'e' THEN NOT is_array
+            ELSE type_id < 10000 AND typsend::oid <> 0 AND typname NOT LIKE 'reg%' AND (depth = 1 OR NOT is_array) END
+    FROM step JOIN pg_type ON pg_type.oid = type_id ORDER BY position, depth DESC";
+
+/// The columns of a table or query.
+pub(super) struct Description {
+    pub(super) columns: Vec<Column>,
+    /// The binary form of each column's values is the same in every database.
+    pub(super) is_portable: bool,
+}
+
+/// A column whose type has not been resolved.
+struct Declared<'a> {
+    name: &'a str,
+    type_id: u32,
+    modifier: i32,
+}
+
+pub(super) fn exists(client: &mut Client, table: &str) -> Result<bool, Error> {
+    client.query_one("SELECT to_regclass($1) IS NOT NULL", &[&table])?.try_get(0)
+}
+
+pub(super) fn is_partitioned(client: &mut Client, table: &str) -> Result<bool, Error> {
+    Ok(client
+        .query_opt("SELECT FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'p'", &[&table])?
+        .is_some())
+}
+
+/// Describes a table, or returns `None` if it does not exist.
+pub(super) fn describe_table(client: &mut Client, table: &str) -> Result<Option<Description>, Error> {
+    let rows = client.query(COLUMNS, &[&table])?;
+    if rows.is_empty() && !exists(client, table)? {
+        return Ok(None);
+    }
+    let declared =
+        rows.iter().map(|row| Declared { name: row.get(0), type_id: row.get(1), modifier: row.get(2) });
+    let mut description = resolve(client, &declared.collect::<Vec<_>>())?;
+    for (column, row) in description.columns.iter_mut().zip(&rows) {
+        column.is_required = row.get(3);
+        column.generated = generated(row);
+        column.key_position =
+            row.get::<_, Option<i32>>(6).and_then(|position| u16::try_from(position - 1).ok());
+    }
+    Ok(Some(description))
+}
+
+fn generated(row: &Row) -> Option<Generated> {
+    let is_identity: bool = row.get(5);
+    if row.get(4) { Some(Generated::Computed) } else { is_identity.then_some(Generated::Identity) }
+}
+
+pub(super) fn describe_query(client: &mut Client, query: &str) -> Result<Description, Error> {
+    let statement = client.prepare(&format!("SELECT * FROM ({query}) AS query"))?;
+    let declared = statement.columns().iter().map(|column| Declared {
+        name: column.name(),
+        type_id: column.type_().oid(),
+        modifier: column.type_modifier(),
+    });
+    resolve(client, &declared.collect::<Vec<_>>())
+}
+
+fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description, Error> {
+    let (type_ids, modifiers): (Vec<u32>, Vec<i32>) =
+        declared.iter().map(|column| (column.type_id, column.modifier)).unzip();
+    let rows = client.query(BASE_TYPES, &[&type_ids, &modifiers])?;
+    Ok(Description {
+        columns: declared
+            .iter()
+            .zip(&rows)
+            .map(|(column, row)| types::column(column.name, row.get(0)))
+            .collect(),
+        is_portable: rows.iter().all(|row| row.get(1)),
+    })
+}

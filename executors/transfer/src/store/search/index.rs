@@ -1,0 +1,199 @@
+//! Finds, creates and describes indexes and data streams, and keeps the state of transfers in their `_meta`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use ureq::http::Method;
+
+use super::{Search, encode, error_type};
+use crate::error::{Error, Kind};
+
+/// The key of [`State`] in a mapping's `_meta`.
+const STATE_KEY: &str = "berth";
+
+/// The definition of a concrete index.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Index {
+    #[serde(skip)]
+    pub(crate) name: String,
+    pub(crate) aliases: Map<String, Value>,
+    pub(crate) mappings: Value,
+    /// Settings by their full names, such as `index.uuid`.
+    pub(crate) settings: Map<String, Value>,
+    /// The data stream that this index backs.
+    pub(crate) data_stream: Option<String>,
+}
+
+impl Index {
+    pub(crate) fn setting(&self, name: &str) -> Option<&str> {
+        self.settings.get(name)?.as_str()
+    }
+
+    fn state(&self) -> Option<State> {
+        State::deserialize(&self.mappings["_meta"][STATE_KEY]).ok()
+    }
+}
+
+/// What transfers remember about an index. It lives and dies with the documents that it describes.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct State {
+    /// The fields that the document IDs are made of. Empty if the rows had no key.
+    pub(crate) key: Option<Vec<String>>,
+    /// A digest of the definition of each top-level field that a transfer derived from its source.
+    pub(crate) derived: BTreeMap<String, String>,
+    /// The watermark of each source of an incremental load.
+    pub(crate) watermarks: BTreeMap<String, String>,
+    /// Number of documents after the latest incremental load. It is 0 for a data stream, whose documents expire.
+    pub(crate) documents: u64,
+    /// The latest runs that have appended their rows, oldest first.
+    pub(crate) receipts: Vec<String>,
+}
+
+/// An existing index, alias or data stream.
+#[derive(Debug)]
+pub(crate) struct Target {
+    /// The index that receives writes.
+    pub(crate) index: Index,
+    /// Set if a data stream also has older backing indexes.
+    pub(crate) has_rolled_over: bool,
+    pub(crate) state: State,
+}
+
+impl Search {
+    /// Resolves a name. Returns `None` if nothing has it.
+    ///
+    /// # Errors
+    /// Returns an error for an alias that is not simply another name for one index.
+    pub(crate) fn target(&self, name: &str) -> Result<Option<Target>, Error> {
+        let response =
+            self.send_json(&Method::GET, &format!("/{}?flat_settings", encode(name)), &Value::Null)?;
+        if error_type(&response).as_deref() == Some("index_not_found_exception") {
+            return Ok(None);
+        }
+        let indexes: BTreeMap<String, Index> = self.parse("inspect", &response)?;
+        let mut indexes: Vec<Index> =
+            indexes.into_iter().map(|(name, index)| Index { name, ..index }).collect();
+        indexes
+            .sort_by_key(|index| index.setting("index.creation_date").and_then(|ms| ms.parse::<u64>().ok()));
+        // A rollover does not copy `_meta` to the new backing index.
+        let state = indexes.iter().rev().find_map(Index::state).unwrap_or_default();
+        let Some(index) = indexes.pop() else { return Ok(None) };
+        let is_view = |alias: &Value| {
+            ["filter", "index_routing", "search_routing"].iter().any(|key| alias.get(key).is_some())
+        };
+        if index.aliases.get(name).is_some_and(is_view)
+            || (index.data_stream.is_none() && !indexes.is_empty())
+        {
+            let cause =
+                "it is an alias with a filter, with routing or for several indexes; name one index instead";
+            return Err(self.error(Kind::Invalid, "write to", cause));
+        }
+        Ok(Some(Target { index, has_rolled_over: !indexes.is_empty(), state }))
+    }
+
+    /// Resolves a name that existed a moment ago.
+    pub(crate) fn existing_target(&self, name: &str) -> Result<Target, Error> {
+        let cause = "the index was deleted, or another transfer has started to replace it";
+        self.target(name)?.ok_or_else(|| self.error(Kind::Conflict, "write to", cause))
+    }
+
+    /// Creates an index, unless it exists. The matching index templates add to `definition`.
+    pub(crate) fn create_index(&self, name: &str, definition: &Value) -> Result<(), Error> {
+        let response = self.send_json(&Method::PUT, &format!("/{}", encode(name)), definition)?;
+        // The request may have been repeated after its response was lost.
+        if error_type(&response).as_deref() == Some("resource_already_exists_exception") {
+            return Ok(());
+        }
+        self.parse::<Value>("create", &response).map(drop)
+    }
+
+    /// Returns what the index templates would give an index with this name. Returns `None` if none matches,
+    /// or the account may not see them.
+    pub(crate) fn template_for(&self, name: &str) -> Result<Option<Index>, Error> {
+        let path = format!("/_index_template/_simulate_index/{}", encode(name));
+        let response = self.send_json(&Method::POST, &path, &Value::Null)?;
+        if response.status == 403 {
+            return Ok(None);
+        }
+        let simulated: Value = self.parse("inspect the templates for", &response)?;
+        Ok(Index::deserialize(&simulated["template"]).ok())
+    }
+
+    /// Creates a data stream. It requires an index template, so one is added if none matches, in which
+    /// `@timestamp` has the given definition.
+    pub(crate) fn create_data_stream(&self, name: &str, timestamp: &Value) -> Result<(), Error> {
+        let encoded = encode(name);
+        if self.template_for(name)?.is_none() {
+            let mappings = json!({ "properties": { "@timestamp": timestamp } });
+            let template =
+                json!({ "index_patterns": [name], "data_stream": {}, "template": { "mappings": mappings } });
+            let response =
+                self.send_json(&Method::PUT, &format!("/_index_template/berth-{encoded}"), &template)?;
+            // An account that may not manage templates depends on one that an administrator has added.
+            if response.status != 403 {
+                self.parse::<Value>("create an index template for", &response)?;
+            }
+        }
+        let response = self.send_json(&Method::PUT, &format!("/_data_stream/{encoded}"), &Value::Null)?;
+        if response.status == 405 {
+            // Elasticsearch without its data streams module creates one only for a write. This write is invalid,
+            // so it adds no document.
+            let path = format!("/{encoded}/_bulk?require_data_stream=true");
+            self.send_text(&Method::POST, &path, "application/x-ndjson", "{\"create\":{}}\n[]\n")?;
+            let cause = "the index template that matches its name has no `data_stream`";
+            return self.target(name)?.map(drop).ok_or_else(|| self.error(Kind::Invalid, "create", cause));
+        }
+        if error_type(&response).as_deref() == Some("resource_already_exists_exception") {
+            return Ok(());
+        }
+        self.parse::<Value>("create", &response).map(drop)
+    }
+
+    /// Adds fields to the mapping of a target, and stores its state.
+    pub(crate) fn update_mapping(
+        &self,
+        target: &Target,
+        properties: &Map<String, Value>,
+    ) -> Result<(), Error> {
+        let Target { index, state, .. } = target;
+        // The server replaces `_meta` as a whole.
+        let mut meta = index.mappings["_meta"].as_object().cloned().unwrap_or_default();
+        meta.insert(STATE_KEY.to_owned(), json!(state));
+        let path = match &index.data_stream {
+            Some(stream) => format!("/{}/_mapping?write_index_only=true", encode(stream)),
+            None => format!("/{}/_mapping", encode(&index.name)),
+        };
+        let body = json!({ "_meta": meta, "properties": properties });
+        self.call("update the mapping of", &Method::PUT, &path, &body).map(drop)
+    }
+
+    /// Makes all writes so far visible to searches.
+    pub(crate) fn refresh(&self, name: &str) -> Result<(), Error> {
+        self.call_all_shards("refresh", &format!("/{}/_refresh", encode(name))).map(drop)
+    }
+
+    /// Counts the documents as of the last refresh.
+    pub(crate) fn count(&self, name: &str) -> Result<u64, Error> {
+        let response =
+            self.call_all_shards("count the documents of", &format!("/{}/_count", encode(name)))?;
+        Ok(response["count"].as_u64().unwrap_or_default())
+    }
+
+    fn call_all_shards(&self, operation: &str, path: &str) -> Result<Value, Error> {
+        let response = self.call(operation, &Method::POST, path, &Value::Null)?;
+        if response["_shards"]["failed"] != 0 {
+            return Err(self.error(Kind::Unavailable, operation, "some shards did not answer"));
+        }
+        Ok(response)
+    }
+}
+
+/// Removes the state from a mapping that is copied to an index with other documents.
+pub(super) fn remove_state(mappings: &mut Value) {
+    if let Some(meta) = mappings.get_mut("_meta").and_then(Value::as_object_mut) {
+        meta.remove(STATE_KEY);
+    }
+}

@@ -1,0 +1,96 @@
+//! The secrets in a URL: its user information and its query (RFC 3986, section 3).
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use percent_encoding::percent_decode_str;
+use ureq::http::Uri;
+
+use crate::error::Error;
+
+const MASK: &str = "***";
+
+/// A URL, split into the part that is requested and its credentials.
+pub(super) struct Address {
+    pub(super) url: String,
+    /// The value of the `Authorization` header (RFC 7617).
+    pub(super) authorization: Option<String>,
+}
+
+struct Parts<'a> {
+    scheme: &'a str,
+    user_info: Option<&'a str>,
+    /// The host, port, path, query and fragment.
+    rest: &'a str,
+}
+
+impl Parts<'_> {
+    fn of(url: &str) -> Parts<'_> {
+        let (scheme, after) = url.split_once("://").unwrap_or(("", url));
+        let authority = after.split(['/', '?', '#']).next().unwrap_or_default();
+        // What looks like an invalid port is the start of a password with an unescaped delimiter.
+        let host = authority.rsplit(['@', ']']).next().unwrap_or_default();
+        let is_cut = host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err());
+        match (if is_cut { after } else { authority }).rfind('@') {
+            Some(at) => Parts { scheme, user_info: Some(&after[..at]), rest: &after[at + 1..] },
+            None => Parts { scheme, user_info: None, rest: after },
+        }
+    }
+}
+
+impl Address {
+    pub(super) fn parse(text: &str) -> Result<Address, Error> {
+        let Parts { scheme, user_info, rest } = Parts::of(text);
+        let url = format!("{scheme}://{}", rest.split('#').next().unwrap_or_default());
+        let is_ambiguous = user_info.is_some_and(|info| info.contains(['/', '?', '#']));
+        if is_ambiguous
+            || !url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()))
+        {
+            let cause = "the URL is invalid; percent-encode spaces and other special characters";
+            return Err(Error::invalid(format!("cannot read {}: {cause}", masked(text))));
+        }
+        let authorization = user_info.map(|info| {
+            let mut credentials: Vec<u8> = percent_decode_str(info).collect();
+            credentials.extend((!info.contains(':')).then_some(b':'));
+            format!("Basic {}", BASE64.encode(credentials))
+        });
+        Ok(Address { url, authorization })
+    }
+}
+
+/// Returns a URL with asterisks in place of its password and its query.
+pub(crate) fn masked(url: &str) -> String {
+    let Parts { scheme, user_info, rest } = Parts::of(url);
+    let user_info = match user_info.map(|info| info.split_once(':')) {
+        Some(Some((user, password))) if !password.is_empty() => format!("{user}:{MASK}@"),
+        // A user name without a password is a token.
+        Some(_) => format!("{MASK}@"),
+        None => String::new(),
+    };
+    match rest.split_once(['?', '#']) {
+        Some((path, _)) => format!("{scheme}://{user_info}{path}?{MASK}"),
+        None => format!("{scheme}://{user_info}{rest}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn masks_passwords_tokens_and_queries() {
+        for (url, expected) in [
+            ("http://u:SECRET@h:80/x.csv", "http://u:***@h:80/x.csv"),
+            ("http://u:SE/C?RET@h/x.csv", "http://u:***@h/x.csv"),
+            ("https://SECRET@h/x?sig=SECRET", "https://***@h/x?***"),
+            ("https://[::1]:8/a@2.tgz", "https://[::1]:8/a@2.tgz"),
+        ] {
+            assert_eq!(masked(url), expected);
+        }
+        assert!(Address::parse("http://u:SE/CRET@h/x").is_err());
+        let address = Address::parse("http://u:a%2Fb@h/x?q#f").unwrap();
+        assert_eq!(
+            (address.url.as_str(), address.authorization.as_deref()),
+            ("http://h/x?q", Some("Basic dTphL2I="))
+        );
+    }
+}

@@ -1,0 +1,125 @@
+//! Arrays, as PostgreSQL literals (`{1,NULL,"a b"}`) and as JSON.
+
+use serde_json::value::RawValue;
+
+use crate::table::column::Kind;
+
+/// PostgreSQL's limit on dimensions.
+const MAX_DEPTH: usize = 6;
+
+/// An array or one of its elements.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Item {
+    Null,
+    Value(String),
+    Array(Vec<Item>),
+}
+
+/// Splits a literal into its explicit bounds, if it has any, and its elements: `[0:1]=` and `{5,6}`.
+pub(super) fn split_bounds(literal: &str) -> (&str, &str) {
+    let is_bounds = |text: &str| text.starts_with('[') && !text.contains(['"', ',']);
+    literal.split_at(literal.find("={").filter(|at| is_bounds(&literal[..*at])).map_or(0, |at| at + 1))
+}
+
+impl Item {
+    /// Parses a literal without explicit bounds, or a JSON array.
+    pub(super) fn parse(text: &str) -> Option<Item> {
+        let mut rest = text.trim_ascii();
+        if rest.starts_with('[') {
+            return Item::from_json(serde_json::from_str(rest).ok()?, 0);
+        }
+        let item = Item::from_literal(&mut rest, 0)?;
+        (rest.is_empty() && matches!(item, Item::Array(_))).then_some(item)
+    }
+
+    fn from_json(raw: &RawValue, depth: usize) -> Option<Item> {
+        Some(match raw.get() {
+            "null" => Item::Null,
+            text if text.starts_with('[') => {
+                let items: Vec<&RawValue> = serde_json::from_str(text).ok().filter(|_| depth < MAX_DEPTH)?;
+                let items = items.into_iter().map(|item| Item::from_json(item, depth + 1));
+                Item::Array(items.collect::<Option<_>>()?)
+            }
+            text if text.starts_with('"') => Item::Value(serde_json::from_str(text).ok()?),
+            text => Item::Value(text.to_owned()),
+        })
+    }
+
+    /// Consumes one item from the start of `rest`.
+    fn from_literal(rest: &mut &str, depth: usize) -> Option<Item> {
+        *rest = rest.trim_ascii_start();
+        let Some(inner) = rest.strip_prefix('{') else { return Item::from_element(rest) };
+        *rest = inner.trim_ascii_start();
+        let mut items = Vec::new();
+        while !rest.starts_with('}') && depth < MAX_DEPTH {
+            if !items.is_empty() {
+                *rest = rest.strip_prefix(',')?;
+            }
+            items.push(Item::from_literal(rest, depth + 1)?);
+            *rest = rest.trim_ascii_start();
+        }
+        *rest = rest.strip_prefix('}')?;
+        Some(Item::Array(items))
+    }
+
+    fn from_element(rest: &mut &str) -> Option<Item> {
+        let Some(quoted) = rest.strip_prefix('"') else {
+            let (text, after) = rest.split_at(rest.find([',', '}', '{', '"', '\\'])?);
+            *rest = after;
+            return match text.trim_ascii() {
+                "" => None,
+                text if text.eq_ignore_ascii_case("NULL") => Some(Item::Null),
+                text => Some(Item::Value(text.to_owned())),
+            };
+        };
+        let (mut value, mut chars) = (String::new(), quoted.chars());
+        loop {
+            match chars.next()? {
+                '"' => break,
+                '\\' => value.push(chars.next()?),
+                other => value.push(other),
+            }
+        }
+        *rest = chars.as_str();
+        Some(Item::Value(value))
+    }
+
+    /// Replaces each element that is not NULL.
+    pub(super) fn try_map<E>(
+        self,
+        map: &mut impl FnMut(String) -> Result<Option<String>, E>,
+    ) -> Result<Item, E> {
+        Ok(match self {
+            Item::Null => Item::Null,
+            Item::Value(value) => map(value)?.map_or(Item::Null, Item::Value),
+            Item::Array(items) => {
+                Item::Array(items.into_iter().map(|item| item.try_map(map)).collect::<Result<_, E>>()?)
+            }
+        })
+    }
+
+    pub(super) fn to_literal(&self) -> String {
+        match self {
+            Item::Null => "NULL".to_owned(),
+            Item::Value(value) => format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"")),
+            Item::Array(items) => {
+                format!("{{{}}}", items.iter().map(Item::to_literal).collect::<Vec<_>>().join(","))
+            }
+        }
+    }
+
+    pub(super) fn to_json(&self, element: Kind) -> String {
+        match self {
+            Item::Null => "null".to_owned(),
+            Item::Value(value) => {
+                let mut text = Vec::new();
+                // Documents stay strings, or their arrays and nulls could not be told from the outer array's.
+                if element == Kind::Json { Kind::Text(None) } else { element }.to_json(value, &mut text);
+                String::from_utf8_lossy(&text).into_owned()
+            }
+            Item::Array(items) => {
+                format!("[{}]", items.iter().map(|item| item.to_json(element)).collect::<Vec<_>>().join(","))
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! A canonical form of JSON, in which documents with equal content have equal text.
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::number::Decimal;
+
+/// Each level parses its content again, so the depth bounds both the stack and the time.
+const MAX_DEPTH: usize = 128;
+
+/// A document without white space, with sorted members and normalized numbers and strings.
+#[derive(Debug, Default)]
+pub(super) struct Canonical {
+    pub(super) text: String,
+    pub(super) has_duplicate_keys: bool,
+}
+
+impl Canonical {
+    /// Returns `None` if the text is not JSON, or is nested too deeply.
+    pub(super) fn of(text: &str) -> Option<Canonical> {
+        let mut canonical = Canonical::default();
+        canonical.push(serde_json::from_str(text).ok()?, 0)?;
+        Some(canonical)
+    }
+
+    fn push(&mut self, raw: &RawValue, depth: usize) -> Option<()> {
+        let text = raw.get();
+        match text.as_bytes().first().filter(|_| depth < MAX_DEPTH)? {
+            b'{' => {
+                let Members(mut members) = serde_json::from_str(text).ok()?;
+                members.sort_by(|(one, _), (other, _)| one.cmp(other));
+                self.has_duplicate_keys |= members.windows(2).any(|pair| pair[0].0 == pair[1].0);
+                self.text.push('{');
+                for (name, value) in members {
+                    self.text.push_str(&format!("{}:", Value::from(name)));
+                    self.push(value, depth + 1)?;
+                    self.text.push(',');
+                }
+                self.text.push('}');
+            }
+            b'[' => {
+                self.text.push('[');
+                for item in serde_json::from_str::<Vec<&RawValue>>(text).ok()? {
+                    self.push(item, depth + 1)?;
+                    self.text.push(',');
+                }
+                self.text.push(']');
+            }
+            b'"' => self.text.push_str(&serde_json::from_str::<Value>(text).ok()?.to_string()),
+            _ => self
+                .text
+                .push_str(&Decimal::parse(text).map_or(text.to_owned(), |number| number.to_scientific())),
+        }
+        Some(())
+    }
+}
+
+/// The members of an object, including those with the same name.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Members(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'de> {
+    type Value = Members<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,150 @@
+//! Exact decimal numbers of any length.
+
+use std::fmt;
+
+use berth_transfer_spec::cast::Excess;
+
+/// The largest exponent that is accepted. It covers PostgreSQL's `numeric`, and bounds the formatted length.
+const MAX_EXPONENT: i64 = 200_000;
+
+/// The number `digits` × 10^`exponent`. Equal numbers have equal fields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Decimal {
+    is_negative: bool,
+    /// ASCII digits without leading or trailing zeros. Empty for 0.
+    digits: String,
+    exponent: i64,
+}
+
+impl Decimal {
+    /// Parses forms such as `-1.50`, `.5` and `1e-3`.
+    pub(crate) fn parse(text: &str) -> Option<Decimal> {
+        let text = text.trim_ascii();
+        let (mantissa, exponent) = match text.split_once(['e', 'E']) {
+            Some((mantissa, exponent)) => (mantissa, i64::from(exponent.parse::<i32>().ok()?)),
+            None => (text, 0),
+        };
+        let unsigned = mantissa.strip_prefix(['-', '+']).unwrap_or(mantissa);
+        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+        let digits = [whole, fraction].concat();
+        if digits.is_empty()
+            || !digits.bytes().all(|byte| byte.is_ascii_digit())
+            || exponent.abs() > MAX_EXPONENT
+        {
+            return None;
+        }
+        Some(Decimal::new(mantissa.starts_with('-'), digits, exponent - length(fraction)))
+    }
+
+    fn new(is_negative: bool, mut digits: String, exponent: i64) -> Decimal {
+        let significant = digits.trim_end_matches('0').len();
+        let exponent = exponent + length(&digits[significant..]);
+        digits.truncate(significant);
+        digits.drain(..digits.len() - digits.trim_start_matches('0').len());
+        if digits.is_empty() {
+            return Decimal { is_negative: false, digits, exponent: 0 };
+        }
+        Decimal { is_negative, digits, exponent }
+    }
+
+    /// Returns `true` if the number has at most `scale` digits after the point.
+    pub(super) fn fits_scale(&self, scale: i64) -> bool {
+        self.digits.is_empty() || -self.exponent <= scale
+    }
+
+    /// Returns `true` if the magnitude is below 10^`power`.
+    pub(super) fn is_below(&self, power: i64) -> bool {
+        self.digits.is_empty() || length(&self.digits) + self.exponent <= power
+    }
+
+    /// Reduces the number to `scale` digits after the point.
+    pub(crate) fn reduce(self, scale: i64, excess: Excess) -> Decimal {
+        if self.fits_scale(scale) {
+            return self;
+        }
+        let Ok(kept) = usize::try_from(length(&self.digits) + self.exponent + scale) else {
+            return Decimal::new(false, String::new(), 0);
+        };
+        let (kept, dropped) = self.digits.split_at(kept);
+        if excess == Excess::Truncate || dropped < "5" {
+            return Decimal::new(self.is_negative, kept.to_owned(), -scale);
+        }
+        // The carry turns trailing nines into zeros, and increments the digit before them.
+        let mut digits = kept.trim_end_matches('9').to_owned();
+        let zeros = length(&kept[digits.len()..]);
+        let last = digits.pop().and_then(|digit| char::from_digit(digit.to_digit(10)? + 1, 10));
+        digits.push(last.unwrap_or('1'));
+        Decimal::new(self.is_negative, digits, zeros - scale)
+    }
+
+    /// Returns the number if it is an integer in range.
+    pub(crate) fn to_integer(&self) -> Option<i128> {
+        if self.digits.is_empty() {
+            return Some(0);
+        }
+        let factor = 10_i128.checked_pow(u32::try_from(self.exponent).ok()?)?;
+        let magnitude = self.digits.parse::<i128>().ok()?.checked_mul(factor)?;
+        Some(if self.is_negative { -magnitude } else { magnitude })
+    }
+
+    /// Formats the number with an exponent, so that the text is about as long as the one it was parsed from.
+    pub(super) fn to_scientific(&self) -> String {
+        format!("{}0{}e{}", if self.is_negative { "-" } else { "" }, self.digits, self.exponent)
+    }
+
+    /// Returns `true` if `float` gives this number back, in its shortest form or with this many digits.
+    pub(crate) fn is_kept_by(&self, float: impl fmt::LowerExp) -> bool {
+        // No binary64 number has more significant digits.
+        let precision = self.digits.len().saturating_sub(1).min(767);
+        let is_same = |text: String| Decimal::parse(&text).as_ref() == Some(self);
+        is_same(format!("{float:e}")) || is_same(format!("{float:.precision$e}"))
+    }
+}
+
+impl fmt::Display for Decimal {
+    /// Formats the number without an exponent or unnecessary zeros.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, digits) = (if self.is_negative { "-" } else { "" }, &self.digits);
+        let zeros = |count: i64| "0".repeat(usize::try_from(count).unwrap_or_default());
+        let whole = length(digits) + self.exponent;
+        match usize::try_from(whole) {
+            _ if digits.is_empty() => f.write_str("0"),
+            _ if self.exponent >= 0 => write!(f, "{sign}{digits}{}", zeros(self.exponent)),
+            Ok(whole @ 1..) => write!(f, "{sign}{}.{}", &digits[..whole], &digits[whole..]),
+            _ => write!(f, "{sign}0.{}{digits}", zeros(-whole)),
+        }
+    }
+}
+
+fn length(digits: &str) -> i64 {
+    i64::try_from(digits.len()).expect("no string is that long")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn normalizes_equal_numbers() {
+        for (text, plain) in [("-0.0", "0"), ("+01.50", "1.5"), ("12e3", "12000"), ("-.5E-2", "-0.005")] {
+            assert_eq!(Decimal::parse(text).unwrap().to_string(), plain);
+        }
+        for text in ["", ".", "1,5", "--1", "NaN", "1e", "1e999999"] {
+            assert_eq!(Decimal::parse(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn reduces_like_integer_arithmetic(number in -99_999_i128..99_999, dropped in 1_u32..7) {
+            let reduce = |excess| {
+                Decimal::parse(&format!("{number}e-{dropped}")).unwrap().reduce(0, excess).to_integer()
+            };
+            let unit = 10_i128.pow(dropped);
+            prop_assert_eq!(reduce(Excess::Truncate), Some(number / unit));
+            prop_assert_eq!(reduce(Excess::Round), Some((number + number.signum() * unit / 2) / unit));
+        }
+    }
+}

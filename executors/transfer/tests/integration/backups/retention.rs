@@ -1,0 +1,156 @@
+//! Choosing and deleting generations, also next to backups that are running or have been killed.
+
+use anyhow::{Result, ensure};
+
+use super::{BACKUP, Background, Paused, RESTORE, generations, objects, run_on, source};
+use crate::support::{Run, Workspace, wait_for};
+
+/// Changes numbers in the trailer of the generation that a backup wrote, to simulate another time.
+fn set_times(workspace: &Workspace, backup: &Run, fields: &[(&str, i64)]) -> Result<()> {
+    let manifest = format!("bk/generations/{}.ndjson", backup.output("generation"));
+    for (field, value) in fields {
+        workspace.sh(&format!(r#"sed -i -E '$s/"{field}":[0-9]+/"{field}":{value}/' {manifest}"#))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
+    let workspace = source("echo shared > b")?;
+    for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
+        workspace.write("s/a", content)?;
+        run_on(&workspace, day, BACKUP)?.expect(0, "2 files")?;
+    }
+    ensure!(objects(&workspace)? == "2 3 5 retried shared");
+    let listed = generations(&workspace, "bk/")?;
+    ensure!(listed.len() == 4 && listed[0]["time_ms"] == 1_767_322_800_000_i64, "{listed:?}");
+    ensure!(listed[0]["files"] == 2 && listed[0]["bytes"] == 8, "{listed:?}");
+    let restore = |selector: &str| workspace.run(&format!("from bk/\nto out/\nrestore {selector}"));
+    for (selector, content) in
+        [("latest", "5"), ("2026-01-04", "3"), (listed[0]["name"].as_str().unwrap(), "2")]
+    {
+        restore(selector)?.expect(0, "2 files")?;
+        ensure!(workspace.read("out/a")? == content.as_bytes(), "{selector}");
+    }
+    restore("2026-01-01")?.expect(66, "2026-01-02T03-00-00Z")?;
+    restore("yesterday")?.expect(64, "not a valid time")?;
+    run_on(&workspace, 1, BACKUP)?.expect(0, "`restore: latest` does not select it")?;
+    workspace.run("from typo/\nto \nonly generations")?.expect(66, "it has none").map(drop)
+}
+
+#[test]
+fn backups_that_share_only_a_logical_date_are_not_retries() -> Result<()> {
+    let workspace = source("")?;
+    for content in ["1", "2", "3", "4"] {
+        workspace.write("s/a", content)?;
+        Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", "2026-01-05T03:00:00Z"))?
+            .expect(0, "")?;
+    }
+    ensure!(objects(&workspace)? == "2 3 4");
+    Ok(())
+}
+
+#[test]
+fn late_retry_keeps_generation_that_was_read_on_time() -> Result<()> {
+    let workspace = source("echo monday > a")?;
+    let backup = || run_on(&workspace, 5, "from s/\nto bk/\ngenerations 1")?.expect(0, "");
+    let restore = || workspace.run("from bk/\nto out/\nrestore 2026-01-05");
+    let monday = backup()?;
+    restore()?.expect(0, "was read after the requested time")?;
+    set_times(&workspace, &monday, &[("finished_ms", 1_767_582_060_000)])?;
+    restore()?.expect_output("warnings", "")?;
+
+    workspace.write("s/a", "friday\n")?;
+    let friday = backup()?;
+    restore()?.expect(0, &format!("{} has data that was read after", friday.output("generation")))?;
+    ensure!(workspace.read("out/a")? == b"monday\n");
+    workspace.run(RESTORE)?.expect(0, friday.output("generation")).map(drop)
+}
+
+#[test]
+fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
+    const FUTURE_MS: i64 = 7_000_000_000_000;
+    let workspace = source("echo 1 > a")?;
+    let first = Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", "2191-01-01T00:00:00Z"))?;
+    let first = first.expect(0, "is in the future")?;
+    ensure!(!first.output("generation").starts_with("2191"));
+    // The writer's clock is wrong, too.
+    let times = [("time_ms", FUTURE_MS), ("finished_ms", FUTURE_MS), ("started_ns", FUTURE_MS * 1_000_000)];
+    set_times(&workspace, &first, &times)?;
+    for (content, kept) in [("2", "1 2"), ("3", "1 2 3"), ("4", "2 3 4")] {
+        workspace.write("s/a", content)?;
+        workspace.run(BACKUP)?.expect(0, "")?;
+        workspace.run(RESTORE)?.expect(0, "")?;
+        ensure!(workspace.read("out/a")? == content.as_bytes() && objects(&workspace)? == kept, "{content}");
+    }
+    Ok(())
+}
+
+#[test]
+fn generations_of_another_source_never_expire() -> Result<()> {
+    let workspace = source("mkdir ../other; echo other > ../other/a")?;
+    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(0, "")?;
+    for content in ["1", "2"] {
+        workspace.write("s/a", content)?;
+        workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "is from another source")?;
+    }
+    ensure!(objects(&workspace)? == "2 other");
+    workspace.run(RESTORE)?.expect(0, "is from another source").map(drop)
+}
+
+#[test]
+fn simultaneous_backups_do_not_collide() -> Result<()> {
+    let workspace = source("for n in $(seq 50); do echo $n > $n; done")?;
+    Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(0)?;
+    let listed = generations(&workspace, "bk/")?;
+    ensure!(listed.len() == 3, "{listed:?}");
+    for (index, generation) in listed.iter().enumerate() {
+        let name = generation["name"].as_str().unwrap();
+        workspace.run(&format!("from bk/\nto {index}/\nrestore {name}"))?.expect(0, "50 files")?;
+        workspace.sh(&format!("diff -r s {index}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
+    let workspace = source("seq -s - 1000 > a; echo b > b; mkdir ../other; echo other > ../other/c")?;
+    // The rate limit lets the first file pass, and holds back the second for an hour.
+    let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
+    let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
+    let stored = wait_for("the first object", first)?;
+    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(0, "1 file")?;
+    drop(stalled);
+    ensure!(generations(&workspace, "bk/")?.len() == 1);
+
+    workspace.write("bk/objects/00/.0123456789abcdef.berth-part", "interrupted")?;
+    workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "2 files")?.expect_output("copied", 1)?;
+    ensure!(first() == Some(stored), "the first object was stored again");
+    ensure!(workspace.sh("find bk -type f | wc -l")?.trim() == "5", "two manifests and three objects remain");
+    workspace.run(RESTORE)?.expect(0, "")?;
+    workspace.sh("diff -r s out").map(drop)
+}
+
+#[test]
+fn lease_of_another_host_protects_objects_until_it_expires() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "");
+    backup()?;
+    workspace.sh("echo 2 > s/a; echo > bk/leases/backup.elsewhere.1.0")?;
+    backup()?;
+    ensure!(objects(&workspace)? == "1 2");
+    workspace.sh("touch -d '1 hour ago' bk/leases/*")?;
+    backup()?;
+    ensure!(objects(&workspace)? == "2");
+    Ok(())
+}
+
+#[test]
+fn backup_whose_lease_was_broken_writes_no_generation() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
+    workspace.sh("rm bk/leases/backup.*")?;
+    ensure!(paused.finish(69)?.contains("its lease has expired"));
+    ensure!(generations(&workspace, "bk/")?.is_empty());
+    Ok(())
+}

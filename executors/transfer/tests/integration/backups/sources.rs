@@ -1,0 +1,115 @@
+//! Sources that change, cannot be read, or are empty.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::{BACKUP, Paused, RESTORE, generations, source};
+
+#[test]
+fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
+    let workspace = source("for name in log edited replaced gone same; do echo 1 > $name; done")?;
+    let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
+    workspace
+        .sh("cd s; echo 2 >> log; echo 2 > edited; echo longer > t; mv t replaced; rm gone; echo 1 > new")?;
+    let log = paused.finish(0)?;
+    ensure!(log.contains("log: it grew") && log.contains("1 skipped, 3 altered"), "{log}");
+    workspace.run(RESTORE)?.expect(0, "4 files")?;
+    ensure!(workspace.sh("cd out; cat log edited replaced same")? == "1\n2\nlonger\n1\n");
+    workspace.run(BACKUP)?.expect_output("altered", 0)?;
+    workspace.run(RESTORE)?.expect(0, "5 files")?;
+    workspace.sh("diff -r s out").map(drop)
+}
+
+#[test]
+fn file_that_is_replaced_all_the_time_is_stored_whole() -> Result<()> {
+    let (workspace, is_done) = (source("printf '<>' > status")?, AtomicBool::new(false));
+    let run = thread::scope(|scope| {
+        scope.spawn(|| {
+            for length in (0..100).cycle().take_while(|_| !is_done.load(Relaxed)) {
+                let next = workspace.write("next", format!("<{}>", "x".repeat(length))).unwrap();
+                // An inode number is not reused while the old file has a name.
+                fs::hard_link(&next, workspace.path(format!("old-{}", jiff::Timestamp::now()))).unwrap();
+                fs::rename(next, workspace.path("s/status")).unwrap();
+                thread::sleep(Duration::from_millis(1));
+            }
+        });
+        let run = workspace.run(BACKUP);
+        is_done.store(true, Relaxed);
+        run
+    });
+    run?.expect(0, "complete: 1 file")?;
+    workspace.run(RESTORE)?.expect(0, "")?;
+    workspace.sh("grep -x '<x*>' out/status").map(drop)
+}
+
+#[test]
+fn symlink_that_appears_after_listing_is_not_followed() -> Result<()> {
+    let workspace = source("mkdir d ../private; echo 1 | tee a b d/key; echo secret > ../private/key")?;
+    let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
+    workspace.sh("rm -r s/a s/d; ln -s ../private/key s/a; ln -s ../private s/d")?;
+    ensure!(paused.finish(0)?.contains("2 skipped"));
+    workspace.sh("! grep -r secret bk").map(drop)
+}
+
+#[test]
+fn exact_backup_of_changed_source_writes_no_generation() -> Result<()> {
+    let workspace = source("echo 1 > log")?;
+    let paused = Paused::start(&workspace, "bk", &[&format!("{BACKUP}exact true")])?;
+    workspace.sh("echo 2 >> s/log")?;
+    paused.finish(79)?;
+    ensure!(generations(&workspace, "bk/")?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn unreadable_entries_stop_nothing_else_and_excluded_ones_are_not_read() -> Result<()> {
+    let workspace = source("mkdir -m 0 lost+found; echo 1 | tee a locked z; chmod 0 locked")?;
+    let backup = |options| workspace.run_unprivileged(&format!("from s/\nto bk/\ngenerations 1\n{options}"));
+    backup("")?.expect(79, "is incomplete")?.expect(79, "lost+found")?.expect_output("skipped", 2)?;
+    workspace.run(RESTORE)?.expect(79, "locked is not in this incomplete generation")?;
+    ensure!(workspace.sh("ls out")? == "a\nz\n");
+
+    backup("exclude lost+found/\nexclude locked\nexact true")?.expect(0, "2 files")?;
+    workspace.write("s/a", "2\n")?;
+    backup("")?.expect(79, "is incomplete")?;
+    let states: Vec<_> = generations(&workspace, "bk/")?.iter().map(|it| it["complete"] == true).collect();
+    ensure!(states == [true, false], "an incomplete generation displaces no complete one: {states:?}");
+    workspace.run(RESTORE)?.expect(0, "is newer but incomplete")?;
+    ensure!(workspace.read("out/a")? == b"1\n");
+    workspace.sh("chmod 700 s/lost+found").map(drop)
+}
+
+#[test]
+fn owners_that_cannot_be_restored_are_reported() -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let workspace = source("echo 1 > a; echo 2 > tool; chmod 4755 tool")?;
+    workspace.run(BACKUP)?.expect(0, "")?;
+    workspace.run_unprivileged(RESTORE)?.expect(0, "a and 1 more: the original owner was not restored")?;
+    ensure!(workspace.sh("stat -c %a out/tool")? == "755\n");
+    Ok(())
+}
+
+#[test]
+fn empty_source_replaces_no_generation() -> Result<()> {
+    let workspace = source("mkdir d; echo 1 > a")?;
+    let backup = |options| workspace.run(&format!("from s/\nto bk/\ngenerations 1\n{options}"));
+    backup("")?.expect(0, "1 file")?;
+    backup("include b")?.expect(66, "allow_empty")?;
+    workspace.sh("rm s/a")?;
+    backup("")?.expect(66, "allow_empty")?;
+    workspace.run(RESTORE)?.expect(0, "1 file")?;
+    backup("allow_empty true")?.expect(0, "1 deleted").map(drop)
+}
+
+#[test]
+fn backup_inside_its_source_must_be_excluded() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    workspace.run("from s/\nto s/bk/\ngenerations 1")?.expect(64, "inside the source")?;
+    workspace.run("from s/\nto s/bk/\ngenerations 1\nexclude /bk/")?.expect(0, "1 file").map(drop)
+}

@@ -1,0 +1,212 @@
+//! Copies between local directories, which show the engine's behavior without any server. Results are checked
+//! with `diff` and `find`.
+
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+
+use crate::support::{Run, Workspace, wait_for};
+
+const COPY: &str = "from s/\nto out/\n";
+
+/// Creates a workspace, in which `script` has run in the source directory `s`.
+fn source(script: &str) -> Result<Workspace> {
+    let workspace = Workspace::new()?;
+    workspace.sh(&format!("mkdir s; cd s; {script}"))?;
+    Ok(workspace)
+}
+
+fn copy(workspace: &Workspace, options: &str) -> Result<Run> {
+    workspace.run(&format!("{COPY}{options}"))
+}
+
+fn ensure_same(workspace: &Workspace) -> Result<()> {
+    let differences = workspace.sh("diff -r --no-dereference s out 2>&1 || true")?;
+    ensure!(differences.is_empty(), "{differences}");
+    Ok(())
+}
+
+/// Checks the destination's paths, which `expected` separates with spaces.
+fn ensure_paths(workspace: &Workspace, expected: &str) -> Result<()> {
+    let found = workspace.sh("find out -mindepth 1 -printf '%P\\n' | LC_ALL=C sort | xargs")?;
+    ensure!(found.trim() == expected, "the destination has `{found}`");
+    Ok(())
+}
+
+#[test]
+fn copies_change_that_keeps_size_and_time() -> Result<()> {
+    let workspace = source("printf 1111 > a; touch -d @1700000000 a")?;
+    copy(&workspace, "")?.expect(0, "1 copied")?;
+    copy(&workspace, "")?.expect(0, "0 copied")?;
+    for change in [
+        "printf 2222 > s/a; touch -d @1700000001.5 s/a",
+        "printf 3333 > s/a; touch -d @1700000001.5 s/a",
+        "printf 4444 > b; touch -d @1600000000 b; mv b s/a",
+        "printf edit > out/a",
+    ] {
+        workspace.sh(change)?;
+        copy(&workspace, "")?.expect(0, "1 copied")?;
+        ensure_same(&workspace)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn keeps_symlinks_directories_modes_and_times() -> Result<()> {
+    let workspace = source(
+        "mkdir -p releases/3 empty; echo app > releases/3/app; ln -s releases/3 current; ln -s /none dangling
+         echo x > x.berth-part; chmod 750 releases/3/app; chmod 500 releases/3
+         touch -h -d @1000000000.25 releases/3/app releases/3 empty current",
+    )?;
+    let attributes =
+        |dir: &str| workspace.sh(&format!("find {dir} -mindepth 1 -printf '%P %y %m %T@ %l\\n' | sort"));
+    for change in ["true", "echo new > s/releases/3/app; ln -sfn releases s/current"] {
+        workspace.sh(change)?;
+        workspace
+            .run_unprivileged(&format!("{COPY}verify read_back\nexact true\n"))?
+            .expect(0, "read back")?;
+        ensure_same(&workspace)?;
+        assert_eq!(attributes("out")?, attributes("s")?);
+    }
+    workspace.sh("chmod -R u+w s out").map(drop)
+}
+
+#[test]
+fn names_and_counts_what_it_skips() -> Result<()> {
+    let workspace = source("echo a > a; mkfifo control; echo b > .0123456789abcdef.berth-part")?;
+    for options in ["", "verify read_back\n", "verify none\n", "only verify\n", "only plan\n"] {
+        let run = copy(&workspace, options)?.expect(0, "skipped control: it is a FIFO")?;
+        let run = run.expect(0, "skipped .0123456789abcdef.berth-part")?.expect_output("skipped", 2)?;
+        ensure!(run.output("warnings").contains("control"), "{run:?}");
+    }
+    ensure_paths(&workspace, "a")?;
+    copy(&workspace, "exact true\n")?.expect(79, "cannot make an exact copy")?;
+    copy(&workspace, "exact true\ninclude a\n")?.expect(0, "")?.expect_output("skipped", 0).map(drop)
+}
+
+#[test]
+fn empty_source_is_an_error_unless_allowed() -> Result<()> {
+    let workspace = source("mkdir ../out; echo a > ../out/a")?;
+    for from in ["s/", "typo/"] {
+        for options in ["", "mirror 100\n", "only verify\n", "only plan\n"] {
+            workspace.run(&format!("from {from}\nto out/\n{options}"))?.expect(66, from)?;
+        }
+        workspace.run(&format!("from {from}\nto pipe:cat\n"))?.expect(66, from)?;
+        workspace.run(&format!("from {from}\nto out/\nallow_empty true\n"))?.expect(0, "0 files")?;
+    }
+    // The root of a new volume has a directory but no files.
+    workspace.sh("mkdir s/lost+found")?;
+    copy(&workspace, "mirror 100\n")?.expect(66, "nothing was deleted")?;
+    ensure_paths(&workspace, "a lost+found")?;
+    copy(&workspace, "mirror 100\nallow_empty true\n")?.expect(0, "1 deleted")?;
+    ensure_same(&workspace)
+}
+
+#[test]
+fn copies_any_name_that_the_disk_allows() -> Result<()> {
+    let workspace = source("echo a > a; echo z > z")?;
+    workspace.write(OsStr::from_bytes(b"s/m\xff/caf\xe9.txt"), "Latin-1")?;
+    workspace.write(OsStr::from_bytes(b"s/m\xff/caf\\xe9.txt"), "its escaped form")?;
+    workspace.write(format!("s/{}", "n".repeat(255)), "long")?;
+    workspace.write(format!("s/{}", "m".repeat(250)), vec![7; (8 << 20) + 1])?;
+    copy(&workspace, "verify read_back\n")?.expect(0, "6 files")?;
+    ensure_same(&workspace)
+}
+
+#[test]
+fn unreadable_entry_stops_neither_others_nor_a_transfer_that_excludes_it() -> Result<()> {
+    let workspace =
+        source("mkdir lost+found ../out; echo a > a; echo k > key; echo z > z; echo old > ../out/old")?;
+    for name in ["s/lost+found", "s/key"] {
+        fs::set_permissions(workspace.path(name), Permissions::from_mode(0o000))?;
+    }
+    let run = |options: &str| workspace.run_unprivileged(&format!("{COPY}mirror 100\n{options}"));
+    run("")?.expect(79, "lost+found")?.expect(79, "s/key")?.expect(79, "all others were copied")?;
+    ensure_paths(&workspace, "a old z")?;
+    run("exclude lost+found/\nexclude key\nverify read_back\n")?.expect(0, "1 deleted")?;
+    ensure_paths(&workspace, "a z")?;
+    workspace.sh("chmod 700 s/lost+found").map(drop)
+}
+
+#[test]
+fn mirror_replaces_entries_of_another_kind_without_following_symlinks() -> Result<()> {
+    let workspace = source(
+        "mkdir was-file was-link; echo 1 > was-file/a; echo 2 > was-link/a; echo 3 > was-dir
+         cd ..; mkdir -p out/was-dir/deep out/gone/empty outside; echo 4 > out/was-dir/deep/a; echo 5 > out/was-file
+         echo safe > outside/a; ln -s ../outside out/was-link; ln -s ../outside out/link",
+    )?;
+    copy(&workspace, "")?.expect(79, "cannot copy")?;
+    copy(&workspace, "mirror 10\n")?.expect(79, "mirroring was not completed")?;
+    copy(&workspace, "mirror 100\n")?.expect(0, "4 deleted")?;
+    ensure!(workspace.read("outside/a")? == b"safe\n");
+    ensure_same(&workspace)
+}
+
+#[test]
+fn rejects_transfer_that_overlaps_itself_or_mirrors_a_file() -> Result<()> {
+    let workspace = source("mkdir in; echo a > in/a; ln -s s ../alias")?;
+    for (spec, cause) in [
+        ("from s/\nto s/in/../\n", "they are the same"),
+        ("from s/in/a\nto alias/in/\n", "they are the same"),
+        ("from s/\nto alias/copy/\n", "the destination is inside the source"),
+        ("from s/in/\nto s/\nmirror 100\n", "would delete it"),
+        ("from s/in/a\nto out/\nmirror 100\n", "it is not a directory"),
+    ] {
+        workspace.run(spec)?.expect(64, cause)?;
+    }
+    workspace.run("from s/\nto s/copy/\nexclude copy/\n")?.expect(0, "1 file").map(drop)
+}
+
+#[test]
+fn verification_does_not_trust_the_records_of_the_copy() -> Result<()> {
+    let workspace = source("printf 1111 > a; echo b > b; ln -s a link")?;
+    copy(&workspace, "")?.expect(0, "3 files")?;
+    workspace.sh("printf 2222 > out/a; touch -r s/a out/a")?;
+    copy(&workspace, "verify read_back\n")?.expect(79, "a: content differs")?;
+    workspace.sh("rm out/b; ln -sfn b out/link; echo c > out/c")?;
+    let run = copy(&workspace, "only verify\nmirror 100\n")?.expect(79, "b: missing")?;
+    run.expect(79, "link: file type or symlink target differs")?.expect(79, "c: not in the source").map(drop)
+}
+
+#[test]
+fn reports_differing_file_that_must_not_be_overwritten() -> Result<()> {
+    let workspace = source("echo 1 > same; echo 2 > other; cp -r . ../out; echo 3 > ../out/other")?;
+    copy(&workspace, "overwrite never\n")?.expect(0, "skipped other")?.expect_output("skipped", 1)?;
+    ensure!(workspace.read("out/other")? == b"3\n");
+    Ok(())
+}
+
+#[test]
+fn rejects_file_whose_size_hides_its_content() -> Result<()> {
+    Workspace::new()?.run("from /proc/version\nto out/\n")?.expect(79, "content but no size").map(drop)
+}
+
+#[test]
+fn reports_file_that_a_command_did_not_read() -> Result<()> {
+    let workspace = source("head -c 300000 /dev/zero > large.bin; echo small > small.bin")?;
+    for (command, skipped) in [("cat > /dev/null", 0), ("head -c 1000", 1), ("true", 2)] {
+        workspace
+            .run(&format!("from s/\nto pipe:{command}\n"))?
+            .expect(0, "")?
+            .expect_output("skipped", skipped)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn killed_transfer_copies_only_the_remaining_files() -> Result<()> {
+    let workspace = source("for n in $(seq 10 49); do head -c 100000 /dev/urandom > $n; done")?;
+    let mut command = workspace.command(&format!("{COPY}at_once 1\nmax_rate 50000\n"))?;
+    let mut child = command.stderr(Stdio::null()).spawn()?;
+    let started = wait_for("the first file", || workspace.path("out/10").exists().then_some(()));
+    child.kill()?;
+    child.wait()?;
+    started?;
+    let present: u32 = workspace.sh("ls out | wc -l")?.trim().parse()?;
+    copy(&workspace, "")?.expect(0, "40 files")?.expect_output("copied", 40 - present)?;
+    ensure_same(&workspace)
+}

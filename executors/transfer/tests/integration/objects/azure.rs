@@ -1,0 +1,254 @@
+//! Azure Blob Storage.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
+use crate::support::{Azurite, ObjectStore as _, Run, random_bytes, stdout_of};
+
+/// The properties of a blob, as the headers of a download.
+pub(super) const PROPERTIES: [&str; 6] = [
+    "Content-Type: text/html",
+    "Content-Encoding: gzip",
+    "Content-Language: de",
+    "Content-Disposition: inline",
+    "Cache-Control: max-age=60",
+    "x-ms-meta-owner: ops",
+];
+const SERVER_SIDE: [&str; 2] = ["auto", "never"];
+
+#[test]
+fn copies_blobs_whole() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    azurite.account().create("raw")?;
+    let fixture = Fixture::new("az", azurite.account(), &azurite.server)?;
+    let own: &[(&str, Case)] = cases![
+        keeps_properties,
+        copies_again_after_change_of_properties,
+        keeps_blob_types,
+        gives_large_blob_an_md5,
+        skips_only_empty_directory_markers,
+        takes_over_unfinished_upload_only_on_request,
+        rejects_only_the_invalid_name,
+    ];
+    fixture.check(&[ANY_STORE, own].concat())
+}
+
+/// Uploads a blob with [`PROPERTIES`], a tag and a tier.
+pub(super) fn put_with_properties(fixture: &Fixture<'_>, path: &str, body: &[u8]) -> Result<()> {
+    let mut headers = vec!["x-ms-tags: class=top%20secret".to_owned(), "x-ms-access-tier: Cool".to_owned()];
+    let prefix = |header: &str| if header.starts_with("x-ms-") { "" } else { "x-ms-blob-" };
+    headers.extend(PROPERTIES.map(|header| format!("{}{header}", prefix(header))));
+    fixture.store.put(path, &headers.iter().map(String::as_str).collect::<Vec<_>>(), body)
+}
+
+/// Checks for what [`put_with_properties`] uploads.
+pub(super) fn ensure_properties(fixture: &Fixture<'_>, path: &str, body: &[u8]) -> Result<()> {
+    let copy = fixture.store.get(path)?;
+    ensure!(copy.body == body, "{path} differs");
+    ensure_headers(&copy, &PROPERTIES)?;
+    ensure_headers(&fixture.store.request("HEAD", path, &[], &[])?, &["x-ms-access-tier: Cool"])?;
+    let tags = fixture.store.get(&format!("{path}?comp=tags"))?.text();
+    ensure!(tags.contains("<Key>class</Key><Value>top secret</Value>"), "{path}: {tags}");
+    Ok(())
+}
+
+pub(super) fn ensure_md5(fixture: &Fixture<'_>, file: &Path, path: &str) -> Result<()> {
+    let stored = fixture.store.rclone(&["md5sum", &format!("store:{path}")])?;
+    ensure!(stored.get(..32) == stdout_of(Command::new("md5sum").arg(file))?.get(..32), "{stored}");
+    Ok(())
+}
+
+/// Azurite fails to copy some blobs with the encoding `gzip`, so this also covers the fallback to an ordinary copy.
+fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
+    let large = random_bytes(LARGE);
+    let blobs = [("index.html", GZIP), ("empty", &[]), ("large", &large)];
+    for (name, body) in blobs {
+        put_with_properties(fixture, &format!("raw/site/{name}"), body)?;
+    }
+    for mode in SERVER_SIDE {
+        let (to, options) = (format!("$RAW/site-{mode}/"), format!("server_side {mode}\nverify read_back"));
+        fixture.copy("$RAW/site/", &to, &options)?;
+        ensure!(mode == "auto" || fixture.proxy.large_requests() > 0);
+        for (name, body) in blobs {
+            ensure_properties(fixture, &format!("raw/site-{mode}/{name}"), body)?;
+        }
+        fixture.copy("$RAW/site/", &to, "")?.expect_output("copied", 0)?;
+    }
+    fixture.copy("$RAW/site/index.html", "$RAW/single", "server_side never")?;
+    ensure_properties(fixture, "raw/single", GZIP)?;
+    fixture
+        .run("$RAW/site/index.html", "index.html", "")?
+        .expect(0, "content encoding")?
+        .expect_output("altered", 1)?;
+    ensure!(fixture.workspace.read("index.html")? == GZIP);
+    Ok(())
+}
+
+fn copies_again_after_change_of_properties(fixture: &Fixture<'_>) -> Result<()> {
+    put_with_properties(fixture, "raw/tagged/a", GZIP)?;
+    fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
+    // Neither change affects the ETag.
+    let tags = b"<Tags><TagSet><Tag><Key>class</Key><Value>public</Value></Tag></TagSet></Tags>";
+    fixture
+        .store
+        .request("PUT", "raw/tagged/a?comp=tags", &["Content-Type: application/xml"], tags)?
+        .ensure_success()?;
+    fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
+    ensure!(fixture.store.get("raw/tagged-2/a?comp=tags")?.text().contains("public"));
+    fixture
+        .store
+        .request("PUT", "raw/tagged/a?comp=tier", &["x-ms-access-tier: Hot"], &[])?
+        .ensure_success()?;
+    fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
+    ensure_headers(&fixture.store.request("HEAD", "raw/tagged-2/a", &[], &[])?, &["x-ms-access-tier: Hot"])
+}
+
+fn keeps_blob_types(fixture: &Fixture<'_>) -> Result<()> {
+    let put =
+        |path, headers: &[&str], body| fixture.store.request("PUT", path, headers, body)?.ensure_success();
+    put("raw/typed/log", &["x-ms-blob-type: AppendBlob"], &[])?;
+    put("raw/typed/log?comp=appendblock", &[], b"line\n")?;
+    put(
+        "raw/typed/disk.vhd",
+        &["x-ms-blob-type: PageBlob", &format!("x-ms-blob-content-length: {LARGE}")],
+        &[],
+    )?;
+    put(
+        "raw/typed/disk.vhd?comp=page",
+        &["x-ms-page-write: update", "x-ms-range: bytes=512-1023"],
+        &[7; 512],
+    )?;
+    for mode in SERVER_SIDE {
+        let to = format!("$RAW/typed-{mode}/");
+        fixture.store.put(&format!("raw/typed-{mode}/log"), &[], b"other")?;
+        fixture.copy("$RAW/typed/", &to, &format!("server_side {mode}\nverify read_back"))?;
+        for (name, kind) in [("log", "AppendBlob"), ("disk.vhd", "PageBlob")] {
+            let copy = fixture.store.get(&format!("raw/typed-{mode}/{name}"))?;
+            ensure!(copy.header("x-ms-blob-type") == kind, "{mode}: {:?}", copy.headers);
+            ensure!(copy.body == fixture.store.get(&format!("raw/typed/{name}"))?.body, "{mode}: {name}");
+        }
+        fixture.copy("$RAW/typed/", &to, "")?.expect_output("copied", 0)?;
+    }
+    Ok(())
+}
+
+fn gives_large_blob_an_md5(fixture: &Fixture<'_>) -> Result<()> {
+    let file = fixture.workspace.write("large", random_bytes(LARGE))?;
+    fixture.copy("large", "$RAW/large", "")?;
+    ensure_md5(fixture, &file, "raw/large")
+}
+
+fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/marked/file", &["x-ms-meta-hdi_isfolder: false"], b"nine byte")?;
+    fixture.store.put("raw/marked/full", &["x-ms-meta-hdi_isfolder: true"], b"content")?;
+    fixture.store.put("raw/marked/dir/", &[], b"four")?;
+    fixture.store.put("raw/marked/folder", &["x-ms-meta-hdi_isfolder: true"], &[])?;
+    for mode in SERVER_SIDE {
+        let run = fixture.run(
+            "$RAW/marked/",
+            &format!("$RAW/marked-{mode}/"),
+            &format!("server_side {mode}\nverify read_back"),
+        )?;
+        run.expect(0, "skipped folder/")?.expect_output("files", 3)?.expect_output("skipped", 1)?;
+        for (name, content) in [("file", "nine byte"), ("full", "content"), ("dir/", "four")] {
+            ensure!(fixture.store.get(&format!("raw/marked-{mode}/{name}"))?.text() == content);
+        }
+    }
+    fixture.run("$RAW/marked/", "marked/", "")?.expect(79, "dir/")?;
+    ensure!(fixture.workspace.read("marked/file")? == b"nine byte");
+    Ok(())
+}
+
+fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result<()> {
+    for size in [1, LARGE] {
+        let (path, to) = (format!("raw/taken-{size}"), format!("$RAW/taken-{size}"));
+        fixture.workspace.write("taken", random_bytes(size))?;
+        fixture
+            .store
+            .request("PUT", &format!("{path}?comp=block&blockid=QUFB"), &[], b"x")?
+            .ensure_success()?;
+        fixture.run("taken", &to, "")?.expect(79, "take_over")?;
+        fixture.copy("taken", &to, "take_over true")?;
+        ensure!(fixture.store.get(&path)?.body == random_bytes(size));
+    }
+    Ok(())
+}
+
+fn rejects_only_the_invalid_name(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.workspace.write("odd/a\u{8}b", "1")?;
+    fixture.workspace.write("odd/z", "2")?;
+    fixture.run("odd/", "$RAW/odd/", "")?.expect(79, "control character")?;
+    ensure!(fixture.store.rclone(&["lsf", "store:raw/odd"])? == "z\n");
+    Ok(())
+}
+
+#[test]
+fn works_across_accounts_and_with_minimal_permissions() -> Result<()> {
+    let Some(azurite) = Azurite::start()? else { return Ok(()) };
+    let (account, other) = (azurite.account(), azurite.other_account());
+    account.create("raw")?;
+    let fixture = Fixture::new("az", account, &azurite.server)?;
+    fixture.connect("other", &other.connection())?;
+    for permissions in ["r", "rl", "cw", "cwl", "racwdl"] {
+        fixture.connect(permissions, &account.connection_with(&account.container_sas("raw", permissions)))?;
+    }
+    let content = random_bytes(LARGE);
+    fixture.store.put("raw/in/a", &["x-ms-blob-cache-control: no-cache"], &content)?;
+    for source in ["lake", "rl"] {
+        fixture.copy(&format!("az://{source}/raw/in/"), &format!("az://other/new/{source}/"), "")?;
+        ensure!(fixture.proxy.large_requests() == 0, "{:#?}", fixture.proxy.requests());
+        let copy = other.get(&format!("new/{source}/a"))?;
+        ensure!(copy.body == content);
+        ensure_headers(&copy, &["Cache-Control: no-cache"])?;
+    }
+    fixture.check(cases![
+        downloads_blob_with_read_permission,
+        uploads_to_drop_box,
+        uploads_without_read_permission,
+        tests_connection_with_container_sas,
+    ])
+}
+
+fn downloads_blob_with_read_permission(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/one", &[], b"1")?;
+    fixture.copy("az://r/raw/one", "one", "")?;
+    ensure!(fixture.workspace.read("one")? == b"1");
+    fixture.run("az://r/raw/none", "none", "")?.expect(66, "does not exist").map(drop)
+}
+
+fn uploads_to_drop_box(fixture: &Fixture<'_>) -> Result<()> {
+    for size in [1, 2, LARGE] {
+        fixture.workspace.write("drop", random_bytes(size))?;
+        fixture.copy("drop", "az://cw/raw/drop", "verify none")?;
+        ensure!(fixture.store.get("raw/drop")?.body == random_bytes(size));
+    }
+    fixture.run("drop", "az://cw/raw/drop", "")?.expect(77, "--no-verify").map(drop)
+}
+
+fn uploads_without_read_permission(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.workspace.write("unread", "1")?;
+    fixture.copy("unread", "az://cwl/raw/unread", "")?;
+    ensure!(fixture.store.get("raw/unread")?.text() == "1");
+    fixture.copy("unread", "az://cwl/raw/unread", "")?.expect_output("copied", 0).map(drop)
+}
+
+fn tests_connection_with_container_sas(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.connect("wrong", &fixture.store.connection().replace("\n\n", "\n\nQUFB"))?;
+    for (name, code) in [("lake", 0), ("racwdl", 0), ("r", 0), ("wrong", 77)] {
+        fixture.workspace.write(
+            "spec/wait",
+            format!(
+                "connection {name}
+"
+            ),
+        )?;
+        let run = Run::of(&mut fixture.workspace.command("")?);
+        fs::remove_file(fixture.workspace.path("spec/wait"))?;
+        run?.expect(code, "")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! An HTTP proxy that records the traffic between a transfer and a server.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+
+use anyhow::Result;
+
+/// A request with a body of at least this many bytes is large.
+const LARGE_BODY: usize = 1 << 20;
+
+#[derive(Default)]
+struct Traffic {
+    /// The first line of each request.
+    requests: Vec<String>,
+    large_requests: usize,
+    /// The number of large requests that reach the server, if it is limited.
+    max_large_requests: Option<usize>,
+}
+
+#[derive(Clone)]
+pub(super) struct Proxy {
+    port: u16,
+    server_port: u16,
+    traffic: Arc<Mutex<Traffic>>,
+}
+
+impl Proxy {
+    pub(super) fn start(server_port: u16) -> Result<Proxy> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let proxy = Proxy { port: listener.local_addr()?.port(), server_port, traffic: Arc::default() };
+        let shared = proxy.clone();
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let proxy = shared.clone();
+                thread::spawn(move || proxy.serve(&client));
+            }
+        });
+        Ok(proxy)
+    }
+
+    /// Points the text of a connection to this proxy.
+    pub(super) fn redirect(&self, connection: &str) -> String {
+        connection.replace(&format!("127.0.0.1:{}", self.server_port), &format!("127.0.0.1:{}", self.port))
+    }
+
+    fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn reset(&self) {
+        *self.traffic() = Traffic::default();
+    }
+
+    /// Leaves all large requests after the first `count` unanswered, until the next reset.
+    pub(super) fn drop_large_requests_after(&self, count: usize) {
+        self.traffic().max_large_requests = Some(count);
+    }
+
+    pub(super) fn requests(&self) -> Vec<String> {
+        self.traffic().requests.clone()
+    }
+
+    /// Returns the number of requests whose first line contains `text`.
+    pub(super) fn count(&self, text: &str) -> usize {
+        self.traffic().requests.iter().filter(|line| line.contains(text)).count()
+    }
+
+    pub(super) fn large_requests(&self) -> usize {
+        self.traffic().large_requests
+    }
+
+    fn serve(&self, client: &TcpStream) -> Result<()> {
+        let server = TcpStream::connect(("127.0.0.1", self.server_port))?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let _ = io::copy(&mut &server, &mut &*client);
+                client.shutdown(Shutdown::Both)
+            });
+            let forwarded = self.forward_requests(client, &server);
+            server.shutdown(Shutdown::Both)?;
+            forwarded
+        })
+    }
+
+    fn forward_requests(&self, client: &TcpStream, mut server: &TcpStream) -> Result<()> {
+        let mut client = BufReader::new(client);
+        loop {
+            let mut head = String::new();
+            while client.read_line(&mut head)? > 2 {}
+            let Some(line) = head.lines().next() else { return Ok(()) };
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+            let mut body = vec![0; length.unwrap_or("0").parse()?];
+            client.read_exact(&mut body)?;
+            if self.record(line, body.len() >= LARGE_BODY) {
+                server.write_all(&[head.as_bytes(), &body].concat())?;
+            }
+        }
+    }
+
+    /// Records a request, and returns `true` if it may reach the server.
+    fn record(&self, line: &str, is_large: bool) -> bool {
+        let mut traffic = self.traffic();
+        traffic.requests.push(line.to_owned());
+        traffic.large_requests += usize::from(is_large);
+        !is_large || traffic.max_large_requests.is_none_or(|max| traffic.large_requests <= max)
+    }
+}

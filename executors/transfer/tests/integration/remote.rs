@@ -1,0 +1,107 @@
+//! Remote jobs. Livy and YARN are the real servers, and results are checked with `curl` and with the files
+//! that the jobs write. Scripted services inject faults and stand in for other APIs.
+
+mod generic;
+mod livy;
+mod service;
+mod yarn;
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+
+use crate::support::{Run, Workspace, stdout_of, wait_for};
+
+/// Options that make a JVM start quickly.
+const JVM_OPTIONS: [&str; 3] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m"];
+
+/// Makes the tests that start a JVM run one after the other.
+fn exclusive_jvm() -> MutexGuard<'static, ()> {
+    static JVM: Mutex<()> = Mutex::new(());
+    JVM.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn get_json(url: &str) -> Result<Value> {
+    let text = stdout_of(Command::new("curl").args(["-sS", "-H", "Accept: application/json", url]))?;
+    serde_json::from_str(&text).with_context(|| text.clone())
+}
+
+/// A remote task, with the settings that the servers would give to its attempts.
+struct Task(Workspace);
+
+impl Task {
+    fn new(key: &str, settings: &[(&str, &str)]) -> Result<Task> {
+        let task = Task(Workspace::new()?);
+        for (name, value) in [("key", key), ("every", "100")].iter().chain(settings) {
+            task.set(name, value)?;
+        }
+        Ok(task)
+    }
+
+    fn set(&self, name: &str, value: &str) -> Result<()> {
+        self.0.write(format!("spec/remote/{name}"), value).map(drop)
+    }
+
+    /// Runs an attempt to its end.
+    fn run(&self) -> Result<Run> {
+        Run::of(&mut self.0.command("")?)
+    }
+
+    /// Starts an attempt, and waits until its status contains `text`.
+    fn start(&self, text: &str) -> Result<Attempt> {
+        let address = self.0.path("progress");
+        let _ = fs::remove_file(&address);
+        let socket = UnixDatagram::bind(&address)?;
+        socket.set_nonblocking(true)?;
+        let mut command = self.0.command("")?;
+        let mut attempt = Attempt(command.env("BERTH_SOCK", address).stderr(Stdio::piped()).spawn()?);
+        let mut buffer = [0; 8192];
+        let is_running = wait_for(text, || {
+            while let Ok(length) = socket.recv(&mut buffer) {
+                if String::from_utf8_lossy(&buffer[..length]).contains(text) {
+                    return Some(true);
+                }
+            }
+            attempt.0.try_wait().ok().flatten().map(|_| false)
+        })?;
+        ensure!(is_running, "the attempt ended before `{text}`: {:?}", attempt.result()?);
+        Ok(attempt)
+    }
+}
+
+/// A running attempt, which is killed on drop.
+struct Attempt(Child);
+
+impl Attempt {
+    fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill(Pid::from_raw(self.0.id().try_into()?), signal)?)
+    }
+
+    /// Waits for the end, and returns the exit code and stderr.
+    fn result(&mut self) -> Result<(Option<i32>, String)> {
+        let status = wait_for("the attempt to end", || self.0.try_wait().ok().flatten())?;
+        Ok((status.code(), std::io::read_to_string(self.0.stderr.take().context("no stderr")?)?))
+    }
+
+    fn expect(mut self, code: i32, text: &str) -> Result<()> {
+        let (actual, log) = self.result()?;
+        ensure!(
+            actual == Some(code) && log.contains(text),
+            "expected {code} and `{text}`: {actual:?}, {log}"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,164 @@
+//! `kind: http`, against scripted services with the behaviors of real APIs.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::Task;
+use super::service::{Fault, Request, Response, respond, serve};
+
+const KEY: &str = "berth-a-1";
+const PAGE_SIZE: usize = 2;
+
+struct Job {
+    name: String,
+    state: &'static str,
+}
+
+/// A service that already holds several pages of other users' jobs. A job's ID is its index.
+#[derive(Clone)]
+struct Jobs(Arc<Mutex<Vec<Job>>>);
+
+impl Jobs {
+    /// Starts the service, and returns it with its URL.
+    fn start() -> Result<(Jobs, String)> {
+        let others = (0..5).map(|index| Job { name: format!("{KEY}{index}"), state: "done" });
+        let jobs = Jobs(Arc::new(Mutex::new(others.collect())));
+        let served = jobs.clone();
+        Ok((jobs, serve(move |request| served.handle(request))?))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn submissions(&self) -> usize {
+        self.lock().iter().filter(|job| job.name == KEY).count()
+    }
+
+    fn handle(&self, request: &Request) -> Option<Response> {
+        let mut jobs = self.lock();
+        let (route, argument) =
+            request.target[1..].split_once(['/', '=']).unwrap_or((&request.target[1..], ""));
+        let number = argument.parse().unwrap_or(0);
+        match route {
+            "submit" | "accept" => {
+                let state = if argument == "slow" { "running" } else { "done" };
+                jobs.push(Job { name: request.body.clone(), state });
+                if route == "submit" {
+                    respond(201, json!({ "id": jobs.len() - 1 }))
+                } else {
+                    respond(202, "")
+                }
+            }
+            "state" => respond(200, json!({ "state": jobs[number].state })),
+            "job" => respond(200, json!({ "name": jobs[number].name, "state": jobs[number].state })),
+            "cancel" => {
+                jobs[number].state = "killed";
+                respond(204, "")
+            }
+            "named" => match jobs.iter().position(|job| job.name == argument) {
+                Some(id) => respond(200, json!({ "id": id, "state": jobs[id].state })),
+                None => respond(404, ""),
+            },
+            "list?from" => page(&jobs, number),
+            "linked?from" => page(&jobs, number).map(|mut response| {
+                if number + PAGE_SIZE < jobs.len() {
+                    response.headers =
+                        format!("Link: </linked?from={}>; rel=\"next\"\r\n", number + PAGE_SIZE);
+                }
+                response
+            }),
+            _ => respond(404, ""),
+        }
+    }
+}
+
+fn page(jobs: &[Job], from: usize) -> Option<Response> {
+    let listed = jobs.iter().enumerate().skip(from).take(PAGE_SIZE);
+    let listed: Value = listed.map(|(id, job)| json!({ "id": id, "name": job.name })).collect();
+    let token = Some(from + PAGE_SIZE).filter(|next| *next < jobs.len());
+    let url = token.map(|next| format!("/list?from={next}"));
+    respond(200, json!({ "total": jobs.len(), "jobs": listed, "more": { "token": token, "url": url } }))
+}
+
+/// Returns a task for the service at `url`. A setting that starts with `/` is a path on it.
+fn task(url: &str, settings: &[(&str, &str)]) -> Result<Task> {
+    let task = Task::new(KEY, &[("body", "{key}"), ("succeeded", "done"), ("failed", "killed")])?;
+    let defaults = [("submit", "/submit"), ("status", "/state/{id}"), ("cancel", "/cancel/{id}")];
+    for (name, value) in defaults.iter().chain(settings) {
+        task.set(name, &format!("{}{value}", if value.starts_with('/') { url } else { "" }))?;
+    }
+    Ok(task)
+}
+
+#[test]
+fn job_is_found_on_any_page_after_lost_or_empty_response() -> Result<()> {
+    let lookups: [&[(&str, &str)]; 5] = [
+        &[("find", "/named/{key}")],
+        &[("find", "/linked?from=0")],
+        &[("find", "/list?from={offset}")],
+        &[("find", "/list?from={page}"), ("next_page", "more.token")],
+        &[("find", "/list?from=0"), ("next_page", "more.url")],
+    ];
+    for lookup in lookups {
+        for (submit, fault) in [("/submit", Fault::ResponseLost), ("/accept", Fault::RequestLost)] {
+            let (jobs, url) = Jobs::start()?;
+            let task = task(&url, lookup)?;
+            task.set("submit", &(fault.proxy(&url)? + submit))?;
+            task.run()?.expect(0, "job 5 finished: done")?;
+            task.run()?.expect(0, "job 5 finished: done")?;
+            ensure!(jobs.submissions() == 1, "{lookup:?}, {fault:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn unreliable_lookup_fails_before_submission() -> Result<()> {
+    let (jobs, url) = Jobs::start()?;
+    task(&url, &[("find", "/list?from=0")])?.run()?.expect(64, "the list continues after 2 jobs")?;
+    task(&url, &[("find", "/mistyped")])?.run()?.expect(64, "HTTP 404 instead of a list")?;
+    ensure!(jobs.submissions() == 0);
+    Ok(())
+}
+
+#[test]
+fn job_addressed_by_key_needs_no_id() -> Result<()> {
+    let (jobs, url) = Jobs::start()?;
+    let settings = [("submit", "/accept"), ("status", "/named/{key}"), ("cancel", "/named/{key}")];
+    task(&url, &settings)?.run()?.expect(0, "job berth-a-1 finished: done")?;
+    ensure!(jobs.submissions() == 1);
+    Ok(())
+}
+
+#[test]
+fn reused_id_is_neither_reported_nor_cancelled() -> Result<()> {
+    for identity in [("status", "/job/{id}"), ("find", "/named/{key}")] {
+        for state in ["done", "running"] {
+            let (jobs, url) = Jobs::start()?;
+            let task = task(&url, &[("submit", "/submit/slow"), identity])?;
+            let attempt = task.start("job 5: running")?;
+            jobs.lock()[5] = Job { name: "other".to_owned(), state };
+            if state == "running" {
+                attempt.signal(Signal::SIGTERM)?;
+            }
+            attempt.expect(73, "job 5 is unknown to the service")?;
+            ensure!(jobs.submissions() == 0 && jobs.lock()[5].state == state);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn stop_cancels_job() -> Result<()> {
+    let (jobs, url) = Jobs::start()?;
+    let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;
+    let attempt = task.start("job 5: running")?;
+    attempt.signal(Signal::SIGTERM)?;
+    attempt.expect(75, "cancelled job 5")?;
+    ensure!(jobs.lock()[5].state == "killed");
+    Ok(())
+}

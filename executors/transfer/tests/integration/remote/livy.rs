@@ -1,0 +1,197 @@
+//! `kind: livy`. `BERTH_TEST_LIVY` is a directory with Livy's JAR files, and `BERTH_TEST_SPARK` is Spark's home.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::service::{Fault, serve_tls};
+use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
+use crate::support::{Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+
+/// Runs Python files with Spark. Any other batch is a shell script, which costs no JVM.
+const SPARK_SUBMIT: &str = r#"#!/bin/sh
+case "$*" in
+  --version) printf 'version 3.5.3\nUsing Scala version 2.12.18, Java\n' ;;
+  *.py*) SPARK_HOME=$BERTH_TEST_SPARK exec "$BERTH_TEST_SPARK/bin/spark-submit" "$@" ;;
+  *) for script; do :; done; exec sh -c "$script" ;;
+esac
+"#;
+
+const SPARK_JOB: &str = "import sys
+from pyspark import SparkContext
+with open(sys.argv[1], 'a') as out:
+    print(SparkContext().parallelize(range(101), 1).sum(), file=out)
+";
+
+struct Livy {
+    server: Option<Server>,
+    port: u16,
+    url: String,
+    jars: PathBuf,
+    home: Workspace,
+}
+
+impl Livy {
+    fn start() -> Result<Option<Livy>> {
+        let (Some(jars), Some(_)) = (env_or_skip("BERTH_TEST_LIVY")?, env_or_skip("BERTH_TEST_SPARK")?)
+        else {
+            return Ok(None);
+        };
+        let (home, port) = (Workspace::new()?, free_port()?);
+        fs::set_permissions(home.write("bin/spark-submit", SPARK_SUBMIT)?, Permissions::from_mode(0o755))?;
+        let settings = format!(
+            "livy.server.host=127.0.0.1\nlivy.server.port={port}\nlivy.ui.enabled=false\n\
+             livy.file.local-dir-whitelist=/\nlivy.server.csrf-protection.enabled=true\n"
+        );
+        home.write("conf/livy.conf", settings)?;
+        let mut livy = Livy { server: None, port, url: format!("http://127.0.0.1:{port}"), jars, home };
+        livy.restart()?;
+        Ok(Some(livy))
+    }
+
+    /// Starts a server that knows no batches, and whose IDs start at 0.
+    fn restart(&mut self) -> Result<()> {
+        self.server = None;
+        let mut java = Command::new("java");
+        java.args(JVM_OPTIONS).arg("-cp").arg(self.jars.join("*")).arg("org.apache.livy.server.LivyServer");
+        java.envs(["LIVY_HOME", "LIVY_LOG_DIR", "SPARK_HOME"].map(|name| (name, self.home.dir())));
+        java.current_dir(self.home.dir());
+        java.env("SPARK_LOCAL_IP", "127.0.0.1").env("SPARK_SUBMIT_OPTS", JVM_OPTIONS[..2].join(" "));
+        self.server = Some(Server::start(&mut java, self.port, &self.home.path("log"), Signal::SIGKILL)?);
+        let answer = wait_for("Livy", || get_json(&format!("{}/batches", self.url)).ok());
+        answer.map(drop).with_context(|| fs::read_to_string(self.home.path("log")).unwrap_or_default())
+    }
+
+    /// Returns a task whose batch appends a line to the file `key`, and then runs `script`.
+    fn task(&self, key: &str, script: &str) -> Result<Task> {
+        let body = script_batch(&format!("echo $$ >> {{key}}; {script}")).to_string();
+        Task::new(key, &[("kind", "livy"), ("url", &self.url), ("body", &body)])
+    }
+
+    /// Returns the process IDs of all batches that were started with a key.
+    fn processes(&self, key: &str) -> Vec<String> {
+        fs::read_to_string(self.home.path(key)).unwrap_or_default().lines().map(str::to_owned).collect()
+    }
+
+    fn ensure_started_once(&self, key: &str) -> Result<()> {
+        ensure!(self.processes(key).len() == 1, "{key} was started as {:?}", self.processes(key));
+        Ok(())
+    }
+
+    /// Submits batches as another user.
+    fn submit_others(&self, count: usize, script: &str) -> Result<()> {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSf", "-H", "X-Requested-By: test", "-H", "Content-Type: application/json"]);
+        curl.args(["-d", &script_batch(script).to_string()]);
+        stdout_of(curl.args(vec![format!("{}/batches", self.url); count])).map(drop)
+    }
+}
+
+fn script_batch(script: &str) -> Value {
+    json!({ "file": "file:///script", "args": [script] })
+}
+
+/// Returns a script that runs until a file exists, or the test's directory is gone.
+fn until_exists(file: &str) -> String {
+    format!("while [ ! -e {file} ] && [ -e conf ]; do sleep 0.1; done")
+}
+
+#[test]
+fn batch_is_submitted_once_and_identified_by_its_name() -> Result<()> {
+    let _jvm = exclusive_jvm();
+    let Some(mut livy) = Livy::start()? else { return Ok(()) };
+    forgotten_batch_is_not_confused_with_its_successor(&mut livy)?;
+    // Livy lists only its 100 oldest batches.
+    livy.submit_others(100, "true")?;
+    lost_messages_do_not_start_second_batch(&livy)?;
+    next_attempt_reattaches(&livy)?;
+    failure_shows_log_and_is_not_resubmitted(&livy)?;
+    stop_kills_batch(&livy)?;
+    private_ca_is_required_and_sufficient(&livy)?;
+    name_in_body_is_rejected(&livy)?;
+    spark_computes_result(&livy)
+}
+
+fn forgotten_batch_is_not_confused_with_its_successor(livy: &mut Livy) -> Result<()> {
+    let task = livy.task("berth-forgotten", &until_exists("never"))?;
+    let attempt = task.start("job 0: running")?;
+    wait_for("the batch", || livy.processes("berth-forgotten").pop())?;
+    // Hold the attempt until another user's batch has succeeded with the same ID.
+    attempt.signal(Signal::SIGSTOP)?;
+    livy.restart()?;
+    livy.submit_others(1, "true")?;
+    let url = format!("{}/batches/0", livy.url);
+    wait_for("the other batch", || get_json(&url).ok().filter(|batch| batch["state"] == "success"))?;
+    attempt.signal(Signal::SIGCONT)?;
+    attempt.expect(73, "job 0 is unknown to the service")?;
+    task.set("submitted", "true")?;
+    task.run()?.expect(73, "is unknown to the service")?;
+    livy.ensure_started_once("berth-forgotten")
+}
+
+fn lost_messages_do_not_start_second_batch(livy: &Livy) -> Result<()> {
+    for (index, fault) in Fault::ALL.into_iter().enumerate() {
+        let key = format!("berth-fault-{index}");
+        let task = livy.task(&key, "true")?;
+        task.set("url", &fault.proxy(&livy.url)?)?;
+        let run = task.run()?.expect(0, "finished: success")?;
+        run.expect_output("id", &get_json(&format!("{}/batches/{key}", livy.url))?["id"])?;
+        livy.ensure_started_once(&key)?;
+    }
+    Ok(())
+}
+
+fn next_attempt_reattaches(livy: &Livy) -> Result<()> {
+    let task = livy.task("berth-killed", &until_exists("released"))?;
+    drop(task.start(": running")?);
+    let second = task.start(": running")?;
+    livy.home.write("released", "")?;
+    second.expect(0, "finished: success")?;
+    livy.ensure_started_once("berth-killed")
+}
+
+fn failure_shows_log_and_is_not_resubmitted(livy: &Livy) -> Result<()> {
+    let task = livy.task("berth-failed", "echo no such table; exit 3")?;
+    task.run()?.expect(1, "finished: dead")?;
+    task.run()?.expect(1, "finished: dead: no such table")?;
+    livy.ensure_started_once("berth-failed")
+}
+
+fn stop_kills_batch(livy: &Livy) -> Result<()> {
+    let attempt = livy.task("berth-stopped", &until_exists("never"))?.start(": running")?;
+    let process = wait_for("the batch", || livy.processes("berth-stopped").pop())?;
+    attempt.signal(Signal::SIGTERM)?;
+    attempt.expect(75, "cancelled job")?;
+    wait_for("the batch to end", || fs::metadata(format!("/proc/{process}")).err()).map(drop)
+}
+
+fn private_ca_is_required_and_sufficient(livy: &Livy) -> Result<()> {
+    let (task, upstream) = (livy.task("berth-tls", "true")?, livy.url.clone());
+    let (url, ca) = serve_tls(move |request| request.forward(&upstream))?;
+    task.set("url", &url)?;
+    task.run()?.expect(77, "`ca`")?;
+    task.set("ca", &ca)?;
+    task.run()?.expect(0, "finished: success")?;
+    livy.ensure_started_once("berth-tls")
+}
+
+fn name_in_body_is_rejected(livy: &Livy) -> Result<()> {
+    let task = livy.task("berth-named", "true")?;
+    task.set("body", r#"{"file": "a.py", "name": "orders"}"#)?;
+    task.run()?.expect(64, "cannot set `name`").map(drop)
+}
+
+fn spark_computes_result(livy: &Livy) -> Result<()> {
+    let file = format!("file://{}", livy.home.write("sum.py", SPARK_JOB)?.display());
+    let conf = json!({ "spark.ui.enabled": "false", "spark.local.dir": livy.home.dir() });
+    let task = livy.task("berth-spark", "")?;
+    task.set("body", &json!({ "file": file, "args": ["sum"], "conf": conf }).to_string())?;
+    task.run()?.expect(0, "finished: success")?;
+    ensure!(livy.home.read("sum")? == b"5050\n");
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! Loads into Elasticsearch and OpenSearch, checked with `curl`.
+//!
+//! `BERTH_TEST_ELASTICSEARCH` and `BERTH_TEST_OPENSEARCH` are the directories of their distributions. A server
+//! takes long to start, so one test per server runs all cases. While working on a case, set the variable to
+//! the `http://` URL of a running server whose indexes may be deleted, and `BERTH_TEST_CASE` to its name.
+
+use anyhow::{Result, ensure};
+
+use server::{Product, SearchServer};
+
+mod faults;
+mod files;
+mod server;
+mod tables;
+
+type Case = fn(&SearchServer) -> Result<()>;
+
+macro_rules! cases {
+    ($($case:path),* $(,)?) => { &[$((stringify!($case), $case)),*] };
+}
+
+const CASES: &[(&str, Case)] = cases![
+    files::identical_rows_stay_apart,
+    files::mapping_holds_all_values,
+    files::other_delimiter_needs_a_setting,
+    files::duplicate_ids_are_rejected,
+    files::existing_mapping_never_changes_values_silently,
+    files::replace_keeps_settings_mappings_and_aliases,
+    files::replace_applies_templates,
+    files::replace_refuses_an_empty_source,
+    files::transforms_apply_to_json,
+    files::append_adds_rows_once_per_run,
+    files::data_stream_has_no_duplicates_after_a_rollover,
+    files::ambiguous_destinations_are_refused,
+    tables::mapping_follows_column_types,
+    tables::composite_keys_stay_distinct,
+    tables::incremental_load_has_a_watermark_per_source,
+    faults::throttling_and_lost_responses_are_retried,
+    faults::oversized_requests_are_split,
+    faults::killed_replace_leaves_the_index_unchanged,
+    faults::overtaken_replace_is_not_published,
+    faults::read_back_detects_a_lost_write,
+    faults::credentials_and_certificate_are_checked,
+];
+
+#[test]
+fn loads_into_elasticsearch() -> Result<()> {
+    run_cases(Product::Elasticsearch)
+}
+
+#[test]
+fn loads_into_opensearch() -> Result<()> {
+    run_cases(Product::OpenSearch)
+}
+
+fn run_cases(product: Product) -> Result<()> {
+    let Some(server) = SearchServer::start(product)? else { return Ok(()) };
+    let filter = std::env::var("BERTH_TEST_CASE").unwrap_or_default();
+    let cases = CASES.iter().filter(|(name, _)| name.contains(&filter));
+    let failures: Vec<String> =
+        cases.filter_map(|(name, case)| Some(format!("{name}: {:?}", case(&server).err()?))).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Ok(())
+}

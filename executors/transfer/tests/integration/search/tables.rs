@@ -1,0 +1,140 @@
+//! Loads from PostgreSQL.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+
+use super::server::SearchServer;
+use crate::databases::servers::start_postgres;
+use crate::support::{Server, Workspace, env_or_skip, stdout_of, wait_for};
+
+struct Postgres {
+    psql: PathBuf,
+    server: Server,
+}
+
+impl Postgres {
+    fn sql(&self, text: &str) -> Result<String> {
+        let url = format!("postgresql://postgres@127.0.0.1:{}", self.server.port);
+        stdout_of(Command::new(&self.psql).args(["--no-psqlrc", "--command", text, &url]))
+    }
+}
+
+/// A database, and a workspace in which it is the connection `crm`.
+struct Source {
+    workspace: Workspace,
+    database: Postgres,
+}
+
+impl Source {
+    fn start(server: &SearchServer, sql: &str) -> Result<Source> {
+        let programs = env_or_skip("BERTH_TEST_POSTGRES")?.context("PostgreSQL is not installed")?;
+        let workspace = server.workspace()?;
+        let database =
+            Postgres { psql: programs.join("psql"), server: start_postgres(&programs, workspace.dir())? };
+        wait_for("PostgreSQL", || database.sql("SELECT 1").ok())?;
+        database.sql(sql)?;
+        let port = database.server.port;
+        workspace
+            .connect("crm", &format!("kind=pg\nendpoint=127.0.0.1:{port}/postgres\naccount=postgres\n\n"))?;
+        Ok(Source { workspace, database })
+    }
+}
+
+pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> {
+    let Source { workspace, database } = Source::start(
+        server,
+        r#"CREATE TABLE goods (id bigint PRIMARY KEY, price numeric, code text, sold boolean, at timestamptz, born date,
+               data bytea, tags int[], extra json, token uuid);
+           INSERT INTO goods VALUES (9007199254740993, 10, '12', true, '2026-01-31 23:59:59.999999+00', '1901-02-03',
+               '\x00ff', '{1,2}', E'{"a":\n1.5}', NULL), (2, 1, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)"#,
+    )?;
+    let spec = "from pg://crm/goods\nto es://search/goods\nverify read_back\n";
+    workspace.run(&format!("{spec}exact true\n"))?.expect(0, "2 rows")?;
+    server.expect_types(
+        "goods",
+        &[("id", "long"), ("price", "double"), ("code", "text"), ("sold", "boolean")],
+    )?;
+    server.expect_types(
+        "goods",
+        &[("at", "date_nanos"), ("born", "date"), ("tags", "long"), ("token", "keyword")],
+    )?;
+    ensure!(server.get("/goods/_source/9007199254740993")?["data"] == "AP8=");
+    ensure!(
+        server.count("goods", "tags:2 AND extra.a:1.5 AND at:{\"2026-01-31T23:59:59.999000Z\" TO *}")? == 1
+    );
+
+    database.sql("UPDATE goods SET price = 0.5 WHERE id = 2")?;
+    workspace.run(&format!("{spec}rows merge\n"))?.expect(0, "2 rows")?;
+    ensure!(server.count("goods", "*")? == 2 && server.sum("goods", "price")? == 10.5);
+
+    database.sql("DELETE FROM goods WHERE id = 2; INSERT INTO goods (id, price) VALUES (3, 'NaN'), (4, 0.12345678901234567890123)")?;
+    workspace.run(spec)?.expect(79, "`price` cannot hold \"NaN\"")?;
+    ensure!(server.count("goods", "id:2")? == 1 && server.indexes("goods")? == 1);
+    workspace.run(&format!("{spec}bad_rows 1\n"))?.expect_output("rows", 2)?.expect_output("altered", 1)?;
+    ensure!(
+        server.count("goods", "id:2")? == 0
+            && server.source("goods", "4")?.contains("0.12345678901234567890123")
+    );
+    Ok(())
+}
+
+pub(super) fn composite_keys_stay_distinct(server: &SearchServer) -> Result<()> {
+    let Source { workspace, database: _database } = Source::start(
+        server,
+        r#"CREATE TABLE pairs (a text, b text, PRIMARY KEY (a, b));
+           INSERT INTO pairs VALUES ('x,y', 'z'), ('x', 'y,z'), ('x","y', 'z'), ('x', 'y","z'), ('', ''), (repeat('l', 600), '')"#,
+    )?;
+    for rows in ["replace", "merge"] {
+        workspace
+            .run(&format!("from pg://crm/pairs\nto es://search/pairs\nrows {rows}\n"))?
+            .expect(0, "6 rows")?;
+        ensure!(server.count("pairs", "*")? == 6);
+    }
+    ensure!(server.get("/pairs/_source/%5B%22x%22%2C%22y%2Cz%22%5D")? == json!({ "a": "x", "b": "y,z" }));
+    workspace
+        .run("from pg://crm/pairs\nto es://search/pairs\nid a\n")?
+        .expect(79, "the same document ID `x`")?;
+    Ok(())
+}
+
+pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer) -> Result<()> {
+    let Source { workspace, database } = Source::start(
+        server,
+        "CREATE TABLE east (id int PRIMARY KEY, at timestamptz); CREATE TABLE west (LIKE east INCLUDING ALL);
+         INSERT INTO east VALUES (1, '2001-01-01'), (2, '2062-01-01'); INSERT INTO west VALUES (10, '2000-01-01')",
+    )?;
+    let load = |table: &str| {
+        workspace.run(&format!("from pg://crm/{table}\nto es://search/changes\nrows merge\nnewer_by at\n"))
+    };
+    load("east")?.expect_output("rows", 2)?;
+    load("west")?.expect_output("rows", 1)?;
+    // The newest past row and the one from 2062 are copied again, and do not hide the new one.
+    database.sql("INSERT INTO east VALUES (3, now())")?;
+    load("east")?.expect_output("rows", 3)?;
+    load("east")?.expect_output("rows", 2)?;
+    database.sql("INSERT INTO east VALUES (4, '2002-01-01')")?;
+    load("east")?.expect_output("rows", 4)?;
+    ensure!(server.count("changes", "*")? == 5);
+
+    // A deleted document voids the watermarks of all sources.
+    server.call("DELETE", "/changes/_doc/1", &Value::Null)?;
+    load("west")?.expect_output("rows", 1)?;
+    load("east")?.expect_output("rows", 4)?;
+    ensure!(server.count("changes", "*")? == 5);
+
+    // A rejected row is reported by every load, until it is stored.
+    database.sql(
+        "CREATE TABLE odd (id int PRIMARY KEY, at date, price numeric);
+         INSERT INTO odd VALUES (1, '2001-01-01', 'NaN'), (2, '2002-01-01', 1)",
+    )?;
+    let spec = "from pg://crm/odd\nto es://search/odd\nrows merge\nnewer_by at\nbad_rows 1\n";
+    for _ in 0..2 {
+        workspace.run(spec)?.expect_output("skipped", 1)?;
+    }
+    database.sql("UPDATE odd SET price = 1")?;
+    workspace.run(spec)?.expect_output("rows", 2)?;
+    Ok(())
+}

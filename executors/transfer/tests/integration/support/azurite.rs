@@ -1,0 +1,154 @@
+//! Azurite, the Azure Storage emulator. `BERTH_TEST_AZURITE` is `azurite-blob`, with `azurite-table` in the
+//! same directory.
+
+use std::process::Command;
+
+use anyhow::Result;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use nix::sys::signal::Signal;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::hmac;
+use tempfile::TempDir;
+
+use super::{ObjectStore, Server, env_or_skip, free_port};
+
+const ACCOUNTS: [&str; 2] = ["acme", "other"];
+const VERSION: &str = "2021-08-06";
+const SAS_EXPIRY: &str = "2099-01-01T00:00:00Z";
+
+#[derive(Default)]
+pub(crate) struct AzuriteOptions<'a> {
+    /// Serve tables instead of blobs.
+    pub(crate) tables: bool,
+    /// Further arguments, such as `--oauth basic`. With `--cert` and `--key`, the endpoints use HTTPS.
+    pub(crate) arguments: &'a [&'a str],
+}
+
+/// One service with two accounts, which keeps its data in memory.
+pub(crate) struct Azurite {
+    pub(crate) server: Server,
+    accounts: [AzureAccount; 2],
+    _home: TempDir,
+}
+
+impl Azurite {
+    /// Starts the blob service. Returns `None` if it is not installed.
+    pub(crate) fn start() -> Result<Option<Azurite>> {
+        Azurite::start_with(&AzuriteOptions::default())
+    }
+
+    pub(crate) fn start_tables() -> Result<Option<Azurite>> {
+        Azurite::start_with(&AzuriteOptions { tables: true, ..AzuriteOptions::default() })
+    }
+
+    pub(crate) fn start_with(options: &AzuriteOptions<'_>) -> Result<Option<Azurite>> {
+        let Some(program) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(None) };
+        let (home, port) = (tempfile::tempdir()?, free_port()?);
+        let (service, kind) = if options.tables { ("table", "aztable") } else { ("blob", "az") };
+        let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
+        let accounts = ACCOUNTS.map(|name| AzureAccount {
+            name,
+            kind,
+            endpoint: format!("{scheme}://127.0.0.1:{port}/{name}"),
+        });
+        let keys = accounts.each_ref().map(|account| format!("{}:{}", account.name, account.key()));
+        let mut command = Command::new(program.with_file_name(format!("azurite-{service}")));
+        command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
+        command.arg(format!("--{service}Host")).arg("127.0.0.1");
+        command.arg(format!("--{service}Port")).arg(port.to_string());
+        command.args(options.arguments).env("AZURITE_ACCOUNTS", keys.join(";")).current_dir(&home);
+        let server = Server::start(&mut command, port, &home.path().join("log"), Signal::SIGKILL)?;
+        Ok(Some(Azurite { server, accounts, _home: home }))
+    }
+
+    pub(crate) fn account(&self) -> &AzureAccount {
+        &self.accounts[0]
+    }
+
+    pub(crate) fn other_account(&self) -> &AzureAccount {
+        &self.accounts[1]
+    }
+}
+
+pub(crate) struct AzureAccount {
+    pub(crate) name: &'static str,
+    kind: &'static str,
+    /// The URL of the account, without a trailing slash.
+    pub(crate) endpoint: String,
+}
+
+impl AzureAccount {
+    /// Returns the account key, in Base64.
+    pub(crate) fn key(&self) -> String {
+        BASE64.encode(self.key_bytes())
+    }
+
+    fn key_bytes(&self) -> Vec<u8> {
+        format!("the key of {}", self.name).into_bytes()
+    }
+
+    /// Returns the text of a connection whose secret is a key or a SAS token.
+    pub(crate) fn connection_with(&self, secret: &str) -> String {
+        format!("kind={}\naccount={}\nendpoint={}\n\n{secret}\n", self.kind, self.name, self.endpoint)
+    }
+
+    /// Returns an account SAS for blobs and tables with all permissions.
+    pub(crate) fn account_sas(&self) -> String {
+        let permissions = "rwdlacuptf";
+        let fields = format!("{}\n{permissions}\nbt\nsco\n\n{SAS_EXPIRY}\n\n\n{VERSION}\n\n", self.name);
+        format!("ss=bt&srt=sco&sp={permissions}&{}", self.sign(&fields))
+    }
+
+    /// Returns a service SAS for one container, with permissions from `racwdlt`, in this order.
+    pub(crate) fn container_sas(&self, container: &str, permissions: &str) -> String {
+        let resource = format!("/blob/{}/{container}", self.name);
+        let fields = format!("{permissions}\n\n{SAS_EXPIRY}\n{resource}\n\n\n\n{VERSION}\nc\n\n\n\n\n\n\n");
+        format!("sr=c&sp={permissions}&{}", self.sign(&fields))
+    }
+
+    /// Returns a service SAS for one table, with permissions from `raud`, in this order.
+    pub(crate) fn table_sas(&self, table: &str, permissions: &str) -> String {
+        let resource = format!("/table/{}/{table}", self.name);
+        let fields = format!("{permissions}\n\n{SAS_EXPIRY}\n{resource}\n\n\n\n{VERSION}\n\n\n\n");
+        format!("tn={table}&sp={permissions}&{}", self.sign(&fields))
+    }
+
+    fn sign(&self, fields: &str) -> String {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key_bytes());
+        let signature = BASE64.encode(hmac::sign(&key, fields.as_bytes()));
+        format!("sv={VERSION}&se={SAS_EXPIRY}&sig={}", utf8_percent_encode(&signature, NON_ALPHANUMERIC))
+    }
+}
+
+impl ObjectStore for AzureAccount {
+    fn connection(&self) -> String {
+        self.connection_with(&self.key())
+    }
+
+    fn curl(&self, path: &str) -> Command {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut curl = Command::new("curl");
+        curl.arg(format!("{}/{path}{separator}{}", self.endpoint, self.account_sas()));
+        curl.args(["-H", &format!("x-ms-version: {VERSION}")]);
+        curl
+    }
+
+    fn rclone_settings(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("TYPE", "azureblob".to_owned()),
+            ("ACCOUNT", self.name.to_owned()),
+            ("KEY", self.key()),
+            ("ENDPOINT", self.endpoint.clone()),
+        ]
+    }
+
+    fn create(&self, name: &str) -> Result<()> {
+        self.request("PUT", &format!("{name}?restype=container"), &[], &[])?.ensure_success().map(drop)
+    }
+
+    fn put(&self, path: &str, headers: &[&str], body: &[u8]) -> Result<()> {
+        let headers = [headers, &["x-ms-blob-type: BlockBlob"]].concat();
+        self.request("PUT", path, &headers, body)?.ensure_success().map(drop)
+    }
+}

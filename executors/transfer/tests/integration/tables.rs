@@ -1,0 +1,103 @@
+//! Tables keep their values: conversions, row identity, incremental loads and verification. The results are
+//! checked with `psql` and `mariadb`. See [`crate::databases`] for the environment variables.
+//!
+//! Each test starts the servers once, and runs a group of cases against them.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::databases::servers::Databases;
+use crate::support::{Run, env_or_skip, stdout_of};
+
+mod conversions;
+mod exports;
+mod incremental;
+mod rows;
+
+/// The servers, with the connections `a` and `b` to two PostgreSQL databases, `reader` to `a` as an ordinary
+/// role, and `shop` to MariaDB.
+struct Servers(Databases);
+
+type Case = fn(&Servers) -> Result<()>;
+
+/// Runs all cases, and reports every one that fails.
+fn run_cases(cases: &[Case]) -> Result<()> {
+    let Some(databases) = Databases::start()? else { return Ok(()) };
+    for statement in ["CREATE DATABASE a", "CREATE DATABASE b", "CREATE ROLE reader LOGIN"] {
+        databases.pg(statement)?;
+    }
+    let servers = Servers(databases);
+    for (name, database, account) in
+        [("a", "a", "postgres"), ("b", "b", "postgres"), ("reader", "a", "reader")]
+    {
+        let endpoint = format!("127.0.0.1:{}/{database}", servers.0.postgres.port);
+        servers.write(
+            &format!("order/{name}.connection"),
+            &format!("kind=pg\nendpoint={endpoint}\naccount={account}\n\n"),
+        )?;
+    }
+    let failures: Vec<String> =
+        cases.iter().filter_map(|case| Some(format!("{:#}", case(&servers).err()?))).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Ok(())
+}
+
+impl Servers {
+    /// Runs SQL with the client of a connection. Returns the rows separated by `;`, and their values by `|`.
+    fn sql(&self, connection: &str, text: &str) -> Result<String> {
+        let mut client;
+        if connection == "shop" {
+            client = Command::new("mariadb");
+            client.args([
+                "--no-defaults",
+                "-h127.0.0.1",
+                &format!("-P{}", self.0.mariadb.port),
+                "-uroot",
+                "-NBr",
+            ]);
+            client.args([
+                "--default-character-set=utf8mb4",
+                "shop",
+                "-e",
+                &format!("SET time_zone = '+00:00'; {text}"),
+            ]);
+        } else {
+            client = Command::new(env_or_skip("BERTH_TEST_POSTGRES")?.context("no PostgreSQL")?.join("psql"));
+            client.args([
+                "-XAtq",
+                "-h127.0.0.1",
+                &format!("-p{}", self.0.postgres.port),
+                "-Upostgres",
+                "-Pnull=NULL",
+            ]);
+            client.args(["-d", connection, "-c", text]).env("PGTZ", "UTC");
+        }
+        Ok(stdout_of(&mut client)?.trim_end_matches('\n').replace('\n', ";").replace('\t', "|"))
+    }
+
+    fn expect(&self, connection: &str, query: &str, expected: &str) -> Result<()> {
+        let found = self.sql(connection, query)?;
+        ensure!(found == expected, "{query}: expected {expected}, found {found}");
+        Ok(())
+    }
+
+    /// Runs a transfer, and checks its exit code and messages. `options` are separated by `; `.
+    fn copy(&self, from_to: &str, options: &str, code: i32, text: &str) -> Result<Run> {
+        let (from, to) = from_to.split_once(" -> ").context("no arrow")?;
+        let options: String = options.split_terminator("; ").flat_map(|option| [option, "\n"]).collect();
+        let spec = format!("from {from}\nto {to}\n{options}");
+        Run::of(&mut self.0.command(&spec)?)?.expect(code, text).context(spec)
+    }
+
+    fn write(&self, name: &str, content: &str) -> Result<()> {
+        let path = self.0.home.path().join(name);
+        fs::create_dir_all(path.parent().context("the path has no parent")?)?;
+        Ok(fs::write(path, content)?)
+    }
+
+    fn read(&self, name: &str) -> Result<String> {
+        Ok(fs::read_to_string(self.0.home.path().join(name))?)
+    }
+}

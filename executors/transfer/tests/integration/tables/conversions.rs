@@ -1,0 +1,205 @@
+//! A value arrives as it is, or the spec has a cast for it.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use super::{Servers, run_cases};
+use crate::support::stdout_of;
+
+#[test]
+fn values_are_kept_or_cast() -> Result<()> {
+    run_cases(&[
+        widened_source_column_needs_a_cast,
+        narrower_types_fail_in_both_databases,
+        ambiguous_dates_need_a_format,
+        mariadb_values_have_rules,
+        postgres_types_have_default_mappings,
+        new_columns_are_added_ignored_or_refused,
+        lookup_matches_like_a_join,
+        mask_is_a_keyed_hash,
+        verification_compares_values_between_databases,
+    ])
+}
+
+fn widened_source_column_needs_a_cast(servers: &Servers) -> Result<()> {
+    let route = "pg://a/p -> pg://b/p";
+    servers
+        .sql("a", "CREATE TABLE p (id int PRIMARY KEY, rate numeric(8,2)); INSERT INTO p VALUES (1, 1.5)")?;
+    servers.copy(route, "", 0, "1 rows")?;
+    servers.sql("a", "ALTER TABLE p ALTER rate TYPE numeric(12,6); INSERT INTO p VALUES (2, 0.004321)")?;
+    servers.copy(route, "verify read_back", 79, "`rate` from numeric(12,6) to numeric(8,2)")?;
+    servers.copy(route, "cast rate=round; exact true", 79, "cannot make an exact copy")?;
+    servers.copy(route, "cast rat=round", 64, "cannot cast column `rat`")?;
+    servers.copy(route, "cast rate=strip_nul", 64, "does not apply")?;
+    servers.expect("b", "TABLE p", "1|1.50")?;
+    servers.copy(route, "bad_rows 1; verify read_back", 0, "1 skipped")?;
+    ensure!(servers.read("bad-rows.csv")?.contains("2,0.004321,"));
+    servers
+        .copy(route, "cast rate=round; verify read_back", 0, "and read back")?
+        .expect_output("altered", 1)?;
+    servers.expect("b", "TABLE p ORDER BY id", "1|1.50;2|0.00")
+}
+
+fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
+    for (value, postgres, mariadb, cast, stored) in [
+        (
+            "timestamp '2026-01-31 23:59:59.999999'",
+            "timestamp(0)",
+            "datetime",
+            "truncate",
+            "2026-01-31 23:59:59",
+        ),
+        ("timestamptz '2026-01-31 23:00+00'", "date", "date", "truncate,zone=+02:00", "2026-02-01"),
+        ("float8 '2.0000000001'", "real", "float", "round", "2"),
+        ("text '007'", "int", "int", "round", "7"),
+        ("2.5", "int", "int", "round", "3"),
+        ("text 'ab  '", "varchar(2)", "varchar(2)", "truncate", "ab"),
+    ] {
+        for (connection, to, sql_type) in [("b", "pg://b/n", postgres), ("shop", "mysql://shop/n", mariadb)] {
+            servers.sql(connection, &format!("DROP TABLE IF EXISTS n; CREATE TABLE n (v {sql_type})"))?;
+            let (route, query) = (format!("pg://a -> {to}"), format!("query SELECT {value} AS v"));
+            servers.copy(&route, &query, 79, "cannot convert column `v`")?;
+            servers.copy(&route, &format!("{query}; cast v={cast}; verify read_back"), 0, "1 altered")?;
+            servers.expect(connection, "SELECT v FROM n", stored)?;
+        }
+    }
+    for (value, sql_type, error) in [
+        ("interval '36 hours'", "interval day", "may lose its smaller units"),
+        ("timestamp '2026-01-31 10:00'", "timetz", "would lose its date"),
+        ("text '1,5'", "money", "is not a number"),
+    ] {
+        servers.copy(
+            "pg://a -> pg://b/native",
+            &format!("query SELECT {value} AS v; types v={sql_type}"),
+            79,
+            error,
+        )?;
+    }
+    Ok(())
+}
+
+fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
+    servers.write("days.csv", "at\n03/04/2026\n")?;
+    for (connection, to, sql_type) in
+        [("b", "pg://b/days", "timestamp"), ("shop", "mysql://shop/days", "datetime")]
+    {
+        let (route, options) = (format!("days.csv -> {to}"), format!("types at={sql_type}"));
+        servers.copy(&route, &options, 79, "format=FORMAT")?;
+        servers.copy(
+            &route,
+            &format!("{options}; cast at=format=%d/%m/%Y; verify read_back"),
+            0,
+            "1 rows",
+        )?;
+        servers.expect(connection, "SELECT at FROM days", "2026-04-03 00:00:00")?;
+    }
+    Ok(())
+}
+
+fn mariadb_values_have_rules(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE TABLE odd (day date NOT NULL, flag tinyint(1), level tinyint(1), note text); \
+         INSERT INTO odd VALUES ('0000-00-00', 2, 2, concat('a', char(0), 'b'))",
+    )?;
+    let (route, mut options) = ("mysql://shop/odd -> pg://b/odd", "verify read_back".to_owned());
+    for (error, remedy) in [
+        ("zero date", "cast day=zero_date_to_null"),
+        ("`flag`", "cast flag=nonzero_is_true"),
+        ("`level`", "types level=smallint"),
+        ("NUL character", "cast note=strip_nul"),
+    ] {
+        servers.copy(route, &options, 79, error)?;
+        options = format!("{options}; {remedy}");
+    }
+    servers.copy(route, &options, 0, "3 altered")?;
+    servers.copy(route, "types level=text", 64, "has it as smallint")?;
+    servers.expect("b", "TABLE odd", "NULL|t|2|ab")
+}
+
+fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TYPE mood AS ENUM ('ok'); CREATE DOMAIN price AS numeric(6,2); \
+         CREATE TABLE kinds (k text PRIMARY KEY, c char(3), n numeric, e mood, d price, l int[], i inet, v interval, m mood[]); \
+         INSERT INTO kinds VALUES ('k', 'DE', 1.25, 'ok', 3.5, '{1,NULL}', '10.0.0.0/8', '1 day', '{ok}')",
+    )?;
+    servers.copy("pg://a/kinds -> pg://b/kinds", "verify read_back", 0, "and read back")?;
+    servers.expect("b", "TABLE kinds", "k|DE |1.25|ok|3.50|{1,NULL}|10.0.0.0/8|1 day|{ok}")?;
+    servers.copy("pg://a/kinds -> mysql://shop/kinds", "verify read_back", 0, "and read back")?;
+    servers.expect(
+        "shop",
+        "SELECT k, c, n = 1.25, e, d, l, i, v, m FROM kinds",
+        r#"k|DE|1|ok|3.50|[1,null]|10.0.0.0/8|1 day|["ok"]"#,
+    )?;
+    servers.sql("a", "ALTER TABLE kinds DROP m")?;
+    // Equal types take the binary format, on which the speed depends.
+    servers.sql(
+        "b",
+        "CREATE TABLE unparsed AS SELECT k, c, n, e, d, l, i, v FROM kinds WITH NO DATA; \
+         ALTER TABLE unparsed ADD statement text DEFAULT current_query()",
+    )?;
+    servers.copy("pg://a/kinds -> pg://b/unparsed", "verify read_back", 0, "and read back")?;
+    servers.expect("b", "SELECT e, d, statement LIKE '%binary%' FROM unparsed", "ok|3.50|t")
+}
+
+fn new_columns_are_added_ignored_or_refused(servers: &Servers) -> Result<()> {
+    servers.sql("a", "CREATE TABLE grown (id int, extra text); INSERT INTO grown VALUES (1, 'x')")?;
+    for (connection, route) in
+        [("b", "pg://a/grown -> pg://b/grown"), ("shop", "pg://a/grown -> mysql://shop/grown")]
+    {
+        servers.sql(connection, "CREATE TABLE grown (id int)")?;
+        servers.copy(route, "", 64, "no column `extra`")?;
+        servers.copy(route, "new_columns ignore", 0, "skipped column `extra`")?;
+        servers.copy(route, "only verify", 79, "no column `extra`")?;
+        servers.copy(route, "new_columns add", 0, "1 rows")?;
+        servers.expect(connection, "SELECT * FROM grown", "1|x")?;
+    }
+    Ok(())
+}
+
+fn lookup_matches_like_a_join(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE visits (cc char(3)); INSERT INTO visits VALUES ('DE'), ('XX'), (NULL); \
+         CREATE TABLE countries (cc varchar(3), country text); INSERT INTO countries VALUES ('DE', 'Germany')",
+    )?;
+    let (route, options) = ("pg://a/visits -> pg://b/visits", "lookup pg://a/countries; by cc; take country");
+    servers.copy(route, options, 0, "`cc` has no match")?.expect_output("altered", 1)?;
+    servers.expect("b", "SELECT country FROM visits ORDER BY cc", "Germany;NULL;NULL")?;
+    servers.sql("a", "INSERT INTO countries VALUES ('DE', 'Denmark')")?;
+    servers.copy(route, options, 79, "the key `DE` has several rows").map(drop)
+}
+
+fn mask_is_a_keyed_hash(servers: &Servers) -> Result<()> {
+    let (route, options) = ("pg://a -> pg://b/masked", "query SELECT 'a@b' AS mail; mask mail");
+    servers.copy(route, options, 64, "`mask_key`")?;
+    servers.write("order/mask_key", "secret\n")?;
+    servers.copy(route, &format!("{options}; mask_key key"), 0, "1 rows")?;
+    let script = "import hmac; print(hmac.new(b'secret', b'a@b', 'sha256').hexdigest()[:32])";
+    servers.expect("b", "TABLE masked", stdout_of(Command::new("python3").args(["-c", script]))?.trim())
+}
+
+fn verification_compares_values_between_databases(servers: &Servers) -> Result<()> {
+    servers.sql("a", "CREATE TABLE v (id int PRIMARY KEY, x numeric, at timestamptz); INSERT INTO v VALUES (1, 1.5, now())")?;
+    let route = "pg://a/v -> mysql://shop/v";
+    let version =
+        servers.copy(route, "verify read_back", 0, "and read back")?.output("data_version").to_owned();
+    let unchanged = format!("only verify; data_version {version}");
+    servers.copy(route, &unchanged, 0, "verified: 1 rows")?;
+    servers.sql("shop", "INSERT INTO v (id) VALUES (2)")?;
+    servers.copy(route, "only verify", 79, "1 are only in the destination")?;
+    servers.copy(route, "only verify; rows merge", 0, "verified: 1 rows")?;
+    servers.sql("shop", "DELETE FROM v WHERE id = 2; UPDATE v SET x = 1.500001")?;
+    servers.copy(route, "only verify; rows merge", 79, "1 rows are missing or have other values")?;
+    servers.copy(route, &unchanged, 79, "changed since the transfer")?;
+
+    // Reading back precedes the commit.
+    servers.sql("shop", "CREATE TRIGGER bend BEFORE INSERT ON v FOR EACH ROW SET NEW.x = 0")?;
+    servers.write("v.csv", "id,x\n5,1\n")?;
+    servers.copy("v.csv -> mysql://shop/v", "verify read_back", 79, "does not match")?;
+    servers.copy("v.csv -> mysql://shop/v", "only plan", 0, "1 rows would be read")?;
+    servers.expect("shop", "SELECT id FROM v", "1")?;
+    servers.copy("pg://a/v -> export.csv", "verify read_back", 0, "and read back").map(drop)
+}

@@ -1,0 +1,144 @@
+//! `newer_by` never loses a row for good.
+
+use anyhow::Result;
+
+use super::{Servers, run_cases};
+
+const INCREMENTAL: &str = "rows merge; newer_by at";
+
+#[test]
+fn incremental_loads_miss_no_rows() -> Result<()> {
+    run_cases(&[
+        future_row_does_not_stop_the_load,
+        late_rows_are_found,
+        each_source_has_its_own_watermark,
+        changes_on_either_side_cause_a_full_load,
+        rejected_rows_are_reported_until_they_are_stored,
+        wider_column_causes_a_full_load,
+    ])
+}
+
+fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
+    for (source, sql_type, destination, route) in [
+        ("a", "timestamptz", "shop", "pg://a/f -> mysql://shop/f_copy"),
+        ("shop", "datetime(6)", "b", "mysql://shop/f -> pg://b/f_copy"),
+    ] {
+        servers.sql(source, &format!("CREATE TABLE f (id int PRIMARY KEY, at {sql_type})"))?;
+        servers.sql(
+            source,
+            "INSERT INTO f VALUES (1, '2020-01-01'), (2, '2021-01-01'), (3, '2037-01-01'), (4, NULL)",
+        )?;
+        // Without the counts, only the watermark can find the new row.
+        let options = format!("{INCREMENTAL}; verify none");
+        servers.copy(route, &options, 0, "complete: 4 rows")?;
+        servers.sql(source, "INSERT INTO f VALUES (5, now())")?;
+        servers.copy(route, &options, 0, "complete: 4 rows")?;
+        servers.copy(route, &options, 0, "complete: 3 rows")?;
+        servers.expect(destination, "SELECT count(*) FROM f_copy", "5")?;
+    }
+    Ok(())
+}
+
+fn late_rows_are_found(servers: &Servers) -> Result<()> {
+    let route = "pg://a/late -> pg://b/late";
+    for (sql_type, [oldest, late, newest], lookback) in [
+        ("date", ["'2020-01-01'", "'2026-01-01'", "'2026-01-04'"], "3d"),
+        ("bigint", ["0", "1700000000000", "1700000011000"], "60000"),
+    ] {
+        servers.sql("b", "DROP TABLE IF EXISTS late")?;
+        servers.sql(
+            "a",
+            &format!("DROP TABLE IF EXISTS late; CREATE TABLE late (id int PRIMARY KEY, at {sql_type})"),
+        )?;
+        servers.sql("a", &format!("INSERT INTO late VALUES (1, {oldest}), (2, {newest})"))?;
+        servers.copy(route, INCREMENTAL, 0, "complete: 2 rows")?;
+        servers.copy(route, INCREMENTAL, 0, "complete: 1 rows")?;
+        servers.sql("a", &format!("INSERT INTO late VALUES (3, {late})"))?;
+        servers.copy(route, &format!("{INCREMENTAL}; lookback {lookback}"), 0, "complete: 2 rows")?;
+        // Beyond the lookback, the counts reveal the row.
+        servers.sql("a", &format!("INSERT INTO late VALUES (4, {late})"))?;
+        servers.copy(route, INCREMENTAL, 0, "complete: 4 rows")?;
+        // A late update is revealed only by reading back.
+        servers.sql("a", &format!("UPDATE late SET at = {late} WHERE id = 1"))?;
+        servers.copy(route, &format!("{INCREMENTAL}; only verify"), 79, "1 rows are missing")?;
+        servers.copy(route, &format!("{INCREMENTAL}; verify read_back"), 0, "complete: 4 rows")?;
+        servers.expect("b", "TABLE late ORDER BY id", &servers.sql("a", "TABLE late ORDER BY id")?)?;
+    }
+    servers.copy(route, &format!("{INCREMENTAL}; lookback 1h"), 64, "must be a number").map(drop)
+}
+
+fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE east (id int PRIMARY KEY, at date); INSERT INTO east VALUES (1, '2026-01-31'); \
+         CREATE TABLE west (LIKE east); INSERT INTO west VALUES (2, '2020-01-01'), (3, '2021-01-01')",
+    )?;
+    for (source, rows) in [("east", 1), ("west", 2), ("east", 1), ("west", 1)] {
+        servers.copy(
+            &format!("pg://a/{source} -> pg://b/both"),
+            INCREMENTAL,
+            0,
+            &format!("complete: {rows} rows"),
+        )?;
+    }
+    let stored = "SELECT source, watermark FROM berth_watermarks WHERE destination LIKE '%both%' ORDER BY 1";
+    servers.expect("b", stored, "pg://a/east|2026-01-31;pg://a/west|2021-01-01")
+}
+
+fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
+    for (connection, route) in [("b", "pg://a/c -> pg://b/c"), ("shop", "pg://a/c -> mysql://shop/c")] {
+        let options = format!("{INCREMENTAL}; lookback 0; new_columns add");
+        let load = |rows: u32| servers.copy(route, &options, 0, &format!("complete: {rows} rows"));
+        servers.sql("a", "DROP TABLE IF EXISTS c; CREATE TABLE c (id int PRIMARY KEY, at int); INSERT INTO c VALUES (1, 10), (2, 20)")?;
+        load(2)?;
+        load(1)?;
+        servers.sql(connection, "DELETE FROM c WHERE id = 1")?;
+        load(2)?;
+        servers.sql("a", "ALTER TABLE c ADD note text DEFAULT 'new'")?;
+        load(2)?;
+        servers.sql("a", "UPDATE c SET at = id")?;
+        load(2)?;
+        load(1)?;
+        servers.expect(connection, "SELECT * FROM c ORDER BY id", "1|1|new;2|2|new")?;
+    }
+    Ok(())
+}
+
+fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result<()> {
+    for (connection, route) in [("b", "pg://a/r -> pg://b/r"), ("shop", "pg://a/r -> mysql://shop/r")] {
+        let options = format!("{INCREMENTAL}; lookback 0; bad_rows 5");
+        let load = |rows: u32| servers.copy(route, &options, 0, &format!("complete: {rows} rows"));
+        let table = "CREATE TABLE r (id int PRIMARY KEY, at int, n int";
+        servers.sql(connection, &format!("{table}, CONSTRAINT small CHECK (n < 9))"))?;
+        servers.sql(
+            "a",
+            &format!("DROP TABLE IF EXISTS r; {table}); INSERT INTO r VALUES (1, 10, 9), (2, 20, 0)"),
+        )?;
+        load(1)?.expect_output("skipped", 1)?;
+        load(1)?.expect_output("skipped", 1)?;
+        servers.sql("a", "UPDATE r SET n = 0")?;
+        load(2)?.expect_output("skipped", 0)?;
+        servers.sql("a", "INSERT INTO r VALUES (3, 30, 9), (4, 40, 0)")?;
+        load(2)?.expect_output("skipped", 1)?;
+        load(2)?.expect_output("skipped", 1)?;
+        // The rejected row does not hide a late one from the counts.
+        servers.sql("a", "INSERT INTO r VALUES (5, 5, 0)")?;
+        load(4)?.expect_output("skipped", 1)?;
+        servers.sql(connection, "ALTER TABLE r DROP CONSTRAINT small")?;
+        load(5)?.expect_output("skipped", 0)?;
+        load(1)?;
+        servers.expect(connection, "SELECT id FROM r ORDER BY id", "1;2;3;4;5")?;
+    }
+    Ok(())
+}
+
+fn wider_column_causes_a_full_load(servers: &Servers) -> Result<()> {
+    let table = "CREATE TABLE w (id int PRIMARY KEY, at int, note";
+    servers.sql("a", &format!("{table} text); INSERT INTO w VALUES (1, 10, 'abcd'), (2, 20, 'a')"))?;
+    servers.sql("b", &format!("{table} varchar(2))"))?;
+    let (route, options) = ("pg://a/w -> pg://b/w", format!("{INCREMENTAL}; lookback 0; cast note=truncate"));
+    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.sql("b", "ALTER TABLE w ALTER note TYPE varchar(4)")?;
+    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.expect("b", "SELECT note FROM w ORDER BY id", "abcd;a")
+}

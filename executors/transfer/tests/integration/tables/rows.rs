@@ -1,0 +1,156 @@
+//! Every row and column that is read is written, rejected or reported.
+
+use anyhow::{Result, ensure};
+
+use super::{Servers, run_cases};
+
+#[test]
+fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
+    run_cases(&[
+        generated_columns_are_copied_unless_the_destination_computes_them,
+        row_security_needs_consent,
+        inherited_rows_stay_in_their_table,
+        keys_that_collide_are_named,
+        included_columns_are_not_part_of_the_key,
+        sequences_continue_after_the_copied_rows,
+        triggers_cannot_drop_or_keep_rows_unnoticed,
+        empty_source_does_not_empty_a_table,
+    ])
+}
+
+fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &Servers) -> Result<()> {
+    let create = "CREATE TABLE o (id int PRIMARY KEY, qty int, price numeric(8,2), \
+                  total numeric(10,2) GENERATED ALWAYS AS (qty * price) STORED)";
+    servers.sql("a", &format!("{create}; INSERT INTO o VALUES (1, 2, 3.50)"))?;
+    servers.copy("pg://a/o -> o.csv", "", 0, "complete")?;
+    ensure!(servers.read("o.csv")? == "id,qty,price,total\n1,2,3.50,7.00\n");
+    for (connection, to) in [("b", "pg://b/o"), ("shop", "mysql://shop/o")] {
+        servers.sql(connection, create)?;
+        servers.copy(&format!("pg://a/o -> {to}"), "verify read_back; exact true", 0, "and read back")?;
+        servers.copy(&format!("o.csv -> {to}"), "rows merge", 0, "the destination computes it")?;
+        servers.copy(&format!("{to} -> {to}_plain"), "", 0, "1 rows")?;
+        servers.expect(connection, "SELECT o.total, p.total FROM o, o_plain p", "7.00|7.00")?;
+        servers.sql(connection, "UPDATE o_plain SET total = NULL")?;
+        servers.copy(&format!("{to} -> {to}_plain"), "only verify", 79, "does not match")?;
+    }
+    Ok(())
+}
+
+fn row_security_needs_consent(servers: &Servers) -> Result<()> {
+    let route = "pg://reader/r -> pg://b/r";
+    servers.sql("a", "CREATE TABLE r AS SELECT generate_series(1, 10) AS id; GRANT SELECT ON r TO reader")?;
+    servers.copy(route, "", 0, "10 rows")?;
+    servers.sql("a", "ALTER TABLE r ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON r USING (id < 3)")?;
+    servers.copy(route, "verify read_back", 77, "`row_security`")?;
+    servers.copy("pg://reader -> r.csv", "query SELECT id FROM r", 77, "`row_security`")?;
+    servers.expect("b", "SELECT count(*) FROM r", "10")?;
+    servers.copy(route, "row_security true", 0, "2 rows")?;
+    servers.expect("b", "SELECT count(*) FROM r", "2")
+}
+
+fn inherited_rows_stay_in_their_table(servers: &Servers) -> Result<()> {
+    let create = "CREATE TABLE par (id int); CREATE TABLE kid () INHERITS (par); \
+                  CREATE TABLE parted (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE part PARTITION OF parted DEFAULT";
+    servers.sql(
+        "a",
+        &format!(
+            "{create}; INSERT INTO par VALUES (1); INSERT INTO kid VALUES (2); INSERT INTO parted VALUES (3)"
+        ),
+    )?;
+    servers.sql("b", &format!("{create}; INSERT INTO parted VALUES (4)"))?;
+    for table in ["kid", "par", "parted"] {
+        servers.copy(&format!("pg://a/{table} -> pg://b/{table}"), "verify read_back", 0, "1 rows")?;
+    }
+    servers.copy("pg://a/parted -> pg://b/parted", "rows merge", 0, "1 rows")?;
+    servers.expect(
+        "b",
+        "SELECT tableoid::regclass, id FROM par UNION SELECT tableoid::regclass, id FROM parted ORDER BY 2",
+        "par|1;kid|2;part|3",
+    )
+}
+
+fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE k (code varchar(20) PRIMARY KEY, n int); INSERT INTO k VALUES ('aB3x', 1), ('Ab3X', 2)",
+    )?;
+    servers.sql("shop", "CREATE TABLE k (code varchar(20) PRIMARY KEY, n int) COLLATE utf8mb4_general_ci")?;
+    servers.sql("b", "CREATE EXTENSION citext; CREATE TABLE k (code citext PRIMARY KEY, n int)")?;
+    servers.copy("pg://a/k -> mysql://shop/k", "", 79, "the keys `Ab3X` and `aB3x` collide")?;
+    for (connection, to) in [("b", "pg://b/k"), ("shop", "mysql://shop/k")] {
+        let (route, row) =
+            (format!("pg://a/k -> {to}"), |n| format!("rows merge; query SELECT * FROM k WHERE n = {n}"));
+        servers.copy(&route, "rows merge", 79, "the keys `Ab3X` and `aB3x` collide")?;
+        servers.copy(&route, &row(1), 0, "1 rows")?;
+        servers.copy(&route, &row(2), 79, "the keys `Ab3X` and `aB3x` collide")?;
+        servers.write("twice.csv", "code,n\nz,1\nz,2\n")?;
+        servers.copy(&format!("twice.csv -> {to}"), "rows merge", 79, "the key `z` is a duplicate")?;
+        servers.copy(&format!("twice.csv -> {to}"), "rows merge; bad_rows 1", 0, "1 skipped")?;
+        servers.expect(connection, "SELECT * FROM k ORDER BY code", "aB3x|1;z|1")?;
+    }
+    servers.copy("pg://a/k -> mysql://shop/created", "rows merge", 0, "2 rows")?;
+    servers.expect("shop", "SELECT count(*) FROM created", "2")
+}
+
+fn included_columns_are_not_part_of_the_key(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE inc (id int, x int, PRIMARY KEY (id) INCLUDE (x)); INSERT INTO inc VALUES (1, 1)",
+    )?;
+    servers.copy("pg://a/inc -> pg://b/inc", "", 0, "1 rows")?;
+    servers.sql("a", "UPDATE inc SET x = 2")?;
+    servers.copy("pg://a/inc -> pg://b/inc", "rows merge", 0, "1 rows")?;
+    servers.expect("b", "TABLE inc", "1|2")
+}
+
+fn sequences_continue_after_the_copied_rows(servers: &Servers) -> Result<()> {
+    for (id, rows) in [("serial", "replace"), ("int GENERATED ALWAYS AS IDENTITY", "merge")] {
+        let create = format!("DROP TABLE IF EXISTS u; CREATE TABLE u (id {id} PRIMARY KEY, n text)");
+        servers.sql("a", &format!("{create}; INSERT INTO u (n) VALUES ('a'), ('b')"))?;
+        servers.sql("b", &create)?;
+        for _run in 0..2 {
+            servers.copy("pg://a/u -> pg://b/u", &format!("rows {rows}"), 0, "2 rows")?;
+        }
+        servers.expect("b", "INSERT INTO u (n) VALUES ('c') RETURNING id", "3")?;
+    }
+    Ok(())
+}
+
+fn triggers_cannot_drop_or_keep_rows_unnoticed(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "b",
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (9); \
+         CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
+         CREATE TRIGGER even BEFORE INSERT ON t FOR EACH ROW WHEN (NEW.id = 2) EXECUTE FUNCTION skip()",
+    )?;
+    let (route, query) = ("pg://a -> pg://b/t", "query SELECT generate_series(1, 3) AS id");
+    for option in ["rows replace", "rows merge", "bad_rows 1"] {
+        servers.copy(route, &format!("{query}; {option}"), 79, "stored 2 of 3 rows")?;
+    }
+    servers.sql(
+        "b",
+        "DROP TRIGGER even ON t; CREATE TRIGGER keep BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION skip()",
+    )?;
+    servers.copy(route, query, 79, "kept some of them")?;
+    servers.expect("b", "TABLE t", "9")
+}
+
+fn empty_source_does_not_empty_a_table(servers: &Servers) -> Result<()> {
+    servers.sql("a", "CREATE TABLE e (id int)")?;
+    for (name, content) in [("zero.csv", ""), ("header.csv", "id\n"), ("invalid.csv", "id\nx\n")] {
+        servers.write(name, content)?;
+    }
+    for (connection, to) in [("b", "pg://b/e"), ("shop", "mysql://shop/e")] {
+        servers.sql(connection, "CREATE TABLE e (id int); INSERT INTO e VALUES (1)")?;
+        for (from, options) in
+            [("pg://a/e", ""), ("zero.csv", ""), ("header.csv", ""), ("invalid.csv", "bad_rows 1")]
+        {
+            servers.copy(&format!("{from} -> {to}"), options, 79, "`allow_empty`")?;
+        }
+        servers.copy(&format!("pg://a/e -> {to}"), "rows append", 0, "0 rows")?;
+        servers.expect(connection, "SELECT * FROM e", "1")?;
+        servers.copy(&format!("zero.csv -> {to}"), "allow_empty true", 0, "0 rows")?;
+        servers.expect(connection, "SELECT * FROM e", "")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,399 @@
+//! The settings of a connection, and which of them apply to which store and credential provider.
+//!
+//! A connection's text is one `name=value` line per setting, an empty line, and the secret. Settings may be
+//! displayed; the secret never is. The private key of a client certificate follows the secret, as PEM.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use crate::{Error, Store};
+
+/// A connection's settings by name, including `kind`. An empty value counts as unset.
+pub type Settings = BTreeMap<String, String>;
+
+/// A setting, which `berth connection set` offers as a flag of the same name with dashes.
+#[derive(Debug, Clone, Copy)]
+pub struct Setting {
+    pub name: &'static str,
+    /// The placeholder for the flag's value.
+    pub value_name: &'static str,
+    pub help: &'static str,
+    /// The flag names a PEM file, and the setting holds that file's content in base64.
+    pub is_pem_file: bool,
+}
+
+const fn text(name: &'static str, value_name: &'static str, help: &'static str) -> Setting {
+    Setting { name, value_name, help, is_pem_file: false }
+}
+
+const fn pem_file(name: &'static str, help: &'static str) -> Setting {
+    Setting { name, value_name: "FILE", help, is_pem_file: true }
+}
+
+/// Every setting except `kind`.
+pub const SETTINGS: [Setting; 16] = [
+    text("account", "NAME", "Azure storage account, S3 access key ID, or user name"),
+    text("endpoint", "URL", "URL of the service; HOST:PORT/DATABASE for databases, HOST:PORT for SFTP"),
+    text("region", "REGION", "S3 region [default: us-east-1]"),
+    text("host_key", "FINGERPRINT", "SFTP host key fingerprint, as printed by `ssh-keygen -lf` (SHA256:...)"),
+    text("auth", "PROVIDER", "Where the credentials come from, such as anonymous or node [default: key]"),
+    text("identity", "NAME", "Identity in the node's policy, for --auth node"),
+    text("tenant_id", "ID", "Microsoft Entra tenant"),
+    text("client_id", "ID", "Microsoft Entra application or user-assigned managed identity"),
+    text("role", "ARN", "AWS role to assume"),
+    text("external_id", "ID", "External ID that the AWS role requires"),
+    text("profile", "NAME", "Profile in the AWS credentials file [default: $AWS_PROFILE or default]"),
+    text("token_file", "PATH", "File that holds a federated token; it is read at every renewal"),
+    text("authority", "URL", "Service that issues the tokens, if it is not the cloud's default"),
+    text("tls", "MODE", "verify, require (encrypt without verifying), prefer or disable [default: verify]"),
+    pem_file("ca", "Certificates of the private CA that signed the server's certificate"),
+    pem_file("client_cert", "Client certificate, followed by any intermediate certificates"),
+];
+
+/// The source of a connection's credentials. There is exactly one; nothing falls back to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Auth {
+    /// The secret itself: an account key, SAS, access key, API key, password or SSH key.
+    Key,
+    Anonymous,
+    /// An identity of the node, whose tokens the agent supplies.
+    Node,
+    ClientSecret,
+    WorkloadIdentity,
+    ManagedIdentity,
+    Session,
+    AssumeRole,
+    WebIdentity,
+    Instance,
+    Container,
+    Profile,
+    ServiceAccount,
+    Metadata,
+}
+
+/// One row of the provider table.
+struct Provider {
+    auth: Auth,
+    name: &'static str,
+    stores: &'static [Store],
+    required: &'static [&'static str],
+    optional: &'static [&'static str],
+}
+
+const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
+const AWS: &[Store] = &[Store::S3];
+const GOOGLE: &[Store] = &[Store::Gcs];
+const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
+const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search];
+
+#[rustfmt::skip]
+const PROVIDERS: [Provider; 18] = {
+    const fn row(
+        auth: Auth,
+        name: &'static str,
+        stores: &'static [Store],
+        required: &'static [&'static str],
+        optional: &'static [&'static str],
+    ) -> Provider {
+        Provider { auth, name, stores, required, optional }
+    }
+    [
+        row(Auth::Key, "key", AZURE, &[], &[]),
+        row(Auth::Key, "key", AWS, &["account"], &[]),
+        row(Auth::Key, "key", DATABASES, &[], &["account"]),
+        row(Auth::Key, "key", &[Store::Sftp], &[], &[]),
+        row(Auth::ClientSecret, "client-secret", AZURE, &["tenant_id", "client_id"], &["authority"]),
+        row(Auth::WorkloadIdentity, "workload-identity", AZURE, &[], &["tenant_id", "client_id", "token_file", "authority"]),
+        row(Auth::ManagedIdentity, "managed-identity", AZURE, &[], &["client_id", "authority"]),
+        row(Auth::Session, "session", AWS, &["account"], &[]),
+        row(Auth::AssumeRole, "assume-role", AWS, &["account", "role"], &["external_id", "authority"]),
+        row(Auth::WebIdentity, "web-identity", AWS, &[], &["role", "token_file", "authority"]),
+        row(Auth::Instance, "instance", AWS, &[], &["authority"]),
+        row(Auth::Container, "container", AWS, &[], &["token_file", "authority"]),
+        row(Auth::Profile, "profile", AWS, &[], &["profile"]),
+        row(Auth::ServiceAccount, "service-account", GOOGLE, &[], &[]),
+        row(Auth::Metadata, "metadata", GOOGLE, &[], &["authority"]),
+        row(Auth::Node, "node", CLOUDS, &["identity"], &[]),
+        row(Auth::Anonymous, "anonymous", CLOUDS, &[], &[]),
+        row(Auth::Anonymous, "anonymous", DATABASES, &[], &[]),
+    ]
+};
+
+/// Returns the settings that locate a store, whatever the provider.
+fn store_settings(store: Store) -> &'static [&'static str] {
+    match store {
+        Store::Azure | Store::AzureTable | Store::Postgres | Store::Mysql => {
+            &["account", "endpoint", "tls", "ca", "client_cert"]
+        }
+        Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
+        Store::Gcs | Store::Search => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Sftp => &["account", "endpoint", "host_key"],
+        Store::Disk | Store::Http | Store::Pipe => &[],
+    }
+}
+
+impl Auth {
+    /// Returns the provider that the settings select for a store.
+    ///
+    /// # Errors
+    /// Returns an error if the store has no such provider.
+    pub fn of(store: Store, settings: &Settings) -> Result<Auth, Error> {
+        provider(store, settings).map(|provider| provider.auth)
+    }
+
+    /// Returns the value of the `auth` setting.
+    pub fn name(self) -> &'static str {
+        PROVIDERS.iter().find(|provider| provider.auth == self).map_or("", |provider| provider.name)
+    }
+
+    /// Returns whether the provider uses the identity of the machine that it runs on. That identity belongs
+    /// to no tenant, so a task can use it only through [`Auth::Node`].
+    pub fn is_ambient(self) -> bool {
+        self.uses_metadata_service()
+            || matches!(self, Auth::WorkloadIdentity | Auth::WebIdentity | Auth::Profile)
+    }
+
+    /// Returns whether the provider asks a link-local service, which speaks plain HTTP.
+    pub fn uses_metadata_service(self) -> bool {
+        matches!(self, Auth::ManagedIdentity | Auth::Instance | Auth::Container | Auth::Metadata)
+    }
+
+    /// Returns whether the provider issues credentials that expire and can be renewed.
+    pub fn is_renewable(self) -> bool {
+        self.is_ambient() || matches!(self, Auth::ClientSecret | Auth::AssumeRole | Auth::ServiceAccount)
+    }
+
+    /// Describes the secret for a prompt, or returns `None` if the provider takes none.
+    pub fn secret(self) -> Option<&'static str> {
+        match self {
+            Auth::Key => Some("key"),
+            Auth::ClientSecret => Some("client secret"),
+            Auth::Session => Some("secret access key and session token, separated by a space"),
+            Auth::AssumeRole => Some("secret access key"),
+            Auth::ServiceAccount => Some("service account key (JSON)"),
+            Auth::Anonymous
+            | Auth::Node
+            | Auth::WorkloadIdentity
+            | Auth::ManagedIdentity
+            | Auth::WebIdentity
+            | Auth::Instance
+            | Auth::Container
+            | Auth::Profile
+            | Auth::Metadata => None,
+        }
+    }
+}
+
+/// How a connection uses TLS. The names follow PostgreSQL's `sslmode`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsMode {
+    /// Encrypt, and verify the server's certificate and host name.
+    Verify,
+    /// Encrypt, but accept any certificate.
+    Require,
+    /// Like `Require` if the server offers TLS, and plaintext otherwise. Only databases negotiate this.
+    Prefer,
+    Disable,
+}
+
+impl TlsMode {
+    /// Returns the mode that the settings select. The default is `Verify`, except for an `http://` endpoint
+    /// and for a database on the loopback interface without a `ca`.
+    ///
+    /// # Errors
+    /// Returns an error if the mode is unknown.
+    pub fn of(store: Store, settings: &Settings) -> Result<TlsMode, Error> {
+        let endpoint = get(settings, "endpoint").unwrap_or_default();
+        let is_local_database = store.is_sql() && is_loopback(endpoint) && get(settings, "ca").is_none();
+        Ok(match get(settings, "tls") {
+            None if endpoint.starts_with("http://") => TlsMode::Disable,
+            None if is_local_database && get(settings, "client_cert").is_some() => TlsMode::Require,
+            None if is_local_database => TlsMode::Prefer,
+            None | Some("verify") => TlsMode::Verify,
+            Some("require") => TlsMode::Require,
+            Some("prefer") => TlsMode::Prefer,
+            Some("disable") => TlsMode::Disable,
+            Some(other) => {
+                let message = format!("invalid `tls` mode `{other}`; use verify, require, prefer or disable");
+                return Err(Error::new("tls", message));
+            }
+        })
+    }
+}
+
+/// Checks the settings of a connection of the given kind, such as `az`.
+///
+/// # Errors
+/// Returns an error if a setting is unknown, missing, malformed, or would have no effect.
+pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
+    let store = store(kind)?;
+    let auth = check_provider(store, settings)?;
+    let required: &[&str] = match store {
+        Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
+        Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
+        Store::Search => &["endpoint"],
+        _ => &[],
+    };
+    if let Some(name) = required.iter().find(|name| get(settings, name).is_none()) {
+        return Err(Error::new(name, format!("a connection of kind {kind} requires `{name}`")));
+    }
+    if store == Store::Sftp { Ok(()) } else { check_transport(store, auth, settings) }
+}
+
+/// Checks the settings of an identity in a node's policy. It has a provider, but names no particular store.
+///
+/// # Errors
+/// Returns an error if the settings are invalid, or the provider does not use the machine's own identity. A
+/// policy holds no secrets.
+pub fn check_identity(kind: &str, settings: &Settings) -> Result<(), Error> {
+    let store = store(kind)?;
+    let auth = check_provider(store, settings)?;
+    if auth.is_ambient() {
+        return Ok(());
+    }
+    let names = provider_names(store, Auth::is_ambient);
+    let remedy =
+        if names.is_empty() { "use kind az, s3 or gs".to_owned() } else { format!("use one of: {names}") };
+    Err(Error::new("auth", format!("`auth={}` cannot be a node identity; {remedy}", auth.name())))
+}
+
+/// Returns whether a connection with these settings has a secret, apart from a client certificate's key.
+pub fn needs_secret(settings: &Settings) -> bool {
+    secret_prompt(settings).is_some()
+}
+
+/// Describes the secret of a connection with these settings, if it has one.
+pub fn secret_prompt(settings: &Settings) -> Option<&'static str> {
+    let store = store(get(settings, "kind").unwrap_or("az")).ok()?;
+    Auth::of(store, settings).ok()?.secret()
+}
+
+/// Returns whether a setting has an effect with the `kind` and `auth` in `settings`. After a change of
+/// provider, the previous provider's settings no longer do.
+pub fn applies(name: &str, settings: &Settings) -> bool {
+    let Ok(store) = store(get(settings, "kind").unwrap_or("az")) else { return false };
+    provider(store, settings).is_ok_and(|provider| provider.accepts(store, name))
+}
+
+impl Provider {
+    fn accepts(&self, store: Store, name: &str) -> bool {
+        [&["kind", "auth"], store_settings(store), self.required, self.optional].concat().contains(&name)
+    }
+}
+
+fn get<'a>(settings: &'a Settings, name: &str) -> Option<&'a str> {
+    settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
+}
+
+fn store(kind: &str) -> Result<Store, Error> {
+    Store::from_scheme(kind).ok_or_else(|| {
+        let kinds = Store::SCHEMES.map(|(scheme, _)| scheme).join(", ");
+        Error::new("kind", format!("unknown connection kind `{kind}`; use one of: {kinds}"))
+    })
+}
+
+fn provider(store: Store, settings: &Settings) -> Result<&'static Provider, Error> {
+    // Google Cloud Storage has no account keys.
+    let default = if store == Store::Gcs { Auth::ServiceAccount } else { Auth::Key };
+    let name = get(settings, "auth").unwrap_or(default.name());
+    PROVIDERS.iter().find(|row| row.name == name && row.stores.contains(&store)).ok_or_else(|| {
+        let (store, names) = (store.description(), provider_names(store, |_| true));
+        Error::new("auth", format!("`auth={name}` does not work with {store}; use one of: {names}"))
+    })
+}
+
+fn provider_names(store: Store, keep: impl Fn(Auth) -> bool) -> String {
+    let rows = PROVIDERS.iter().filter(|row| row.stores.contains(&store) && keep(row.auth));
+    rows.map(|row| row.name).collect::<Vec<_>>().join(", ")
+}
+
+fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
+    let provider = provider(store, settings)?;
+    let auth = provider.name;
+    for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
+        let problem = if value.contains(char::is_control) {
+            format!("`{name}` must be a single line")
+        } else if provider.accepts(store, name) {
+            continue;
+        } else if SETTINGS.iter().any(|setting| setting.name == name) {
+            format!("`{name}` has no effect on {} with `auth={auth}`; remove it", store.description())
+        } else {
+            let names = SETTINGS.map(|setting| setting.name).join(", ");
+            format!("unknown connection setting `{name}`; use one of: {names}")
+        };
+        return Err(Error::new(name, problem));
+    }
+    if let Some(name) = provider.required.iter().find(|name| get(settings, name).is_none()) {
+        return Err(Error::new(
+            name,
+            format!("{} with `auth={auth}` requires `{name}`", store.description()),
+        ));
+    }
+    if let Some(authority) = get(settings, "authority") {
+        check_url("authority", authority)?;
+        let may_be_plaintext = provider.auth.uses_metadata_service() || is_loopback(authority);
+        if authority.starts_with("http://") && !may_be_plaintext {
+            return Err(Error::new("authority", "`authority` receives credentials; use an https:// URL"));
+        }
+    }
+    Ok(provider.auth)
+}
+
+/// Checks that the endpoint and the TLS settings agree.
+fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), Error> {
+    let mode = TlsMode::of(store, settings)?;
+    if !store.is_sql() {
+        let endpoint = get(settings, "endpoint");
+        endpoint.map_or(Ok(()), |endpoint| check_url("endpoint", endpoint))?;
+        let plaintext = endpoint.filter(|endpoint| endpoint.starts_with("http://"));
+        if mode == TlsMode::Prefer || plaintext.is_some() != (mode == TlsMode::Disable) {
+            let remedy = "use verify or require with https://, and disable with http://";
+            return Err(Error::new("tls", format!("`tls` contradicts the endpoint; {remedy}")));
+        }
+        // Unlike a signature, a bearer token can be replayed by anyone who sees it.
+        let is_bearer = store != Store::S3 && (auth.is_renewable() || auth == Auth::Node);
+        if is_bearer && get(settings, "tls").is_none() && plaintext.is_some_and(|url| !is_loopback(url)) {
+            let message = "tokens would be sent in plaintext; use an https:// endpoint, or set `tls=disable`";
+            return Err(Error::new("endpoint", message));
+        }
+    }
+    let verifies_authority = get(settings, "authority").is_some_and(|url| url.starts_with("https://"));
+    if get(settings, "ca").is_some() && mode != TlsMode::Verify && !verifies_authority {
+        let message = "`ca` has no effect unless the server is verified; use TLS with `tls=verify`";
+        return Err(Error::new("ca", message));
+    }
+    if get(settings, "client_cert").is_some() && matches!(mode, TlsMode::Prefer | TlsMode::Disable) {
+        return Err(Error::new(
+            "client_cert",
+            "`client_cert` requires TLS with `tls=verify` or `tls=require`",
+        ));
+    }
+    Ok(())
+}
+
+fn check_url(name: &str, url: &str) -> Result<(), Error> {
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or_default();
+    if rest.is_empty() {
+        return Err(Error::new(name, format!("`{name}` must start with https:// or http://")));
+    }
+    // Settings are displayed, so a password or a SAS must not hide in one.
+    if rest.contains(['?', '#', ' ']) || rest.split('/').next().is_some_and(|host| host.contains('@')) {
+        let message = format!("`{name}` must not contain credentials or a query; enter them as the secret");
+        return Err(Error::new(name, message));
+    }
+    Ok(())
+}
+
+/// Returns whether a URL, or `HOST:PORT/DATABASE`, names the loopback interface.
+fn is_loopback(endpoint: &str) -> bool {
+    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next(),
+        None => authority.split(':').next(),
+    };
+    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+}
+
+#[cfg(test)]
+mod tests;

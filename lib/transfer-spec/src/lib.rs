@@ -1,0 +1,29 @@
+//! The vocabulary of a transfer: its stores, its options, and the rules for combining them.
+//!
+//! `berth job validate`, the API and `berth-transfer` all call [`rules::check`], so a transfer that cannot
+//! work is rejected with the same message wherever it is first seen. This crate does no I/O.
+
+pub mod cast;
+pub mod connection;
+pub mod csv;
+pub mod options;
+pub mod patterns;
+pub mod rules;
+mod store;
+
+pub use store::Store;
+
+/// An invalid option or combination of options. The message includes the remedy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The option at fault, as it is named in a job spec.
+    pub option: String,
+    pub message: String,
+}
+
+impl Error {
+    pub(crate) fn new(option: &str, message: impl Into<String>) -> Error {
+        Error { option: option.to_owned(), message: message.into() }
+    }
+}

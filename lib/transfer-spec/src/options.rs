@@ -1,0 +1,419 @@
+//! The options of a transfer spec.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crate::cast::{self, Cast};
+use crate::csv::Csv;
+use crate::{Error, patterns};
+
+/// Memory limit if the spec sets none.
+const DEFAULT_MEMORY: u64 = 256 << 20;
+const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Options {
+    /// Only files that match one of these patterns are copied. Empty means all files.
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+    pub limits: Limits,
+    /// Overwrite existing files if the source has changed.
+    pub replace: bool,
+    pub verify: Verify,
+    /// Delete files that are not in the source, up to this percentage of the destination's files.
+    pub mirror: Option<u64>,
+    /// Set if the source or the destination is an archive.
+    pub archive: Option<Archive>,
+    /// The field that contains the document ID, for search indexes.
+    pub id: Option<String>,
+    pub rows: RowsMode,
+    /// A query to read rows from instead of a table.
+    pub query: Option<String>,
+    /// If set, copy only the rows whose value in this column is newer than the newest one at the destination.
+    pub newer_by: Option<String>,
+    /// Maximum number of rejected rows that may be skipped before the transfer fails.
+    pub bad_rows: u64,
+    pub transforms: Transforms,
+    /// The name of the secret that keys the hashes of masked columns.
+    pub mask_key: Option<String>,
+    /// The lossy conversions that are permitted, by destination column.
+    pub casts: Vec<(String, Cast)>,
+    /// The SQL types of columns that the transfer creates, by name.
+    pub types: Vec<(String, String)>,
+    pub new_columns: NewColumns,
+    /// How far before the watermark an incremental load starts.
+    pub lookback: Option<Lookback>,
+    /// Accept that a row-level security policy hides rows of the source.
+    pub row_security: bool,
+    pub csv: Csv,
+    /// The destination is a data stream rather than an index.
+    pub data_stream: bool,
+    /// Fail if anything is skipped or altered.
+    pub exact: bool,
+    /// Accept a source without files or rows.
+    pub allow_empty: bool,
+    /// Discard uncommitted blocks that another program has left under a destination blob's name.
+    pub take_over: bool,
+    pub server_side: ServerSide,
+    pub mode: Mode,
+    /// The data version (content digest) that an earlier transfer reported for the destination.
+    pub data_version: Option<String>,
+    /// If set, each transfer writes a new backup directory, and this many are retained.
+    pub generations: Option<u64>,
+    /// Restore the newest backup generation that is no later than this time.
+    pub restore: Option<String>,
+    /// Maximum number of concurrent requests or files.
+    pub concurrency: usize,
+    /// Rate limit in bytes per second for all tasks of an array combined, or 0 for no limit.
+    pub rate: u64,
+    /// This task's shard of the transfer.
+    pub shard: Option<Shard>,
+    /// Memory limit of the process, in bytes.
+    pub memory: u64,
+    /// Maximum time that a service may be unavailable before the attempt fails.
+    pub retry_timeout: Duration,
+}
+
+/// The verification performed after a transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Verify {
+    None,
+    /// List the source and the destination again, and compare the listings.
+    #[default]
+    Listed,
+    /// Read back all content.
+    ReadBack,
+}
+
+/// The operation to perform.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Mode {
+    #[default]
+    Copy,
+    /// Only report what would be copied.
+    Plan,
+    /// Only verify the destination.
+    Verify,
+    /// Only list the source's files.
+    List,
+    /// Only list the generations of the backup in the source.
+    Generations,
+}
+
+/// What to do with a source column that the destination table lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum NewColumns {
+    Add,
+    Ignore,
+    #[default]
+    Fail,
+}
+
+/// Whether the service may copy objects itself, without the data passing through the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ServerSide {
+    #[default]
+    Auto,
+    Never,
+}
+
+/// The overlap between an incremental load and the previous one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookback {
+    /// For a date or timestamp column.
+    Duration(Duration),
+    /// For a numeric column, in the column's unit.
+    Number(u64),
+}
+
+impl Lookback {
+    /// Parses a number, or a number followed by `s`, `m`, `h` or `d`.
+    fn parse(text: &str) -> Option<Lookback> {
+        for (unit, seconds) in [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)] {
+            if let Some(count) = text.strip_suffix(unit) {
+                let count = u64::from(count.parse::<u32>().ok()?);
+                return Some(Lookback::Duration(Duration::from_secs(count * seconds)));
+            }
+        }
+        text.parse().ok().map(Lookback::Number)
+    }
+}
+
+/// What to do with the existing rows of a destination table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RowsMode {
+    /// Replace all existing rows atomically.
+    #[default]
+    Replace,
+    /// Keep the existing rows and add the new ones.
+    Append,
+    /// Replace existing rows that have the same primary key, and add the others.
+    Merge,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            include: Vec::new(),
+            exclude: Vec::new(),
+            limits: Limits::default(),
+            replace: true,
+            verify: Verify::default(),
+            mirror: None,
+            archive: None,
+            id: None,
+            rows: RowsMode::default(),
+            query: None,
+            newer_by: None,
+            bad_rows: 0,
+            transforms: Transforms::default(),
+            mask_key: None,
+            casts: Vec::new(),
+            types: Vec::new(),
+            new_columns: NewColumns::default(),
+            lookback: None,
+            row_security: false,
+            csv: Csv::default(),
+            data_stream: false,
+            exact: false,
+            allow_empty: false,
+            take_over: false,
+            server_side: ServerSide::default(),
+            mode: Mode::default(),
+            data_version: None,
+            generations: None,
+            restore: None,
+            concurrency: 16,
+            rate: 0,
+            shard: None,
+            memory: DEFAULT_MEMORY,
+            retry_timeout: DEFAULT_RETRY_TIMEOUT,
+        }
+    }
+}
+
+impl Options {
+    /// Parses options from names and values. List options repeat their name.
+    pub fn parse<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Options, Error> {
+        let mut options = Options::default();
+        settings.into_iter().try_for_each(|(name, value)| options.set(name, value))?;
+        Ok(options)
+    }
+
+    /// Sets one option, or adds to it if it is a list. Sizes are in bytes and ages in milliseconds.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
+        let setting = Setting { name, value };
+        let text = || value.to_owned();
+        match name {
+            "include" => self.include.push(setting.pattern()?),
+            "exclude" => self.exclude.push(setting.pattern()?),
+            "min_size" => self.limits.min_size = setting.number(0..=u64::MAX)?,
+            "max_size" => self.limits.max_size = Some(setting.number(0..=u64::MAX)?),
+            "newer_than" => self.limits.newer_than = Some(setting.age()?),
+            "older_than" => self.limits.older_than = Some(setting.age()?),
+            "overwrite" => self.replace = setting.choice(&[("changed", true), ("never", false)])?,
+            "verify" => self.verify = setting.choice(&VERIFY)?,
+            "mirror" => self.mirror = Some(setting.number(0..=100)?),
+            "exact" => self.exact = setting.flag()?,
+            "allow_empty" => self.allow_empty = setting.flag()?,
+            "take_over" => self.take_over = setting.flag()?,
+            "server_side" => self.server_side = setting.choice(&SERVER_SIDE)?,
+            "only" => self.mode = setting.choice(&ONLY)?,
+            "data_version" => self.data_version = Some(text()),
+            "generations" => self.generations = Some(setting.number(1..=10_000)?),
+            "restore" => self.restore = Some(text()),
+            "id" => self.id = Some(text()),
+            "data_stream" => self.data_stream = setting.flag()?,
+            "archive" => self.archive = Some(setting.choice(&ARCHIVE)?),
+            "rows" => self.rows = setting.choice(&ROWS)?,
+            "query" => self.query = Some(text()),
+            "newer_by" => self.newer_by = Some(text()),
+            "lookback" => {
+                let expected = || setting.invalid("a number, or a duration such as 90s, 10m, 6h or 3d");
+                self.lookback = Some(Lookback::parse(value).ok_or_else(expected)?);
+            }
+            "bad_rows" => self.bad_rows = setting.number(0..=u64::MAX)?,
+            "row_security" => self.row_security = setting.flag()?,
+            "new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
+            "cast" => setting.insert(&mut self.casts, Cast::parse)?,
+            "types" => setting.insert(&mut self.types, cast::parse_sql_type)?,
+            "mask_key" => self.mask_key = Some(text()),
+            "mask" => self.transforms.mask.push(text()),
+            "drop" => self.transforms.drop.push(text()),
+            "rename" => setting.insert(&mut self.transforms.rename, |text| Ok(text.to_owned()))?,
+            "add" => setting.insert(&mut self.transforms.add, |text| Ok(text.to_owned()))?,
+            "lookup" => self.transforms.lookups.push(Lookup { location: text(), ..Lookup::default() }),
+            "by" | "take" => {
+                let misplaced = || Error::new("lookup", format!("`{name}` must follow a `lookup`"));
+                let lookup = self.transforms.lookups.last_mut().ok_or_else(misplaced)?;
+                if name == "by" { lookup.by = text() } else { lookup.take.push(text()) }
+            }
+            "at_once" => self.concurrency = usize::try_from(setting.number(1..=256)?).unwrap_or(1),
+            "max_rate" => self.rate = setting.number(0..=u64::MAX)?,
+            "share" => {
+                self.shard = Some(Shard::parse(value).ok_or_else(|| setting.invalid("a form such as 0/4"))?);
+            }
+            "memory" => self.memory = setting.number(0..=u64::MAX)?,
+            _ => match name.strip_prefix("csv.") {
+                Some(name) => self.csv.set(name, value)?,
+                None => {
+                    return Err(Error::new(name, format!("this release has no transfer option `{name}`")));
+                }
+            },
+        }
+        Ok(())
+    }
+
+    /// Returns this task's share of the rate limit in bytes per second, or 0 for no limit.
+    pub fn shard_rate(&self) -> u64 {
+        match (self.rate, self.shard) {
+            (0, _) | (_, None) => self.rate,
+            // Never round down to 0, which would mean no limit.
+            (rate, Some(shard)) => (rate / u64::from(shard.count)).max(1),
+        }
+    }
+}
+
+const VERIFY: [(&str, Verify); 3] =
+    [("none", Verify::None), ("listed", Verify::Listed), ("read_back", Verify::ReadBack)];
+const ONLY: [(&str, Mode); 4] = [
+    ("plan", Mode::Plan),
+    ("verify", Mode::Verify),
+    ("list", Mode::List),
+    ("generations", Mode::Generations),
+];
+const ROWS: [(&str, RowsMode); 3] =
+    [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
+const ARCHIVE: [(&str, Archive); 2] = [("pack", Archive::Pack), ("unpack", Archive::Unpack)];
+const NEW_COLUMNS: [(&str, NewColumns); 3] =
+    [("add", NewColumns::Add), ("ignore", NewColumns::Ignore), ("fail", NewColumns::Fail)];
+const SERVER_SIDE: [(&str, ServerSide); 2] = [("auto", ServerSide::Auto), ("never", ServerSide::Never)];
+
+/// An option whose value has not been parsed yet.
+struct Setting<'a> {
+    name: &'a str,
+    value: &'a str,
+}
+
+impl Setting<'_> {
+    fn invalid(&self, expected: &str) -> Error {
+        let Setting { name, value } = self;
+        Error::new(name, format!("invalid `{name}` value `{value}`; use {expected}"))
+    }
+
+    fn number(&self, range: RangeInclusive<u64>) -> Result<u64, Error> {
+        let number = self.value.parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| match *range.end() {
+            u64::MAX => self.invalid("a whole number"),
+            end => self.invalid(&format!("a number from {} to {end}", range.start())),
+        })
+    }
+
+    fn age(&self) -> Result<Duration, Error> {
+        self.number(0..=u64::MAX).map(Duration::from_millis)
+    }
+
+    fn flag(&self) -> Result<bool, Error> {
+        self.choice(&[("true", true), ("false", false)])
+    }
+
+    fn choice<T: Copy>(&self, words: &[(&str, T)]) -> Result<T, Error> {
+        let found = words.iter().find(|(word, _)| *word == self.value).map(|(_, meaning)| *meaning);
+        found.ok_or_else(|| {
+            self.invalid(&words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(" or "))
+        })
+    }
+
+    fn pattern(&self) -> Result<String, Error> {
+        match patterns::glob(self.value) {
+            Ok(_) => Ok(self.value.to_owned()),
+            Err(error) => {
+                Err(Error::new(self.name, format!("invalid pattern `{}`: {}", self.value, error.kind())))
+            }
+        }
+    }
+
+    /// Adds a `COLUMN=VALUE` setting to the entries of a map option.
+    fn insert<T>(
+        &self,
+        entries: &mut Vec<(String, T)>,
+        parse: impl FnOnce(&str) -> Result<T, Error>,
+    ) -> Result<(), Error> {
+        let (column, value) = self.value.split_once('=').ok_or_else(|| self.invalid("COLUMN=VALUE"))?;
+        if entries.iter().any(|(existing, _)| existing == column) {
+            return Err(Error::new(self.name, format!("`{}` names the column `{column}` twice", self.name)));
+        }
+        entries.push((column.to_owned(), parse(value)?));
+        Ok(())
+    }
+}
+
+/// Whether to extract or create an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Archive {
+    Unpack,
+    Pack,
+}
+
+/// Size and age limits for files.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub min_size: u64,
+    pub max_size: Option<u64>,
+    pub newer_than: Option<Duration>,
+    pub older_than: Option<Duration>,
+}
+
+/// One shard of a transfer that is split into `count` shards. `index` starts at 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shard {
+    pub index: u32,
+    pub count: u32,
+}
+
+impl Shard {
+    pub fn has_file(self, path: &str) -> bool {
+        let hash = blake3::hash(path.as_bytes());
+        let number = u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice has eight bytes"));
+        number % u64::from(self.count) == u64::from(self.index)
+    }
+
+    pub fn has_part(self, number: u32) -> bool {
+        number % self.count == self.index
+    }
+
+    /// Parses `INDEX/COUNT`, such as `2/4`.
+    pub fn parse(text: &str) -> Option<Shard> {
+        let (index, count) = text.split_once('/')?;
+        let shard = Shard { index: index.parse().ok()?, count: count.parse().ok()? };
+        (shard.index < shard.count).then_some(shard)
+    }
+}
+
+/// Column transformations.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Transforms {
+    pub lookups: Vec<Lookup>,
+    /// Columns whose values are replaced by hashes.
+    pub mask: Vec<String>,
+    pub drop: Vec<String>,
+    /// Columns to rename, as `(old name, new name)` pairs.
+    pub rename: Vec<(String, String)>,
+    /// Names and constant values of new columns.
+    pub add: Vec<(String, String)>,
+}
+
+impl Transforms {
+    pub fn is_empty(&self) -> bool {
+        *self == Transforms::default()
+    }
+}
+
+/// Columns joined from another table or file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lookup {
+    pub location: String,
+    /// The join column.
+    pub by: String,
+    pub take: Vec<String>,
+}

@@ -1,0 +1,241 @@
+//! Which options work with which pair of stores. An option either has an effect or is rejected here.
+
+use crate::csv::Csv;
+use crate::options::{Archive, Limits, Mode, NewColumns, Options, RowsMode, ServerSide, Verify};
+use crate::{Error, Store};
+
+/// A transfer, as far as the rules are concerned.
+struct Transfer<'a> {
+    from: Store,
+    to: Store,
+    options: &'a Options,
+}
+
+impl Transfer<'_> {
+    /// The data is parsed into rows, rather than copied as bytes.
+    fn has_rows(&self) -> bool {
+        self.from.is_table() || self.loads_rows()
+    }
+
+    /// The destination stores rows or documents.
+    fn loads_rows(&self) -> bool {
+        self.to.is_table() || self.to == Store::Search
+    }
+
+    /// Files are copied as they are, to a store of files.
+    fn copies_files(&self) -> bool {
+        !self.from.is_table() && self.to.has_files()
+    }
+
+    /// Files are copied one by one, without an archive or a backup in between.
+    fn is_plain_copy(&self) -> bool {
+        self.copies_files() && self.options.archive.is_none() && !self.is_backup_or_restore()
+    }
+
+    fn is_backup_or_restore(&self) -> bool {
+        self.options.generations.is_some() || self.options.restore.is_some()
+    }
+
+    /// The source has several files to choose from.
+    fn selects_files(&self) -> bool {
+        self.from.has_files() || self.options.archive == Some(Archive::Unpack)
+    }
+
+    /// Both sides can be read again for a comparison.
+    fn is_repeatable(&self) -> bool {
+        let stores = [self.from, self.to];
+        !stores.contains(&Store::Pipe) && self.to != Store::Search && self.options.archive.is_none()
+    }
+}
+
+/// The condition under which an option has an effect.
+struct Rule {
+    /// The option as it appears in a message. Its first word is the field's name.
+    option: &'static str,
+    is_set: fn(&Options) -> bool,
+    works: fn(&Transfer<'_>) -> bool,
+    /// Completes the phrase "`option` requires ...".
+    requires: &'static str,
+}
+
+const fn rule(
+    option: &'static str,
+    is_set: fn(&Options) -> bool,
+    works: fn(&Transfer<'_>) -> bool,
+    requires: &'static str,
+) -> Rule {
+    Rule { option, is_set, works, requires }
+}
+
+const FILES: &str = "a source that has files to select";
+const ROWS: &str = "a table as the source, or a table or search index as the destination";
+const LOAD: &str = "a table or search index as the destination";
+const SQL_DESTINATION: &str = "a PostgreSQL or MySQL table as the destination";
+const REPEATABLE: &str = "a transfer without an archive, a command or a search index";
+
+#[rustfmt::skip]
+const RULES: &[Rule] = &[
+    // Files.
+    rule("include", |o| !o.include.is_empty(), |t| t.selects_files(), FILES),
+    rule("exclude", |o| !o.exclude.is_empty(), |t| t.selects_files(), FILES),
+    rule("min_size", |o| o.limits.min_size > 0, |t| t.selects_files(), FILES),
+    rule("max_size", |o| o.limits.max_size.is_some(), |t| t.selects_files(), FILES),
+    rule("newer_than", |o| o.limits.newer_than.is_some(), |t| t.selects_files(), FILES),
+    rule("older_than", |o| o.limits.older_than.is_some(), |t| t.selects_files(), FILES),
+    rule("overwrite", |o| !o.replace, |t| t.to.has_files() && t.options.generations.is_none(),
+        "files as the destination, and no `generations`"),
+    rule("mirror", |o| o.mirror.is_some(),
+        |t| t.selects_files() && t.copies_files() && t.options.generations.is_none() && t.options.archive != Some(Archive::Pack),
+        "directories on both sides, and neither `generations` nor `archive: pack`"),
+    rule("take_over", |o| o.take_over, |t| t.to == Store::Azure, "Azure Blob Storage as the destination"),
+    rule("server_side", |o| o.server_side != ServerSide::Auto,
+        |t| t.is_plain_copy() && t.from == t.to && matches!(t.to, Store::Azure | Store::S3),
+        "a copy within Azure Blob Storage or within S3"),
+
+    // Archives.
+    rule("archive", |o| o.archive.is_some(), |t| t.copies_files() && !t.is_backup_or_restore(),
+        "files on both sides, and neither `generations` nor `restore`"),
+
+    // Backups.
+    rule("generations", |o| o.generations.is_some(), |t| t.copies_files() && t.options.restore.is_none(),
+        "files on both sides (for a database, a `pipe:` source that dumps it), and no `restore`"),
+    rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
+
+    // Rows.
+    rule("rows", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),
+    rule("query", |o| o.query.is_some(), |t| t.from.is_table(), "a table as the source"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
+        "a table as the source, a table or search index as the destination, and `rows: merge`"),
+    rule("lookback", |o| o.lookback.is_some(), |t| t.options.newer_by.is_some(), "`newer_by`"),
+    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows(), LOAD),
+    rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| t.has_rows(), ROWS),
+    rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.has_rows(), ROWS),
+    rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.options.mask_key.is_some(),
+        "`mask_key`, the name of a secret, because anyone could confirm a guessed value against an unkeyed hash"),
+    rule("mask_key", |o| o.mask_key.is_some(), |t| !t.options.transforms.mask.is_empty(), "`mask`"),
+    rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows(), ROWS),
+    rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
+    rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
+    rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql(), SQL_DESTINATION),
+    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to == Store::Search,
+        "a PostgreSQL or MySQL table or a search index as the destination"),
+    rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
+    rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
+
+    // File formats.
+    rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
+        "CSV files on one side, and a table, a search index or a destination command on the other"),
+    rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
+        "a destination other than a command for `encoding`, `null` and `columns`, because a command receives the bytes unchanged"),
+
+    // Azure Table Storage.
+    rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::AzureTable,
+        "a destination other than Azure Table Storage, where a row replaces the one with its key (`rows: merge`)"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::AzureTable,
+        "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
+
+    // Search indexes.
+    rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
+    rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
+        "a search index as the destination, and `rows: append` or `rows: merge`"),
+
+    // Verification.
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to == Store::Search,
+        "a transfer without an archive or a command"),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
+        "a table as the destination if the source is one; for an export, use `verify: read_back`"),
+    rule("only plan", |o| o.mode == Mode::Plan, |t| t.is_repeatable(), REPEATABLE),
+];
+
+/// Checks that a transfer between two locations is possible, and that each of its options has an effect.
+/// The locations may contain unrendered templates.
+pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
+    let store = |side: &str, location: &str| {
+        let scheme = location.split("://").next().unwrap_or_default();
+        Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
+    };
+    let transfer = Transfer { from: store("from", from)?, to: store("to", to)?, options };
+    if transfer.from == Store::Search {
+        return Err(Error::new("from", "a search index can only be a destination"));
+    }
+    if transfer.to == Store::Http {
+        return Err(Error::new("to", "an HTTP URL can only be a source"));
+    }
+    check_limits(&options.limits)?;
+    options.csv.check()?;
+    let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {
+        return Ok(());
+    };
+    let field = rule.option.split([':', ' ']).next().unwrap_or_default();
+    let subject = match rule.option {
+        "only plan" => "a dry run".to_owned(),
+        "only verify" => "verification".to_owned(),
+        option => format!("`{option}`"),
+    };
+    let (from, to) = (transfer.from.description(), transfer.to.description());
+    Err(Error::new(
+        field,
+        format!("{subject} requires {}; this transfer is from {from} to {to}", rule.requires),
+    ))
+}
+
+/// Rejects limits that no file can meet.
+fn check_limits(limits: &Limits) -> Result<(), Error> {
+    if limits.max_size.is_some_and(|max_size| max_size < limits.min_size) {
+        return Err(Error::new("max_size", "`max_size` is less than `min_size`, so no file would be copied"));
+    }
+    if limits.newer_than.zip(limits.older_than).is_some_and(|(newer, older)| newer < older) {
+        let message = "`newer_than` is shorter than `older_than`, so no file would be copied";
+        return Err(Error::new("newer_than", message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the option that a transfer is rejected for.
+    fn rejected(from: &str, to: &str, settings: &[(&str, &str)]) -> Option<String> {
+        let options = Options::parse(settings.iter().copied());
+        options.and_then(|options| check(from, to, &options)).err().map(|error| error.option)
+    }
+
+    #[test]
+    fn rejects_options_that_would_have_no_effect() {
+        for (from, to, name, value) in [
+            ("pg://a/t", "pg://b/t", "include", "*.csv"),
+            ("pg://a/t", "pg://b/t", "mirror", "10"),
+            ("pg://a/t", "/out.csv", "rows", "merge"),
+            ("pg://a/t", "pg://b/t", "newer_by", "at"),
+            ("pg://a/t", "pg://b/t", "mask", "mail"),
+            ("/in/", "/out/", "drop", "a"),
+            ("/in/", "/out/", "id", "a"),
+            ("/in/", "s3://c/b/", "take_over", "true"),
+            ("/in.csv", "pg://b/t", "query", "SELECT 1"),
+            ("/in/", "pipe:cat", "verify", "read_back"),
+            ("mysql://a/t", "pg://b/t", "row_security", "true"),
+        ] {
+            assert_eq!(rejected(from, to, &[]), None, "{from} {to}");
+            assert_eq!(rejected(from, to, &[(name, value)]).as_deref(), Some(name), "{from} {to}");
+        }
+    }
+
+    #[test]
+    fn accepts_options_that_work_together() {
+        let incremental = [("rows", "merge"), ("newer_by", "at"), ("lookback", "3d")];
+        assert_eq!(rejected("pg://a/t", "mysql://b/t", &incremental), None);
+        assert_eq!(rejected("/in/", "az://c/b/", &[("mirror", "10"), ("exclude", "*.tmp")]), None);
+        assert_eq!(rejected("/in.csv", "pg://b/t", &[("csv.delimiter", ";")]), None);
+    }
+
+    #[test]
+    fn rejects_invalid_values() {
+        for (name, value) in [("include", "["), ("overwrite", "nevr"), ("mirror", "101"), ("colour", "red")] {
+            assert_eq!(rejected("/in/", "/out/", &[(name, value)]).as_deref(), Some(name));
+        }
+        let limits = [("min_size", "2"), ("max_size", "1")];
+        assert_eq!(rejected("/in/", "/out/", &limits).as_deref(), Some("max_size"));
+    }
+}

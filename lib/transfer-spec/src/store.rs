@@ -1,0 +1,85 @@
+//! The kinds of location that a transfer reads and writes.
+
+/// The kind of a transfer's source or destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Store {
+    Disk,
+    Http,
+    /// A shell command: `pipe:COMMAND`.
+    Pipe,
+    Azure,
+    S3,
+    Gcs,
+    Sftp,
+    Postgres,
+    Mysql,
+    AzureTable,
+    /// Elasticsearch or OpenSearch.
+    Search,
+}
+
+impl Store {
+    /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
+    /// `kind`.
+    pub const SCHEMES: [(&str, Store); 8] = [
+        ("az", Store::Azure),
+        ("s3", Store::S3),
+        ("gs", Store::Gcs),
+        ("sftp", Store::Sftp),
+        ("pg", Store::Postgres),
+        ("mysql", Store::Mysql),
+        ("aztable", Store::AzureTable),
+        ("es", Store::Search),
+    ];
+
+    /// Returns the store of a location, or `None` if its URL scheme is unknown.
+    pub fn of(location: &str) -> Option<Store> {
+        if location.starts_with("pipe:") {
+            return Some(Store::Pipe);
+        }
+        match location.split_once("://") {
+            None | Some(("file", _)) => Some(Store::Disk),
+            Some(("http" | "https", _)) => Some(Store::Http),
+            Some((scheme, _)) => Store::from_scheme(scheme),
+        }
+    }
+
+    /// Returns the store that a connection of this kind reaches.
+    pub fn from_scheme(scheme: &str) -> Option<Store> {
+        Store::SCHEMES.iter().find(|(known, _)| *known == scheme).map(|(_, store)| *store)
+    }
+
+    /// Returns whether the store holds a tree of files that can be listed, read and written.
+    pub fn has_files(self) -> bool {
+        self.has_objects() || matches!(self, Store::Disk | Store::Sftp)
+    }
+
+    pub fn has_objects(self) -> bool {
+        matches!(self, Store::Azure | Store::S3 | Store::Gcs)
+    }
+
+    pub fn is_table(self) -> bool {
+        self.is_sql() || self == Store::AzureTable
+    }
+
+    pub fn is_sql(self) -> bool {
+        matches!(self, Store::Postgres | Store::Mysql)
+    }
+
+    /// Returns a noun phrase for messages.
+    pub fn description(self) -> &'static str {
+        match self {
+            Store::Disk => "a local path",
+            Store::Http => "an HTTP URL",
+            Store::Pipe => "a command",
+            Store::Azure => "Azure Blob Storage",
+            Store::S3 => "S3",
+            Store::Gcs => "Google Cloud Storage",
+            Store::Sftp => "SFTP",
+            Store::Postgres => "PostgreSQL",
+            Store::Mysql => "MySQL",
+            Store::AzureTable => "Azure Table Storage",
+            Store::Search => "a search index",
+        }
+    }
+}

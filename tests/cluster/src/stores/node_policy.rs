@@ -1,0 +1,188 @@
+//! What a node's policy grants to transfers: cloud identities, and read access to private files.
+
+use std::fs::{self, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+use std::process::Output;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use berth_daemon::tasks::{OnFailure, Tasks};
+use nix::unistd::Uid;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::with_cluster;
+use crate::harness::secure_cluster::SecureServer;
+use crate::harness::waiting::until;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(8);
+
+/// A container credentials endpoint that numbers its access keys, and a bucket that records which it sees.
+#[derive(Default)]
+struct Cloud {
+    issued: AtomicU64,
+    /// The number of the newest access key that has signed a request.
+    used: AtomicU64,
+    /// The bucket throttles all requests until this is set.
+    is_open: AtomicBool,
+}
+
+impl Cloud {
+    async fn serve(self: &Arc<Cloud>) -> Result<SocketAddr> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        let router = Router::new().route("/credentials", get(credentials)).fallback(list_bucket);
+        let router = router.with_state(Arc::clone(self));
+        Tasks::new().spawn("cloud", OnFailure::Log, async move { axum::serve(listener, router).await });
+        Ok(address)
+    }
+}
+
+async fn credentials(State(cloud): State<Arc<Cloud>>) -> String {
+    let key = format!("KEY{}", cloud.issued.fetch_add(1, SeqCst) + 1);
+    let expiration = (jiff::Timestamp::now() + TOKEN_LIFETIME).to_string();
+    json!({ "AccessKeyId": key, "SecretAccessKey": "secret", "Token": "session", "Expiration": expiration })
+        .to_string()
+}
+
+async fn list_bucket(State(cloud): State<Arc<Cloud>>, headers: HeaderMap) -> impl IntoResponse {
+    let authorization = headers.get("authorization").and_then(|value| value.to_str().ok());
+    let key =
+        authorization.and_then(|value| value.split_once("Credential=KEY")?.1.split('/').next()?.parse().ok());
+    cloud.used.fetch_max(key.unwrap_or_default(), SeqCst);
+    let status = if cloud.is_open.load(SeqCst) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, [("retry-after", "1")], "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>")
+}
+
+/// Submits a job with one task, which is not retried.
+fn submit(secure: &SecureServer, tenant: &str, task: &str, flags: &[&str]) -> Result<Output> {
+    let task = format!("{{ name: copy, network: host, retry: {{ max_attempts: 1 }}, {task} }}");
+    let spec = format!("apiVersion: berth/v1\nkind: Job\nname: copy\ntenant: {tenant}\ntasks: [{task}]\n");
+    fs::write(secure.dir.join("copy.yaml"), spec)?;
+    secure.local(&[&["job", "run", "copy.yaml"], flags].concat())
+}
+
+#[test]
+fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
+    with_cluster(0, async |cluster| {
+        let cloud = Arc::new(Cloud::default());
+        let address = cloud.serve().await?;
+        let secure = SecureServer::start(cluster).await?;
+        let identities = format!(
+            "[{{ name = 'lake', tenants = ['default'], kind = 's3', auth = 'container', \
+             authority = 'http://{address}/credentials' }}]"
+        );
+        let policy = [("BERTH_POLICY_IDENTITIES", identities.as_str())];
+        let mut node = secure.node_with("a", &policy).await?;
+        check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
+        for tenant in ["default", "other"] {
+            let flags = format!(
+                "--kind s3 --auth node --identity lake --endpoint http://{address} --tenant {tenant}"
+            );
+            let arguments: Vec<&str> =
+                ["connection", "set", "lake"].into_iter().chain(flags.split(' ')).collect();
+            check_output(&secure.local(&arguments)?, 0, &[])?;
+        }
+        let task = "transfer: { from: 's3://lake/raw/', to: '${run.dir}/', allow_empty: true }";
+        let refused = submit(&secure, "other", task, &["--wait"])?;
+        check_output(&refused, 20, &["no identity `lake` for tenant `other`"])?;
+        ensure!(cloud.issued.load(SeqCst) == 0, "a token was fetched for another tenant");
+
+        check_output(&submit(&secure, "default", task, &[])?, 0, &[])?;
+        until("a signed request", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > 0).then_some(()))).await?;
+        node.kill_agent()?;
+        // A fetch that the old agent started may still be running.
+        let old = cloud.issued.load(SeqCst) + 1;
+        let _restarted = secure.node_with("a", &policy).await?;
+        until("a renewed token", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > old).then_some(()))).await?;
+        cloud.is_open.store(true, SeqCst);
+        check_output(&secure.local(&["run", "wait", "default/copy"])?, 0, &["succeeded"])
+    });
+}
+
+#[test]
+fn read_grant_opens_only_its_paths_to_its_tenants() {
+    if !Uid::effective().is_root() {
+        return;
+    }
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        // Without the sticky bit, any user could replace the granted directories.
+        fs::set_permissions(&secure.dir, Permissions::from_mode(0o1777))?;
+        let homes = secure.dir.join("homes");
+        let (ann, backup, private) =
+            (homes.join("ann"), secure.dir.join("backup"), secure.dir.join("private"));
+        for dir in [&ann, &private] {
+            fs::create_dir_all(dir)?;
+            fs::write(dir.join("diary"), "dear diary")?;
+            chown(dir, Some(4711), Some(4711))?;
+            fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+        }
+        symlink(&private, homes.join("to-private"))?;
+        symlink("/etc/shadow", homes.join("to-shadow"))?;
+        fs::create_dir(&backup)?;
+        fs::set_permissions(&backup, Permissions::from_mode(0o777))?;
+        let (homes, to, all) = (homes.display(), backup.display(), secure.dir.display());
+        let grants = format!(
+            "[{{ path = '{homes}', tenants = ['default'] }}, {{ path = '{to}', tenants = ['default'] }}, \
+             {{ path = '{all}', tenants = ['greedy'] }}, \
+             {{ path = '{homes}/to-private', tenants = ['linked'] }}, \
+             {{ path = '{homes}/ann/diary', tenants = ['replaceable'] }}]"
+        );
+        let writable = format!("{all},{to}");
+        let policy =
+            [("BERTH_POLICY_READ_GRANTS", grants.as_str()), ("BERTH_POLICY_WRITABLE_PATHS", &writable)];
+        let _node = secure.node_with("a", &policy).await?;
+        let copy = |tenant: &str, from: &str| {
+            let task = format!("transfer: {{ from: '{homes}/{from}', to: '{to}/{tenant}/' }}");
+            submit(&secure, tenant, &task, &["--wait"])
+        };
+        for tenant in ["other", "greedy", "linked", "replaceable"] {
+            check_output(&secure.local(&["tenant", "apply", tenant])?, 0, &[])?;
+        }
+        check_output(&copy("other", "ann/")?, 20, &["Permission denied"])?;
+        check_output(&copy("greedy", "ann/")?, 20, &["would expose"])?;
+        check_output(&copy("linked", "to-private/")?, 20, &["is a symlink"])?;
+        check_output(&copy("replaceable", "ann/diary")?, 20, &["can replace it"])?;
+        for escape in ["to-private/", "to-shadow", "../private/"] {
+            check_output(&copy("default", escape)?, 20, &["exit code 66"])?;
+        }
+        let shell = format!("exec: {{ command: [cat, '{homes}/ann/diary'] }}");
+        check_output(&submit(&secure, "default", &shell, &["--wait"])?, 20, &[])?;
+
+        check_output(&copy("default", "ann/")?, 0, &[])?;
+        ensure!(fs::read_to_string(backup.join("default/diary"))? == "dear diary");
+        Ok(())
+    });
+}
+
+#[test]
+fn task_cannot_write_to_the_file_system_that_holds_secrets() {
+    if !Uid::effective().is_root() {
+        return;
+    }
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        fs::write(secure.dir.join("value"), "hunter2")?;
+        let mut set = secure.command(&secure.socket);
+        check_output(
+            &set.args(["secret", "set", "key"]).stdin(fs::File::open(secure.dir.join("value"))?).output()?,
+            0,
+            &[],
+        )?;
+        let task = "files: { key: '${secrets.key}' }, \
+                    exec: { command: [sh, -c, 'test -s key && ! touch $(readlink key).more'] }";
+        check_output(&submit(&secure, "default", task, &["--wait"])?, 0, &[])
+    });
+}
