@@ -1,4 +1,4 @@
-//! Node identities: lends the node's cloud identity to the transfers of the tenants that its policy names.
+//! Node identities: gives tokens of the node's cloud identity to the transfers of the tenants that its policy names.
 //!
 //! Tasks cannot reach the cloud's metadata service. The agent runs `berth-transfer --fetch-token` outside the
 //! sandbox, gives the task the token as a secret file, and replaces that file before the token expires. The
@@ -33,12 +33,12 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
 const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time between two fetches. A metadata service returns its cached token until shortly before expiry.
 const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// The file in an attempt's secrets directory that lists its [`Loan`]s. Tasks cannot read it.
-const LOANS_FILE: &str = "loans";
+/// The file in an attempt's secrets directory that lists its [`TokenGrant`]s. Tasks cannot read it.
+const GRANTS_FILE: &str = "grants";
 
 /// A token that an attempt holds.
 #[derive(Debug, Serialize, Deserialize)]
-struct Loan {
+struct TokenGrant {
     tenant: String,
     identity: String,
     /// The connection's kind.
@@ -75,45 +75,47 @@ impl Identities {
     /// Adds a token file to a transfer for each of its connections that uses a node identity.
     ///
     /// # Errors
-    /// Returns the reason if the policy does not lend the identity to `tenant`, or no token can be fetched.
-    pub(super) fn lend(&self, tenant: &str, spec: &mut LaunchSpec) -> Result<(), String> {
+    /// Returns the reason if the policy does not grant the identity to `tenant`, or no token can be fetched.
+    pub(super) fn issue_tokens(&self, tenant: &str, spec: &mut LaunchSpec) -> Result<(), String> {
         let Some(dir) = &spec.secrets else { return Ok(()) };
         let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
         let SecretValues(mut values) = dir.values().map_err(failed)?;
-        let (mut loans, mut tokens) = (Vec::new(), Vec::new());
+        let (mut grants, mut tokens) = (Vec::new(), Vec::new());
         for (name, text) in &values {
             let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) else { continue };
-            if setting(text, "auth") != Some("node") {
+            let (settings, _) = berth_transfer_spec::connection::parse(text);
+            let setting = |name| settings.get(name).map(String::as_str);
+            if setting("auth") != Some("node") {
                 continue;
             }
-            let loan = Loan {
+            let grant = TokenGrant {
                 tenant: tenant.to_owned(),
-                identity: setting(text, "identity").unwrap_or_default().to_owned(),
-                kind: setting(text, "kind").unwrap_or("az").to_owned(),
+                identity: setting("identity").unwrap_or_default().to_owned(),
+                kind: setting("kind").unwrap_or("az").to_owned(),
                 file: spec.files.len(),
             };
             // A tenant's secrets cannot have a colon in their names.
             let secret = format!("token:{connection}");
-            tokens.push((secret.clone(), self.token(&loan)?));
+            tokens.push((secret.clone(), self.token(&grant)?));
             spec.files.push(FileSpec {
                 path: format!("{TRANSFER_DIR}/{connection}.token"),
                 executable: false,
                 source: FileSource::SecretText(vec![Part::Secret(secret)]),
             });
-            loans.push(loan);
+            grants.push(grant);
         }
-        if loans.is_empty() {
+        if grants.is_empty() {
             return Ok(());
         }
         values.extend(tokens);
         dir.set_values(&SecretValues(values)).map_err(failed)?;
-        let loans = serde_json::to_vec(&loans).map_err(|error| failed(error.into()))?;
-        dir.write_private(LOANS_FILE, &loans).map_err(failed)
+        let grants = serde_json::to_vec(&grants).map_err(|error| failed(error.into()))?;
+        dir.write_private(GRANTS_FILE, &grants).map_err(failed)
     }
 
-    /// Returns the current token for a loan. This is the only place that checks who may use an identity.
-    fn token(&self, loan: &Loan) -> Result<String, String> {
-        let Loan { tenant, identity: name, kind, .. } = loan;
+    /// Returns the current token for a grant. This is the only place that checks who may use an identity.
+    fn token(&self, grant: &TokenGrant) -> Result<String, String> {
+        let TokenGrant { tenant, identity: name, kind, .. } = grant;
         let Some((identity, cache)) =
             self.by_name.get(name).filter(|(found, _)| found.tenants.contains(tenant))
         else {
@@ -152,14 +154,16 @@ impl Identities {
 
     /// Replaces the outdated tokens of one attempt.
     fn renew(&self, dir: &SecretDir) {
-        let Ok(loans) = fs::read(dir.0.join(LOANS_FILE)) else { return };
-        for loan in serde_json::from_slice::<Vec<Loan>>(&loans).unwrap_or_default() {
+        let Ok(grants) = fs::read(dir.0.join(GRANTS_FILE)) else { return };
+        for grant in serde_json::from_slice::<Vec<TokenGrant>>(&grants).unwrap_or_default() {
             // Without a new token, the transfer fails with its own error when the old one expires.
-            let Ok(token) = self.token(&loan) else { continue };
-            match dir.replace_file(loan.file, token.as_bytes()) {
+            let Ok(token) = self.token(&grant) else { continue };
+            match dir.replace_file(grant.file, token.as_bytes()) {
                 // The attempt has not started yet, or has just finished.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => tracing::warn!(identity = loan.identity, %error, "cannot renew a task's token"),
+                Err(error) => {
+                    tracing::warn!(identity = grant.identity, %error, "cannot renew a task's token")
+                }
                 Ok(()) => {}
             }
         }
@@ -173,13 +177,6 @@ pub(super) fn renew_tokens(host: &Weak<Host>) {
         drop(host);
         thread::sleep(CHECK_INTERVAL);
     }
-}
-
-/// Returns a setting of a connection. As in `berth-transfer`, the last of several values counts.
-fn setting<'a>(connection: &'a str, name: &str) -> Option<&'a str> {
-    let settings =
-        connection.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once('='));
-    settings.filter(|(key, _)| key.trim() == name).last().map(|(_, value)| value.trim())
 }
 
 /// Returns the time until a token expires.
@@ -220,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lends_an_identity_only_to_its_tenants_and_kind() {
+    fn grants_an_identity_only_to_its_tenants_and_kind() {
         let identity = Identity {
             name: "lake".into(),
             tenants: vec!["acme".into()],
@@ -229,8 +226,9 @@ mod tests {
         };
         let identities = Identities::new(&Policy { identities: vec![identity], ..Policy::default() }, None);
         let error = |tenant: &str, identity: &str, kind: &str| {
-            let loan = Loan { tenant: tenant.into(), identity: identity.into(), kind: kind.into(), file: 0 };
-            identities.token(&loan).unwrap_err()
+            let grant =
+                TokenGrant { tenant: tenant.into(), identity: identity.into(), kind: kind.into(), file: 0 };
+            identities.token(&grant).unwrap_err()
         };
         assert!(error("other", "lake", "az").contains("no identity `lake` for tenant `other`"));
         assert!(error("acme", "pond", "az").contains("no identity `pond`"));

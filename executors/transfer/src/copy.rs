@@ -188,7 +188,7 @@ impl<'a> Transfer<'a> {
                 continue;
             }
             passes += 1;
-            let is_last = passes == MAX_PASSES || found.is_blind;
+            let is_last = passes == MAX_PASSES || found.is_write_only;
             if !tally.failures.is_empty() {
                 let obstacles = self.remove_obstacles(&mut found, &tally.failures)?;
                 summary.deleted += obstacles.files;
@@ -206,7 +206,7 @@ impl<'a> Transfer<'a> {
                 self.finish(found)?;
                 return Ok(summary);
             } else if is_last {
-                let error = unsettled_error(&tally.unsettled, found.is_blind);
+                let error = unsettled_error(&tally.unsettled, found.is_write_only);
                 self.finish(found)?;
                 return Err(error);
             }
@@ -279,12 +279,12 @@ impl<'a> Transfer<'a> {
 }
 
 /// Returns the error for entries that still differed in the last pass.
-fn unsettled_error(paths: &Rejections, is_blind: bool) -> Error {
-    let cause = if is_blind {
+fn unsettled_error(paths: &Rejections, is_write_only: bool) -> Error {
+    let cause = if is_write_only {
         "exist already or have changed, and the destination cannot be listed; allow listing it, or use other names"
     } else {
-        "keep changing at the source or the destination; exclude them by name or with `older_than`, or back \
-            them up with `generations`"
+        "keep changing, or the destination stores them under other names; exclude them by name or with \
+            `older_than`, or back them up with `generations`"
     };
     let (count, paths) = (paths.count(), paths.examples());
     Error::new(Kind::Conflict, format!("cannot copy {count} of the files, because they {cause}:\n  {paths}"))

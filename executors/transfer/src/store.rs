@@ -17,6 +17,7 @@ use crate::error::{Error, Kind};
 pub use crate::spec::filter::Prune;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
+pub use loss::{Loss, Property};
 pub use properties::{BlobType, Properties};
 pub(crate) use walk::is_partial_file;
 
@@ -26,6 +27,7 @@ pub mod checksum;
 mod entry;
 pub mod files;
 pub(crate) mod gcs;
+mod loss;
 pub(crate) mod mysql;
 mod objects;
 pub(crate) mod postgres;
@@ -205,9 +207,9 @@ pub trait Sink: fmt::Debug + Send + Sync {
         Ok(false)
     }
 
-    /// Names what this sink cannot keep of a file, such as `tags`. The engine reports the loss.
-    fn losses(&self, source: &Entry) -> Vec<String> {
-        source.properties.names(&source.path)
+    /// Returns what this sink cannot keep of a file. The engine reports the loss.
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
+        Loss::all_properties(source)
     }
 
     /// Writes a whole file.

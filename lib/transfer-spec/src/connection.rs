@@ -11,6 +11,14 @@ use crate::{Error, Store};
 /// A connection's settings by name, including `kind`. An empty value counts as unset.
 pub type Settings = BTreeMap<String, String>;
 
+/// Splits a connection file into its settings and its secret, which an empty line separates. If a setting is
+/// repeated, the last value counts.
+pub fn parse(text: &str) -> (Settings, &str) {
+    let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
+    let settings = head.lines().filter_map(|line| line.split_once('='));
+    (settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(), secret)
+}
+
 /// A setting, which `berth connection set` offers as a flag of the same name with dashes.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {

@@ -12,7 +12,7 @@ use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
 use crate::spec::options::Verify;
 use crate::store::sort::Sorter;
-use crate::store::{Comparison, Entry, EntryKind};
+use crate::store::{Comparison, Entry, EntryKind, Loss};
 
 /// Maximum number of confirmed copies that are remembered, in about 20 MiB. The sink is asked about others.
 const MAX_CONFIRMED: usize = 1_800_000;
@@ -25,7 +25,7 @@ pub(super) struct Findings {
     /// True if any file of the source matches the patterns, in whichever shard.
     pub(super) has_files: bool,
     /// True if the destination may be written but not listed.
-    pub(super) is_blind: bool,
+    pub(super) is_write_only: bool,
     pub(super) surplus: Surplus,
     /// The source's directories, whose attributes are set last.
     pub(super) directories: Sorter,
@@ -59,13 +59,13 @@ impl Confirmed {
 impl Transfer<'_> {
     /// Lists both sides and queues each file that may differ.
     pub(super) fn compare(&self, pass: &Pass<'_>, found: &mut Findings) -> Result<(), Error> {
-        let may_be_blind =
+        let may_be_write_only =
             self.options.verify == Verify::None && self.options.mirror.is_none() && self.options.replace;
         let mut pairs = self.list_both(pass.is_first, || {
             let mut entries = self.endpoints.sink.list(self.filter.prune()).peekable();
             let is_denied = |first: &_| matches!(first, Err(Error { kind: Kind::AccessDenied, .. }));
-            found.is_blind = may_be_blind && entries.peek().is_some_and(is_denied);
-            Box::new(entries.take(if found.is_blind { 0 } else { usize::MAX }))
+            found.is_write_only = may_be_write_only && entries.peek().is_some_and(is_denied);
+            Box::new(entries.take(if found.is_write_only { 0 } else { usize::MAX }))
         })?;
         while let Some(pair) = pairs.next()? {
             match pair {
@@ -170,15 +170,15 @@ impl Transfer<'_> {
         }
     }
 
-    /// Returns the names of the properties of a file that the destination does not keep.
-    pub(super) fn losses(&self, source: &Entry) -> Vec<String> {
+    /// Returns the properties of a file that the destination does not keep.
+    pub(super) fn losses(&self, source: &Entry) -> Vec<Loss> {
         let mut losses = if source.is_file() { self.endpoints.sink.losses(source) } else { Vec::new() };
-        losses.extend_from_slice(&source.properties.unsupported);
+        losses.extend(source.properties.unsupported.iter().cloned().map(Loss::Other));
         losses
     }
 
     pub(super) fn report_losses(&self, source: &Entry) {
-        let losses = self.losses(source);
+        let losses: Vec<String> = self.losses(source).iter().map(Loss::to_string).collect();
         if !losses.is_empty() {
             self.report.altered(
                 &source.path,

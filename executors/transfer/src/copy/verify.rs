@@ -11,7 +11,7 @@ use super::listing::Pair;
 use super::worker::resize;
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind, Rejections};
-use crate::store::{Entry, EntryKind, Properties, Source};
+use crate::store::{Entry, EntryKind, Source};
 use crate::task::shutdown;
 
 /// The result of a successful verification.
@@ -231,12 +231,13 @@ impl Transfer<'_> {
     ) -> Result<(), Error> {
         let source = self.with_properties(source)?.ok_or_else(|| difference("the source has changed"))?;
         self.report_losses(&source);
-        let (losses, mut names) = (self.losses(&source), source.properties.names(&source.path));
-        names.retain(|name| !losses.iter().any(|loss| loss.contains(name)));
-        if !names.is_empty() {
+        if !source.properties.names(&source.path).is_empty() {
             let found = destination.properties(copied)?.unwrap_or_default();
-            if let Some(name) = names.iter().find(|name| !is_kept(name, &source.properties, &found)) {
-                return Err(difference(&format!("{name} not as in the source")));
+            let losses = self.losses(&source);
+            let mut changed = source.properties.missing_in(&found, &source.path).into_iter();
+            if let Some(property) = changed.find(|property| !losses.iter().any(|loss| loss.covers(property)))
+            {
+                return Err(difference(&format!("{property} not as in the source")));
             }
         }
         // Only local files have both an owner and a mode, and some file systems ignore a change of mode.
@@ -293,22 +294,4 @@ impl Transfer<'_> {
 
 fn difference(text: &str) -> Error {
     Error::new(Kind::Rejected, text)
-}
-
-/// Compares the property that [`Properties::names`] calls `name`.
-fn is_kept(name: &str, source: &Properties, copy: &Properties) -> bool {
-    // Stores differ in the characters that they allow in metadata keys.
-    let has_value = |value| copy.metadata.values().any(|other| other == value);
-    match name {
-        "content type" => source.content_type == copy.content_type,
-        "content encoding" => source.content_encoding == copy.content_encoding,
-        "content disposition" => source.content_disposition == copy.content_disposition,
-        "content language" => source.content_language == copy.content_language,
-        "cache control" => source.cache_control == copy.cache_control,
-        "metadata" => source.user_metadata().all(has_value),
-        "tags" => source.tags == copy.tags,
-        "tier" => source.has_same_tier(copy),
-        "blob type" => source.blob_type == copy.blob_type,
-        _ => true,
-    }
 }

@@ -1,9 +1,9 @@
 //! Table transfers: to another table, to a file, or from files (ADR 67).
 //!
 //! ```text
-//! table ─┐                       ┌─> mapping ──> import ──> check ──> commit
-//!        ├─> feed ──> transform ─┤
-//! files ─┘                       └─> file, search index
+//! table ─┐                         ┌─> mapping ──> import ──> check ──> commit
+//!        ├─> source ──> transform ─┤
+//! files ─┘                         └─> file, search index
 //! ```
 //! Supporting a database only requires implementing [`Table`].
 
@@ -21,11 +21,11 @@ use crate::table::Table;
 use crate::table::column::Column;
 use crate::task::progress::{self, Counts};
 use crate::task::shutdown;
-use feed::Feed;
 pub(crate) use file::reader;
+use source::RowSource;
 pub(crate) use verify::verify;
 
-pub(crate) mod feed;
+pub(crate) mod source;
 mod export;
 mod file;
 mod incremental;
@@ -85,12 +85,12 @@ fn is_row_format(location: &str) -> bool {
 /// # Errors
 /// Returns an error if the source does not exist, or lacks a column that the spec names.
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
-    let files = feed::file_source(spec)?;
+    let files = source::file_source(spec)?;
     let expected = match location::table(&spec.dir, &spec.to, None)? {
         Some(mut table) if files.is_some() => table.columns()?.unwrap_or_default(),
         _ => Vec::new(),
     };
-    Feed::open(spec, files.as_deref(), &expected)?.count()
+    RowSource::open(spec, files.as_deref(), &expected)?.count()
 }
 
 /// Calls `visit` for each selected source file. A table is presented as one NDJSON file.

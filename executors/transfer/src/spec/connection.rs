@@ -7,8 +7,7 @@ use berth_transfer_spec::connection::{self, Settings};
 
 use crate::error::Error;
 
-/// The settings and credentials of a store. In a connection file, an empty line separates the settings from
-/// the secret.
+/// The settings and credentials of a store.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Connection {
     settings: Settings,
@@ -54,10 +53,7 @@ impl Connection {
     }
 
     pub fn parse(text: &str) -> Connection {
-        let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
-        let settings = head.lines().filter_map(|line| line.split_once('='));
-        let settings: Settings =
-            settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
+        let (settings, secret) = connection::parse(text);
         let has_client_cert = settings.get("client_cert").is_some_and(|value| !value.is_empty());
         let key_start = if has_client_cert { find_pem(secret) } else { None };
         let (secret, client_key) = secret.split_at(key_start.unwrap_or(secret.len()));

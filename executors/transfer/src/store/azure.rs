@@ -13,8 +13,8 @@ use super::objects::properties::{BLAKE3, PropertyRules};
 use super::objects::{Catalog, Destination, ObjectClient, Page, Protocol as _, Request, Scope, quoted};
 use super::properties::TIERS;
 use super::{
-    BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Parts, Properties, Prune, Reference, Sink,
-    Source, WriteOutcome,
+    BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Loss, Parts, Properties, Prune, Reference,
+    Sink, Source, WriteOutcome,
 };
 use crate::access::Credential;
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
@@ -346,7 +346,7 @@ impl Sink for Azure {
         Ok(self.compare(existing, source) == Comparison::Same)
     }
 
-    fn losses(&self, source: &Entry) -> Vec<String> {
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.stored(source).losses
     }
 

@@ -9,14 +9,15 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use super::{
-    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Owner, Parts, Properties, Prune, Sink,
-    Source, WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, Properties, Prune,
+    Sink, Source, WriteOutcome,
 };
 use crate::error::{Error, Kind};
 use partial::PartialFile;
@@ -37,6 +38,8 @@ pub struct Files {
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
     is_staged: bool,
+    /// A file has been written whose mode the file system did not accept.
+    ignores_modes: AtomicBool,
 }
 
 /// The side of a transfer that a listing is for.
@@ -48,7 +51,7 @@ enum Side {
 
 impl Files {
     pub fn dir(path: impl Into<PathBuf>) -> Files {
-        Files { dir: path.into(), only: None, is_staged: false }
+        Files { dir: path.into(), only: None, is_staged: false, ignores_modes: AtomicBool::new(false) }
     }
 
     /// Creates a store for a single file, which need not exist yet.
@@ -143,6 +146,15 @@ impl Files {
         Ok(entry)
     }
 
+    /// Puts a completed partial file in place, and notes whether it has the mode of its source.
+    fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
+        let found = target.commit(file, source)?;
+        if source.file_mode().is_some_and(|mode| mode & 0o777 != found.mode() & 0o777) {
+            self.ignores_modes.store(true, Relaxed);
+        }
+        Ok(WriteOutcome::Done { version: Some(version::of(&found)) })
+    }
+
     /// Opens a listed file and calls `read`. Returns `None` if the file has changed or been deleted.
     fn with_file<T>(
         &self,
@@ -203,7 +215,9 @@ fn properties_of(file: &File) -> Properties {
     ];
     let present =
         kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
-    Properties { unsupported: present.map(|(_, kind)| kind.to_owned()).collect(), ..Properties::default() }
+    let links = file.metadata().is_ok_and(|found| found.nlink() > 1).then_some("hard links");
+    let unsupported = present.map(|(_, kind)| kind).chain(links).map(str::to_owned).collect();
+    Properties { unsupported, ..Properties::default() }
 }
 
 impl Source for Files {
@@ -265,12 +279,15 @@ impl Sink for Files {
         Ok(version::is_copy(existing, source))
     }
 
-    fn losses(&self, source: &Entry) -> Vec<String> {
-        let mut losses = source.properties.names(&source.path);
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
+        let mut losses = Loss::all_properties(source);
+        if source.file_mode().is_some() && self.ignores_modes.load(Relaxed) {
+            losses.push(Loss::Other("mode".to_owned()));
+        }
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
             let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
             if !source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid }) {
-                losses.push("setuid or setgid bit".to_owned());
+                losses.push(Loss::Other("setuid or setgid bit".to_owned()));
             }
         }
         losses
@@ -281,7 +298,7 @@ impl Sink for Files {
         let write = || {
             let mut file = target.create_partial(source)?;
             file.write_all(bytes)?;
-            target.commit(&file, source)
+            self.commit(&target, &file, source)
         };
         write().map_err(|error| target.abandon(&error))
     }
@@ -289,7 +306,9 @@ impl Sink for Files {
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let target = Target::open(&self.dir, source, Parents::Create)?;
         let path = self.path(source.path_bytes());
-        match PartialFile::open(target, source, part).map_err(|error| target::write_error(&path, &error))? {
+        match PartialFile::open(self, target, source, part)
+            .map_err(|error| target::write_error(&path, &error))?
+        {
             Some(partial) => Ok(Box::new(partial)),
             None => {
                 Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())))

@@ -7,7 +7,7 @@ use super::checksum::{self, Checksum};
 use super::objects::properties::PropertyRules;
 use super::objects::{Catalog, Destination, Page, Scope};
 use super::properties::TIERS;
-use super::{Capabilities, Comparison, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome};
+use super::{Capabilities, Comparison, Entries, Entry, Loss, Parts, Prune, Sink, Source, WriteOutcome};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::spec::options::Options;
@@ -167,7 +167,7 @@ impl Sink for Gcs {
         Ok(self.compare(existing, source) == Comparison::Same)
     }
 
-    fn losses(&self, source: &Entry) -> Vec<String> {
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.stored(source).losses
     }
 

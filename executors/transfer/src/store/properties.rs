@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::Property;
+
 /// Content types that stores assign when the writer gives none.
 const DEFAULT_CONTENT_TYPES: [&str; 2] = ["application/octet-stream", "binary/octet-stream"];
 /// The metadata in which an object records the modification time and the mode of a file, as with rclone.
@@ -86,34 +88,63 @@ impl Properties {
         self.metadata.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 
-    /// Returns the values of the metadata, except for the time and mode of a file.
-    pub(crate) fn user_metadata(&self) -> impl Iterator<Item = &String> {
-        self.metadata.iter().filter(|(name, value)| !is_file_attribute(name, value)).map(|(_, value)| value)
+    /// Returns the metadata, except for the time and mode of a file.
+    fn user_metadata(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.metadata.iter().filter(|(name, value)| !is_file_attribute(name, value))
     }
 
     /// Returns `true` if both have the same tier, in the terms of either store.
-    pub(crate) fn has_same_tier(&self, other: &Properties) -> bool {
+    pub(super) fn has_same_tier(&self, other: &Properties) -> bool {
         let names = [self, other].map(|properties| properties.tier.as_deref().unwrap_or(TIERS[0].s3));
         names[0] == names[1] || TIERS.iter().any(|tier| names.iter().all(|name| tier.has_name(name)))
     }
 
     /// Names the properties that are lost if only the content of the file at `path` is kept. The MD5, and a
     /// content type that follows from the file name, can be derived again and do not count.
-    pub fn names(&self, path: &str) -> Vec<String> {
-        let has_content_type = self.content_type.as_deref().is_some_and(|text| !is_implied(text, path));
-        let present = [
-            ("content type", has_content_type),
-            ("content encoding", self.content_encoding.is_some()),
-            ("content disposition", self.content_disposition.is_some()),
-            ("content language", self.content_language.is_some()),
-            ("cache control", self.cache_control.is_some()),
-            ("metadata", self.user_metadata().next().is_some()),
-            ("tags", !self.tags.is_empty()),
-            ("tier", self.tier.is_some()),
-            ("blob type", self.blob_type != BlobType::Block),
-        ];
-        present.into_iter().filter(|(_, is_present)| *is_present).map(|(name, _)| name.to_owned()).collect()
+    pub fn names(&self, path: &str) -> Vec<Property> {
+        let mut names = self.missing_in(&Properties::default(), path);
+        for name in &mut names {
+            match name {
+                Property::MetadataEntry(_) => *name = Property::Metadata,
+                Property::Tag(_) => *name = Property::Tags,
+                _ => {}
+            }
+        }
+        names.dedup();
+        names
     }
+
+    /// Returns the properties of the file at `path` that `copy` lacks or has with another value.
+    pub(crate) fn missing_in(&self, copy: &Properties, path: &str) -> Vec<Property> {
+        let content_type = self.content_type.as_ref().filter(|text| !is_implied(text, path));
+        let headers = [
+            ("content-type", content_type, &copy.content_type),
+            ("content-encoding", self.content_encoding.as_ref(), &copy.content_encoding),
+            ("content-disposition", self.content_disposition.as_ref(), &copy.content_disposition),
+            ("content-language", self.content_language.as_ref(), &copy.content_language),
+            ("cache-control", self.cache_control.as_ref(), &copy.cache_control),
+        ];
+        let headers = headers.into_iter().filter(|(_, own, other)| own.is_some() && *own != other.as_ref());
+        let metadata = self.user_metadata().filter(|(name, value)| {
+            !copy.metadata.iter().any(|(other, kept)| kept == *value && is_same_metadata_name(name, other))
+        });
+        let tags = self.tags.iter().filter(|(key, value)| copy.tags.get(*key) != Some(value));
+        let has_lost_tier = self.tier.is_some() && !self.has_same_tier(copy);
+        let has_lost_type = self.blob_type != BlobType::Block && self.blob_type != copy.blob_type;
+        headers
+            .map(|(name, ..)| Property::Header(name))
+            .chain(metadata.map(|(name, _)| Property::MetadataEntry(name.clone())))
+            .chain(tags.map(|(key, _)| Property::Tag(key.clone())))
+            .chain(has_lost_tier.then_some(Property::Tier))
+            .chain(has_lost_type.then_some(Property::BlobType))
+            .collect()
+    }
+}
+
+/// Compares only letters and digits, because stores differ in the other characters that they allow in names.
+fn is_same_metadata_name(one: &str, other: &str) -> bool {
+    let letters = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "").to_ascii_lowercase();
+    letters(one) == letters(other)
 }
 
 /// Returns `true` if an entry of an object's metadata is the time or mode of a file.

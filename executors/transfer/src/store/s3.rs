@@ -12,7 +12,8 @@ use super::objects::properties::{BLAKE3, ORIGIN, PART_SIZE, PropertyRules};
 use super::objects::{Catalog, Destination, ObjectClient, Page, Request, Scope, http_date, quoted, xml};
 use super::properties::TIERS;
 use super::{
-    Capabilities, Comparison, Entries, Entry, Parts, Properties, Prune, Reference, Sink, Source, WriteOutcome,
+    Capabilities, Comparison, Entries, Entry, Loss, Parts, Properties, Prune, Reference, Sink, Source,
+    WriteOutcome,
 };
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
 use crate::http::Response;
@@ -291,7 +292,7 @@ impl Sink for S3 {
         Ok(self.destination.compare(origin.unwrap_or_default(), source) == Comparison::Same)
     }
 
-    fn losses(&self, source: &Entry) -> Vec<String> {
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.stored(source).losses
     }
 

@@ -10,7 +10,7 @@ use russh_sftp::protocol::StatusCode;
 
 use super::walk::{self, PARTIAL_SUFFIX};
 use super::{
-    Capabilities, Comparison, CurrentRead, Entries, Entry, Parts, Prune, Sink, Source, WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, Loss, Parts, Prune, Sink, Source, WriteOutcome,
 };
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
@@ -280,13 +280,13 @@ impl Sink for Sftp {
         Ok(self.time_support(&self.remote_path(existing)?)?.is_copy(existing, source))
     }
 
-    fn losses(&self, source: &Entry) -> Vec<String> {
-        let mut losses = source.properties.names(&source.path);
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
+        let mut losses = Loss::all_properties(source);
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
-            losses.push("setuid or setgid bit".to_owned());
+            losses.push(Loss::Other("setuid or setgid bit".to_owned()));
         }
         if self.time_support.get().is_some_and(|support| *support != TimeSupport::Both) {
-            losses.push("source version, so only sizes and times were compared".to_owned());
+            losses.push(Loss::Other("source version, so only sizes and times were compared".to_owned()));
         }
         losses
     }

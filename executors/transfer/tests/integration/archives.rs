@@ -205,6 +205,14 @@ fn reports_hard_links_replaced_entries_and_unsafe_modes() -> Result<()> {
 }
 
 #[test]
+fn rejects_a_zip_directory_with_content() -> Result<()> {
+    let workspace = Workspace::new()?;
+    let script = "import zipfile; z = zipfile.ZipFile('a.zip', 'w'); z.writestr('d/', 'data'); z.close()";
+    shell(&workspace, &format!("python3 -c \"{script}\""))?;
+    unpack(&workspace, "a.zip", "")?.expect(79, "named like a directory").map(drop)
+}
+
+#[test]
 fn updates_a_file_whose_size_and_time_are_unchanged() -> Result<()> {
     let workspace = Workspace::new()?;
     for version in ["1.0.1", "1.0.2"] {

@@ -210,3 +210,10 @@ fn killed_transfer_copies_only_the_remaining_files() -> Result<()> {
     copy(&workspace, "")?.expect(0, "40 files")?.expect_output("copied", 40 - present)?;
     ensure_same(&workspace)
 }
+
+#[test]
+fn reports_hard_links() -> Result<()> {
+    let workspace = source("echo 1 > a; ln a b; echo 2 > c")?;
+    copy(&workspace, "")?.expect(0, "does not keep its hard links")?.expect_output("altered", 2)?;
+    ensure_same(&workspace)
+}

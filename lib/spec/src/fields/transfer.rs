@@ -60,7 +60,7 @@ object! {
         /// Conversions to permit, by column: `cast: { rate: round }`. Any other conversion that would change a
         /// value is an error.
         optional cast: Pairs, aka "casts", aka "convert";
-        /// SQL types for the columns that the transfer creates: `types: { rate: "numeric(12,6)" }`.
+        /// Types for the columns or index fields that the transfer creates: `types: { rate: "numeric(12,6)" }`.
         optional types: Pairs, aka "column_types";
         /// What to do with a source column that the destination table lacks.
         optional new_columns: NewColumnsWord = "fail", aka "schema_change", aka "on_schema_change";

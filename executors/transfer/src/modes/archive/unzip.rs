@@ -70,6 +70,9 @@ fn add(name: &[u8], entry: &mut ZipFile<'_, impl Read>, contents: &mut Contents)
     let mode = entry.unix_mode().filter(|mode| entry.system() == System::Unix && *mode != 0);
     let attributes = Attributes { mode: mode.map(|mode| mode & 0o7777), modified: modified(entry) };
     let content = match mode.map(|mode| mode & TYPE_BITS) {
+        _ if name.ends_with(b"/") && entry.size() > 0 => {
+            return Err(entry_error(name, "is named like a directory, but has content"));
+        }
         _ if name.ends_with(b"/") => Content::Directory,
         _ if entry.is_symlink() => {
             let mut target = Vec::new();

@@ -104,28 +104,28 @@ impl Lease {
     }
 
     /// Returns `true` if another process holds a lease for `purpose`. Breaks the abandoned ones.
-    pub(super) fn has_rival(&self, purpose: Purpose) -> Result<bool, Error> {
+    pub(super) fn has_other_holder(&self, purpose: Purpose) -> Result<bool, Error> {
         let files = self.files()?;
         let renewed = |name: &str| {
             files.iter().filter(|file| lease_of(file) == name).filter_map(|file| file.modified).max()
         };
         // Both times are by the store's clock, so the holders' clocks need not agree.
         let now = renewed(&self.name).ok_or_else(lost)?;
-        let mut has_rival = false;
+        let mut has_other_holder = false;
         for file in files.iter().filter(|file| file.path.starts_with(purpose.prefix())) {
             let name = lease_of(file);
             if has_exited(name) || renewed(name).is_some_and(|time| now.duration_since(time) > EXPIRY) {
                 self.directory.remove(file)?;
             } else {
-                has_rival = true;
+                has_other_holder = true;
             }
         }
-        Ok(has_rival)
+        Ok(has_other_holder)
     }
 
     /// Waits until no other process deletes objects.
     pub(super) fn wait_for_sweeps(&self) -> Result<(), Error> {
-        while self.has_rival(Purpose::Sweep)? {
+        while self.has_other_holder(Purpose::Sweep)? {
             progress::note("waiting for another backup to delete unreferenced objects");
             shutdown::sleep(POLL_INTERVAL)?;
         }

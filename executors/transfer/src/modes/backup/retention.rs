@@ -36,7 +36,7 @@ pub(super) fn apply(
 
 fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<(), Error> {
     // The other backup sweeps when it has finished.
-    if lease.has_rival(Purpose::Backup)? {
+    if lease.has_other_holder(Purpose::Backup)? {
         return Ok(());
     }
     let pieces = Pieces::list(repository.objects())?;

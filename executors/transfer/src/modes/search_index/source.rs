@@ -13,8 +13,8 @@ use super::spool::{Header, Record, Spool, SpoolWriter};
 use super::transform::FieldTransformer;
 use crate::error::Error;
 use crate::format::{self, ObjectWriter, ReadOptions, RecordReader};
-use crate::modes::table_copy::feed::{self, TableFeed};
 use crate::modes::table_copy::reader;
+use crate::modes::table_copy::source::{self, TableSource};
 use crate::spec::TransferSpec;
 use crate::spec::location;
 use crate::spec::options::RowsMode;
@@ -49,7 +49,7 @@ pub(super) fn read(
 ) -> Result<(Contents, Spool), Error> {
     let mut collector =
         Collector { spec, rejects, spool: SpoolWriter::new()?, contents: Contents::default() };
-    match TableFeed::open(spec)? {
+    match TableSource::open(spec)? {
         Some(table) => collector.read_table(table, watermarks)?,
         None => collector.read_files()?,
     }
@@ -81,7 +81,7 @@ impl Collector<'_, '_> {
 
     fn read_table(
         &mut self,
-        table: TableFeed<'_>,
+        table: TableSource<'_>,
         watermarks: &BTreeMap<String, String>,
     ) -> Result<(), Error> {
         let columns = table.columns().to_vec();
@@ -116,7 +116,7 @@ impl Collector<'_, '_> {
         self.set_key(&[])?;
         let mut transformer = FieldTransformer::new(self.spec)?;
         let (source, options) = (location::source(self.spec)?, ReadOptions::new(self.spec));
-        for entry in feed::list_files(self.spec, &*source)? {
+        for entry in source::list_files(self.spec, &*source)? {
             self.contents.files += 1;
             let path = entry.path.clone();
             self.contents.bytes += entry.size;

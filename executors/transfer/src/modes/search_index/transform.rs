@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::json::{Json, Members};
 use crate::error::Error;
-use crate::modes::table_copy::feed::Resources;
+use crate::modes::table_copy::source::Resources;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::Transforms;

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
-use super::feed::TableFeed;
+use super::source::TableSource;
 use super::verify;
 use crate::copy::Summary;
 use crate::error::Error;
@@ -23,7 +23,7 @@ pub(super) fn to_file(
     name: &str,
     next: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
 ) -> Result<Summary, Error> {
-    let mut feed = TableFeed::require(spec)?;
+    let mut source = TableSource::require(spec)?;
     let format = Format::of(name).unwrap_or(Format::Csv);
     let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
     let failed = |error: io::Error| Error::from_disk("keep the rows in a temporary file", &error);
@@ -31,8 +31,8 @@ pub(super) fn to_file(
     let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
     let path = dir.path().join(format!("{table}.{}", format.extension()));
     let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
-    let (columns, mut records) = (feed.columns().to_vec(), 0);
-    feed.with_text(|from| {
+    let (columns, mut records) = (source.columns().to_vec(), 0);
+    source.with_text(|from| {
         let counter = RecordCounter { from, records: &mut records, is_quoted: false };
         let text = format::export(spec, format, &columns, BufReader::with_capacity(BUFFER_SIZE, counter))?;
         copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
@@ -42,9 +42,9 @@ pub(super) fn to_file(
         // `next` compares the destination with this file, byte for byte.
         let written = BufReader::with_capacity(BUFFER_SIZE, File::open(&path).map_err(failed)?);
         let written = ExportedRows::open(spec, format, &columns, written)?;
-        verify::compare_export(&mut feed, written)?.ensure_match(spec, 0)?;
+        verify::compare_export(&mut source, written)?.ensure_match(spec, 0)?;
     }
-    feed.finish();
+    source.finish();
     spec.report.ensure_exact()?;
     let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
     let summary = next(&TransferSpec { from: path.display().to_string(), options, ..spec.clone() })?;

@@ -7,7 +7,7 @@
 use berth_transfer_spec::cast::Excess;
 use jiff::Timestamp;
 
-use super::feed::TableFeed;
+use super::source::TableSource;
 use super::transform::Mask;
 use crate::error::Error;
 use crate::spec::options::{Lookback, Options, Verify};
@@ -143,10 +143,10 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Reads the load's watermark, and makes `feed` start there. `columns` are those that the load writes.
+    /// Reads the load's watermark, and makes `source` start there. `columns` are those that the load writes.
     pub(super) fn resume(
         spec: &TransferSpec,
-        feed: &mut TableFeed<'_>,
+        source: &mut TableSource<'_>,
         table: &mut dyn SqlTable,
         columns: &[Column],
     ) -> Result<Checkpoint, Error> {
@@ -164,8 +164,8 @@ impl Checkpoint {
         }
         let previous =
             stored.into_iter().find(|watermark| watermark.load_id == load_id && !watermark.value.is_empty());
-        feed.resume(previous.as_ref().map(|watermark| watermark.value.as_str()));
-        let source_rows = if rows_before.is_some() { feed.count()? } else { 0 };
+        source.resume(previous.as_ref().map(|watermark| watermark.value.as_str()));
+        let source_rows = if rows_before.is_some() { source.count()? } else { 0 };
         let source = spec.from.clone();
         let next = Watermark {
             load_id,

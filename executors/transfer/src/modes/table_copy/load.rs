@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::columns_of;
-use super::feed::{self, Feed};
 use super::incremental::Checkpoint;
 use super::mapping::{self, Mapping};
+use super::source::{self, RowSource};
 use super::verify::{self, Difference};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
@@ -18,29 +18,29 @@ use crate::task::{self, progress};
 
 /// Loads the source into a table, which the caller has locked.
 pub(super) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
-    let (files, existing) = (feed::file_source(spec)?, table.import_columns()?);
+    let (files, existing) = (source::file_source(spec)?, table.import_columns()?);
     let Some(table) = table.as_sql() else {
         let existing = existing.unwrap_or_default();
-        return load_schemaless(spec, Feed::open(spec, files.as_deref(), &existing)?, table, &existing);
+        return load_schemaless(spec, RowSource::open(spec, files.as_deref(), &existing)?, table, &existing);
     };
     if existing.is_none() && files.is_some() && spec.options.types.is_empty() {
         let cause = "and column types cannot be inferred from a file; create the table first, or set `types`";
         return Err(Error::new(Kind::NotFound, format!("{} does not exist, {cause}", spec.to)));
     }
     let declared = mapping::declared_columns(spec, table, existing.as_deref().unwrap_or_default())?;
-    let feed = Feed::open(spec, files.as_deref(), &declared)?;
-    let definitions = mapping::definitions(spec, feed.columns(), &declared)?;
+    let source = RowSource::open(spec, files.as_deref(), &declared)?;
+    let definitions = mapping::definitions(spec, source.columns(), &declared)?;
     let Some(existing) = existing else {
         table.create(&definitions)?;
         // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
-        return load_sql(spec, feed, table).inspect_err(|_| drop(drop_if_empty(table)));
+        return load_sql(spec, source, table).inspect_err(|_| drop(drop_if_empty(table)));
     };
     for column in definitions.iter().filter(|_| spec.options.new_columns == NewColumns::Add) {
         if mapping::find(table, &existing, &column.name).is_none() {
             table.add_column(column)?;
         }
     }
-    load_sql(spec, feed, table)
+    load_sql(spec, source, table)
 }
 
 fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
@@ -51,30 +51,34 @@ fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
 /// Loads a store that converts the values itself, and publishes them as it goes.
 fn load_schemaless(
     spec: &TransferSpec,
-    feed: Feed<'_>,
+    source: RowSource<'_>,
     table: &mut dyn Table,
     existing: &[Column],
 ) -> Result<Summary, Error> {
-    let mapping = Mapping::schemaless(feed.columns(), &[], |_| true);
-    let mut load = Load { spec, feed, mapping };
-    let columns = if load.feed.as_table().is_some() { load.feed.columns() } else { existing }.to_vec();
+    let mapping = Mapping::schemaless(source.columns(), &[], |_| true);
+    let mut load = Load { spec, source, mapping };
+    let columns = if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
     let mut summary = load.write(table, columns)?;
     load.report(&summary);
     if spec.options.verify == Verify::ReadBack {
-        load.mapping = verify::schemaless_mapping(load.feed.columns(), &columns_of(table, &spec.to)?);
+        load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
         let difference = load.compare(table)?;
         load.confirm(&difference, &mut summary)?;
     }
     Ok(summary)
 }
 
-fn load_sql(spec: &TransferSpec, mut feed: Feed<'_>, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+fn load_sql(
+    spec: &TransferSpec,
+    mut source: RowSource<'_>,
+    table: &mut dyn SqlTable,
+) -> Result<Summary, Error> {
     let existing = columns_of(table, &spec.to)?;
-    let mapping = Mapping::new(spec, table, feed.columns(), &existing)?;
-    let incremental = feed.as_table().filter(|feed| feed.window.is_some());
+    let mapping = Mapping::new(spec, table, source.columns(), &existing)?;
+    let incremental = source.as_table().filter(|source| source.window.is_some());
     let checkpoint =
-        incremental.map(|feed| Checkpoint::resume(spec, feed, table, &mapping.columns())).transpose()?;
-    let mut load = Load { spec, feed, mapping };
+        incremental.map(|source| Checkpoint::resume(spec, source, table, &mapping.columns())).transpose()?;
+    let mut load = Load { spec, source, mapping };
     let summary = match checkpoint {
         Some(checkpoint) => load.write_increment(table, checkpoint)?,
         None => load.write_all(table)?,
@@ -93,7 +97,7 @@ fn load_sql(spec: &TransferSpec, mut feed: Feed<'_>, table: &mut dyn SqlTable) -
 
 struct Load<'a> {
     spec: &'a TransferSpec,
-    feed: Feed<'a>,
+    source: RowSource<'a>,
     mapping: Mapping,
 }
 
@@ -117,7 +121,7 @@ impl Load<'_> {
         if checkpoint.is_partial() {
             let mut summary = self.write(table, self.mapping.written_columns())?;
             let mut gap = self.record(table, &mut checkpoint, &summary)?;
-            self.feed.as_table().into_iter().for_each(|feed| feed.resume(None));
+            self.source.as_table().into_iter().for_each(|source| source.resume(None));
             if gap.is_none() && self.spec.options.verify == Verify::ReadBack {
                 // The comparison reads all rows, which changes the counts that are reported.
                 let difference = self.compare(table)?;
@@ -139,7 +143,7 @@ impl Load<'_> {
         checkpoint: &mut Checkpoint,
         summary: &Summary,
     ) -> Result<Option<&'static str>, Error> {
-        let window = self.feed.as_table().and_then(|feed| feed.window.as_ref());
+        let window = self.source.as_table().and_then(|source| source.window.as_ref());
         window.map_or(Ok(None), |window| checkpoint.record(window, table, summary.rejected_rows))
     }
 
@@ -156,10 +160,10 @@ impl Load<'_> {
             report: self.spec.report.clone(),
         };
         let is_unparsed = options.bad_rows == 0 && self.mapping.is_identity() && table.as_binary().is_some();
-        import.binary = is_unparsed && self.feed.as_table().is_some_and(|feed| feed.has_binary());
+        import.binary = is_unparsed && self.source.as_table().is_some_and(|source| source.has_binary());
         let mut written = 0;
-        let sent = match self.feed.as_table().filter(|_| import.binary) {
-            Some(feed) => feed.with_binary(&import.columns.clone(), |from| {
+        let sent = match self.source.as_table().filter(|_| import.binary) {
+            Some(source) => source.with_binary(&import.columns.clone(), |from| {
                 table.import(from, &mut import).map(|count| written = count)
             })?,
             None => self.write_text(table, &mut import, &mut written)?,
@@ -175,8 +179,8 @@ impl Load<'_> {
         }
         refuse_empty(self.spec, written)?;
         Ok(Summary {
-            files: self.feed.files(),
-            bytes: self.feed.bytes(),
+            files: self.source.files(),
+            bytes: self.source.bytes(),
             copied: u64::from(written > 0),
             rows: Some(written),
             rejected_rows: import.rejected.total(),
@@ -191,24 +195,24 @@ impl Load<'_> {
         import: &mut Import,
         written: &mut u64,
     ) -> Result<u64, Error> {
-        let Load { spec, feed, mapping } = self;
+        let Load { spec, source, mapping } = self;
         let names = column::names(&mapping.written_columns());
         import.rejected.set_columns(&names);
-        let (mut malformed, mut misfits) = (import.rejected.clone(), import.rejected.clone());
+        let (mut malformed, mut unconvertible) = (import.rejected.clone(), import.rejected.clone());
         let mut sent = 0;
         mapping.reset();
-        *written = feed.with_rows(&mut |row, error| malformed.skip(row, &error.message), |next| {
+        *written = source.with_rows(&mut |row, error| malformed.skip(row, &error.message), |next| {
             let convert = || {
                 while let Some(row) = next()? {
-                    let number = sent + misfits.count + 1;
+                    let number = sent + unconvertible.count + 1;
                     match mapping.convert(row) {
                         Ok(mut row) => {
                             sent += 1;
                             row.truncate(names.len());
                             return Ok(Some(row));
                         }
-                        Err(misfit) => {
-                            misfits.skip(&misfit.row, &format!("{} (row {number})", misfit.reason))?
+                        Err(failure) => {
+                            unconvertible.skip(&failure.row, &format!("{} (row {number})", failure.reason))?
                         }
                     }
                 }
@@ -221,7 +225,7 @@ impl Load<'_> {
     }
 
     fn compare(&mut self, table: &mut dyn Table) -> Result<Difference, Error> {
-        verify::compare(&mut self.feed, &mut self.mapping, table)
+        verify::compare(&mut self.source, &mut self.mapping, table)
     }
 
     /// Fails unless the rejected rows explain the difference.
@@ -235,7 +239,7 @@ impl Load<'_> {
         let count = summary.rejected_rows;
         self.spec.report.skipped_many(count, format_args!("{count} rows"), "see bad-rows.csv");
         self.mapping.report(&self.spec.report);
-        self.feed.transformer().report();
+        self.source.transformer().report();
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use berth_transfer_spec::csv::Csv;
 
-use super::{columns_of, feed, stream};
+use super::{columns_of, source, stream};
 use crate::error::{self, Error};
 use crate::format::FileRows;
 use crate::report::Report;
@@ -115,7 +115,7 @@ fn read(
     location: &str,
     consume: impl FnOnce(&[Column], &mut Rows<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    if let Some(mut table) = feed::open_table(spec, location, None)? {
+    if let Some(mut table) = source::open_table(spec, location, None)? {
         let described = columns_of(&mut *table, location)?;
         return stream::pipe(
             |to| table.export(&Export::default(), to),

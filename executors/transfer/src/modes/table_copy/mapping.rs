@@ -102,7 +102,7 @@ pub(super) struct Mapping {
 }
 
 /// A row with a value that its column cannot hold.
-pub(super) struct Misfit {
+pub(super) struct ConversionError {
     pub(super) row: Row,
     pub(super) reason: String,
 }
@@ -194,7 +194,7 @@ impl Mapping {
     }
 
     /// Converts a row of the source.
-    pub(super) fn convert(&mut self, mut source: Row) -> Result<Row, Misfit> {
+    pub(super) fn convert(&mut self, mut source: Row) -> Result<Row, ConversionError> {
         let mut row = Row::with_capacity(self.pairs.len());
         for pair in &mut self.pairs {
             let converted = match (&mut pair.converter, &source[pair.index]) {
@@ -203,7 +203,7 @@ impl Mapping {
             };
             match converted {
                 Ok(value) => row.push(value),
-                Err(reason) => return Err(Misfit { row: self.restore(source, row), reason }),
+                Err(reason) => return Err(ConversionError { row: self.restore(source, row), reason }),
             }
         }
         for pair in self.pairs.iter_mut().filter(|pair| source[pair.index].is_some()) {

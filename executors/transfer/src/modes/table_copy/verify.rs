@@ -7,8 +7,8 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
 
-use super::feed::{self, Feed, TableFeed};
 use super::mapping::{self, Mapping};
+use super::source::{self, RowSource, TableSource};
 use super::{columns_of, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
@@ -34,7 +34,7 @@ pub(super) struct Difference {
     /// Number of the table's rows that equal no row of the source.
     surplus: u64,
     /// Why the first row that the table cannot hold does not fit.
-    first_misfit: Option<String>,
+    first_failure: Option<String>,
     /// A digest of the table's content.
     pub(super) data_version: String,
 }
@@ -42,11 +42,11 @@ pub(super) struct Difference {
 impl Difference {
     /// Fails if more than `tolerated` rows are missing or, with `rows: replace`, if the table has other rows.
     pub(super) fn ensure_match(&self, spec: &TransferSpec, tolerated: u64) -> Result<(), Error> {
-        let Difference { missing, surplus, first_misfit, .. } = self;
+        let Difference { missing, surplus, first_failure, .. } = self;
         if *missing <= tolerated && (*surplus == 0 || spec.options.rows != RowsMode::Replace) {
             return Ok(());
         }
-        let example = first_misfit.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+        let example = first_failure.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
         let counts = format!(
             "{missing} rows are missing or have other values, and {surplus} are only in the destination"
         );
@@ -67,17 +67,19 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     let table = location::table(&spec.dir, &spec.to, None)?;
     let mut table =
         table.ok_or_else(|| Error::invalid("cannot verify the destination: it is not a table"))?;
-    let (files, existing) = (feed::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
-    let mut feed = Feed::open(spec, files.as_deref(), &existing)?;
+    let (files, existing) = (source::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
+    let mut source = RowSource::open(spec, files.as_deref(), &existing)?;
     let mut mapping = match table.as_sql() {
-        None => schemaless_mapping(feed.columns(), &existing),
+        None => schemaless_mapping(source.columns(), &existing),
         Some(table) => {
-            let absent =
-                feed.columns().iter().find(|column| mapping::find(table, &existing, &column.name).is_none());
+            let absent = source
+                .columns()
+                .iter()
+                .find(|column| mapping::find(table, &existing, &column.name).is_none());
             if let Some(column) = absent.filter(|_| spec.options.new_columns != NewColumns::Ignore) {
                 return Err(mismatch(spec, &format!("it has no column `{}`", column.name)));
             }
-            Mapping::new(spec, table, feed.columns(), &existing)?
+            Mapping::new(spec, table, source.columns(), &existing)?
         }
     };
     if let Some(expected) = &spec.options.data_version {
@@ -92,7 +94,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
             Err(mismatch(spec, "it has changed since the transfer"))
         };
     }
-    let difference = compare(&mut feed, &mut mapping, &mut *table)?;
+    let difference = compare(&mut source, &mut mapping, &mut *table)?;
     difference.ensure_match(spec, spec.options.bad_rows)?;
     let Difference { matching, missing, .. } = difference;
     spec.report.skipped_many(
@@ -111,7 +113,7 @@ pub(super) fn schemaless_mapping(source: &[Column], existing: &[Column]) -> Mapp
 
 /// Reads the source and the table, and compares them.
 pub(super) fn compare(
-    feed: &mut Feed<'_>,
+    source: &mut RowSource<'_>,
     mapping: &mut Mapping,
     table: &mut dyn Table,
 ) -> Result<Difference, Error> {
@@ -122,13 +124,13 @@ pub(super) fn compare(
         Ok(())
     };
     mapping.reset();
-    feed.with_rows(&mut count_malformed, |next| {
+    source.with_rows(&mut count_malformed, |next| {
         while let Some(row) = next()? {
             match mapping.convert(row) {
                 Ok(row) => digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)?,
-                Err(misfit) => {
+                Err(failure) => {
                     difference.missing += 1;
-                    difference.first_misfit.get_or_insert(misfit.reason);
+                    difference.first_failure.get_or_insert(failure.reason);
                 }
             }
         }
@@ -142,12 +144,12 @@ pub(super) fn compare(
 
 /// Reads the source again, and compares it with the file that it was exported to.
 pub(super) fn compare_export(
-    feed: &mut TableFeed<'_>,
+    source: &mut TableSource<'_>,
     mut file: ExportedRows<'_>,
 ) -> Result<Difference, Error> {
     let (indexes, mut digests) = (file.indexes(), Digests::new()?);
-    let columns: Vec<Column> = indexes.iter().map(|index| feed.columns()[*index].clone()).collect();
-    feed.with_rows(|next| {
+    let columns: Vec<Column> = indexes.iter().map(|index| source.columns()[*index].clone()).collect();
+    source.with_rows(|next| {
         while let Some(row) = next()? {
             digests
                 .add(&digest(&columns, indexes.iter().map(|index| row[*index].as_deref())), Side::Source)?;

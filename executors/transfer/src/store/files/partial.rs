@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use blake3::hazmat::ChainingValue;
 
+use super::Files;
 use super::target::Target;
 use crate::error::Error;
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
@@ -18,7 +19,8 @@ const SYNC_INTERVAL_BYTES: u64 = 64 << 20;
 
 /// A large file that is being written.
 #[derive(Debug)]
-pub(super) struct PartialFile {
+pub(super) struct PartialFile<'a> {
+    store: &'a Files,
     target: Target,
     file: File,
     source: Entry,
@@ -35,9 +37,14 @@ struct Unsynced {
     parts: Vec<(u32, ChainingValue)>,
 }
 
-impl PartialFile {
+impl<'a> PartialFile<'a> {
     /// Opens or resumes a partial file. Returns `None` if another process is writing it.
-    pub(super) fn open(target: Target, source: &Entry, part: u64) -> io::Result<Option<PartialFile>> {
+    pub(super) fn open(
+        store: &'a Files,
+        target: Target,
+        source: &Entry,
+        part: u64,
+    ) -> io::Result<Option<Self>> {
         let mut manifest = target.open_partial(MANIFEST_SUFFIX, source)?;
         // If the file system does not support locks, assume that there is no other writer.
         if let Err(TryLockError::WouldBlock) = manifest.try_lock() {
@@ -61,7 +68,7 @@ impl PartialFile {
             writeln!(manifest)?;
         }
         let unsynced = Mutex::new(Unsynced { manifest, bytes: 0, parts: Vec::new() });
-        Ok(Some(PartialFile { target, file, source: source.clone(), part, completed, unsynced }))
+        Ok(Some(PartialFile { store, target, file, source: source.clone(), part, completed, unsynced }))
     }
 
     fn write(&self, number: u32, bytes: &[u8], value: ChainingValue) -> io::Result<()> {
@@ -85,7 +92,7 @@ impl PartialFile {
     }
 }
 
-impl Parts for PartialFile {
+impl Parts for PartialFile<'_> {
     fn completed(&self) -> BTreeMap<u32, ChainingValue> {
         self.completed.clone()
     }
@@ -100,14 +107,15 @@ impl Parts for PartialFile {
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
-        let committed = self.file.sync_data().and_then(|()| self.target.commit(&self.file, &self.source));
+        let committed =
+            self.file.sync_data().and_then(|()| self.store.commit(&self.target, &self.file, &self.source));
         self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).parts.clear();
         self.target.remove_partial(MANIFEST_SUFFIX);
         committed.map_err(|error| self.target.abandon(&error))
     }
 }
 
-impl Drop for PartialFile {
+impl Drop for PartialFile<'_> {
     fn drop(&mut self) {
         let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
         if !unsynced.parts.is_empty() {

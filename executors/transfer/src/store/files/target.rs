@@ -18,8 +18,8 @@ use rustix::io::Errno;
 
 use super::{SET_ID_BITS, version};
 use crate::error::{Error, Kind};
+use crate::store::Entry;
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
-use crate::store::{Entry, WriteOutcome};
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
@@ -97,8 +97,9 @@ impl Target {
         let _ = rustix::fs::unlinkat(&self.parent, partial_name(&self.name, suffix), AtFlags::empty());
     }
 
-    /// Gives a completed partial file the attributes of its source, and renames it into place.
-    pub(super) fn commit(&self, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
+    /// Gives a completed partial file the attributes of its source, and renames it into place. Returns the
+    /// attributes that the file has then.
+    pub(super) fn commit(&self, file: &File, source: &Entry) -> io::Result<fs::Metadata> {
         if let Some(modified) = source.file_time() {
             rustix::fs::futimens(file, &timestamps(modified))?;
         }
@@ -106,7 +107,7 @@ impl Target {
         version::record(file, &found, source);
         let mode = set_owner(file, &found, source);
         let set_mode = |mode: Option<u32>| {
-            // Some file systems have no modes.
+            // Some file systems have no modes. The caller reports that.
             let _ = mode.map(|mode| file.set_permissions(Permissions::from_mode(mode)));
         };
         // The next attempt could not resume a read-only partial file, so it stays writable until it is in
@@ -114,7 +115,7 @@ impl Target {
         set_mode(mode.map(|mode| mode | 0o600).filter(|mode| *mode != found.mode() & 0o7777));
         self.rename_partial()?;
         set_mode(mode.filter(|mode| mode & 0o600 != 0o600));
-        Ok(WriteOutcome::Done { version: Some(version::of(&file.metadata()?)) })
+        file.metadata()
     }
 
     fn rename_partial(&self) -> io::Result<()> {

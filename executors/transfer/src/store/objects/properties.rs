@@ -8,7 +8,7 @@ use percent_encoding::utf8_percent_encode;
 use super::{HeaderList, IN_QUERY};
 use crate::http::Response;
 use crate::store::properties::{MODE, MTIME, REGULAR_FILE, is_file_attribute};
-use crate::store::{BlobType, Entry, Properties};
+use crate::store::{BlobType, Entry, Loss, Properties, Property};
 
 /// The metadata that Berth adds, without the prefix `berth_` or `berth-`.
 pub(in crate::store) const ORIGIN: &str = "origin";
@@ -53,8 +53,8 @@ pub(in crate::store) struct Stored {
     pub(in crate::store) properties: Properties,
     /// Identifies the source's version and these properties. It starts with the source's fingerprint.
     pub(in crate::store) origin: String,
-    /// Names what the source has beyond these properties.
-    pub(in crate::store) losses: Vec<String>,
+    /// What the source has beyond these properties.
+    pub(in crate::store) losses: Vec<Loss>,
 }
 
 /// Returns the properties that are standard HTTP headers, with their names.
@@ -83,16 +83,16 @@ impl PropertyRules {
         };
         for (name, value) in content_fields(&mut properties) {
             if value.take_if(|value| !value.chars().all(self.is_header_char)).is_some() {
-                losses.push(name.replace('-', " "));
+                losses.push(Loss::Property(Property::Header(name)));
             }
         }
         if !self.has_blob_types && std::mem::take(&mut properties.blob_type) != BlobType::Block {
-            losses.push("blob type".to_owned());
+            losses.push(Loss::Property(Property::BlobType));
         }
         if let Some(tier) = &source.properties.tier {
             let equivalent = (self.tier)(tier).filter(|tier| !refused.tiers.contains(*tier));
             properties.tier = equivalent.map(str::to_owned);
-            losses.extend(equivalent.is_none().then(|| format!("tier {tier}")));
+            losses.extend(equivalent.is_none().then(|| Loss::Tier(tier.clone())));
         }
         let digest = blake3::hash(&serde_json::to_vec(&properties).unwrap_or_default());
         let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
@@ -106,7 +106,7 @@ impl PropertyRules {
         Stored { properties, origin, losses }
     }
 
-    fn metadata(&self, source: &Entry, losses: &mut Vec<String>) -> BTreeMap<String, String> {
+    fn metadata(&self, source: &Entry, losses: &mut Vec<Loss>) -> BTreeMap<String, String> {
         let wanted = &source.properties.metadata;
         let (mut kept, mut room) = (BTreeMap::new(), self.max_metadata_size - OWN_METADATA_SIZE);
         for (name, value) in wanted {
@@ -114,11 +114,11 @@ impl PropertyRules {
             let is_taken = valid != *name && (wanted.contains_key(&valid) || kept.contains_key(&valid));
             let size = valid.len() + value.len();
             if is_taken || size > room || !value.chars().all(self.is_header_char) {
-                losses.push(format!("metadata `{name}`"));
+                losses.push(Loss::Property(Property::MetadataEntry(name.clone())));
                 continue;
             }
             if valid != *name && !is_file_attribute(name, value) {
-                losses.push(format!("metadata name `{name}` (now `{valid}`)"));
+                losses.push(Loss::Other(format!("metadata name `{name}` (now `{valid}`)")));
             }
             room -= size;
             kept.insert(valid, value.clone());
@@ -139,15 +139,15 @@ impl PropertyRules {
         &self,
         source: &Properties,
         refused: &Refused,
-        losses: &mut Vec<String>,
+        losses: &mut Vec<Loss>,
     ) -> BTreeMap<String, String> {
         let mut tags = source.tags.clone();
         if refused.tags && !std::mem::take(&mut tags).is_empty() {
-            losses.push("tags (the destination refuses them)".to_owned());
+            losses.push(Loss::RefusedTags);
         }
         tags.retain(|key, value| {
             let is_valid = key.chars().chain(value.chars()).all(self.is_tag_char);
-            losses.extend((!is_valid).then(|| format!("tags with the key `{key}`")));
+            losses.extend((!is_valid).then(|| Loss::Property(Property::Tag(key.clone()))));
             is_valid
         });
         tags

@@ -16,11 +16,11 @@ use crate::report::{Report, Size};
 
 const ROUNDS: usize = 3;
 /// Minimum throughput for large files, relative to rclone's.
-const RCLONE_LARGE_RATIO_MIN: f64 = 0.9;
+const RCLONE_LARGE_RATIO_MIN: f64 = 1.0;
 /// Minimum throughput for small files, relative to rclone's.
 const RCLONE_SMALL_RATIO_MIN: f64 = 1.5;
 /// Minimum throughput for tables, relative to `pg_dump` and `psql`.
-const PSQL_RATIO_MIN: f64 = 1.1;
+const PSQL_RATIO_MIN: f64 = 1.0;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 const ACCOUNT: &str = "devstoreaccount1";

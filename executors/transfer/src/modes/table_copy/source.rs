@@ -31,35 +31,35 @@ pub(super) fn file_source(spec: &TransferSpec) -> Result<Option<Box<dyn Source>>
 }
 
 /// A source of rows that can be read more than once.
-pub(super) enum Feed<'a> {
-    Table(Box<TableFeed<'a>>),
-    Files(Box<FileFeed<'a>>),
+pub(super) enum RowSource<'a> {
+    Table(Box<TableSource<'a>>),
+    Files(Box<FileSource<'a>>),
 }
 
-impl<'a> Feed<'a> {
+impl<'a> RowSource<'a> {
     /// `files` is the result of [`file_source`]. The destination's columns, `expected`, decide how files are read.
     pub(super) fn open(
         spec: &'a TransferSpec,
         files: Option<&'a dyn Source>,
         expected: &[Column],
-    ) -> Result<Feed<'a>, Error> {
+    ) -> Result<RowSource<'a>, Error> {
         Ok(match files {
-            Some(source) => Feed::Files(Box::new(FileFeed::open(spec, source, expected)?)),
-            None => Feed::Table(Box::new(TableFeed::require(spec)?)),
+            Some(source) => RowSource::Files(Box::new(FileSource::open(spec, source, expected)?)),
+            None => RowSource::Table(Box::new(TableSource::require(spec)?)),
         })
     }
 
     pub(super) fn columns(&self) -> &[Column] {
         match self {
-            Feed::Table(table) => table.columns(),
-            Feed::Files(files) => files.transformer.columns(),
+            RowSource::Table(table) => table.columns(),
+            RowSource::Files(files) => files.transformer.columns(),
         }
     }
 
-    pub(super) fn as_table(&mut self) -> Option<&mut TableFeed<'a>> {
+    pub(super) fn as_table(&mut self) -> Option<&mut TableSource<'a>> {
         match self {
-            Feed::Table(table) => Some(table),
-            Feed::Files(_) => None,
+            RowSource::Table(table) => Some(table),
+            RowSource::Files(_) => None,
         }
     }
 
@@ -70,16 +70,16 @@ impl<'a> Feed<'a> {
         consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         match self {
-            Feed::Table(table) => table.with_rows(consume),
-            Feed::Files(files) => files.with_rows(reject, consume),
+            RowSource::Table(table) => table.with_rows(consume),
+            RowSource::Files(files) => files.with_rows(reject, consume),
         }
     }
 
     /// Counts the rows that can be parsed.
     pub(super) fn count(&mut self) -> Result<u64, Error> {
         match self {
-            Feed::Table(table) => table.count(),
-            Feed::Files(files) => files.with_rows(&mut |_, _| Ok(()), |next| {
+            RowSource::Table(table) => table.count(),
+            RowSource::Files(files) => files.with_rows(&mut |_, _| Ok(()), |next| {
                 std::iter::from_fn(|| next().transpose()).map(|row| row.map(|_| 1)).sum()
             }),
         }
@@ -88,30 +88,30 @@ impl<'a> Feed<'a> {
     /// Returns the number of files. A table counts as one.
     pub(super) fn files(&self) -> u64 {
         match self {
-            Feed::Table(_) => 1,
-            Feed::Files(files) => files.entries.len() as u64,
+            RowSource::Table(_) => 1,
+            RowSource::Files(files) => files.entries.len() as u64,
         }
     }
 
     /// Returns the size of the rows that were read last.
     pub(super) fn bytes(&self) -> u64 {
         match self {
-            Feed::Table(table) => table.bytes,
-            Feed::Files(files) => files.entries.iter().map(|entry| entry.size).sum(),
+            RowSource::Table(table) => table.bytes,
+            RowSource::Files(files) => files.entries.iter().map(|entry| entry.size).sum(),
         }
     }
 
     /// Returns the transformer, which has counted what it did to the rows that were read last.
     pub(super) fn transformer(&self) -> &Transformer<'a> {
         match self {
-            Feed::Table(table) => &table.transformer,
-            Feed::Files(files) => &files.transformer,
+            RowSource::Table(table) => &table.transformer,
+            RowSource::Files(files) => &files.transformer,
         }
     }
 }
 
 /// The rows of a table or query. All reads see one snapshot, if the store has snapshots.
-pub(crate) struct TableFeed<'a> {
+pub(crate) struct TableSource<'a> {
     spec: &'a TransferSpec,
     table: Box<dyn Table>,
     /// The columns before the transformations.
@@ -124,24 +124,24 @@ pub(crate) struct TableFeed<'a> {
     bytes: u64,
 }
 
-/// The result of [`TableFeed::read`].
+/// The result of [`TableSource::read`].
 pub(crate) struct TableRead {
     pub(crate) bytes: u64,
     /// For an incremental load, its ID and the watermark for the next one.
     pub(crate) watermark: Option<(String, String)>,
 }
 
-impl<'a> TableFeed<'a> {
+impl<'a> TableSource<'a> {
     /// Returns `None` if the source is not a table.
     ///
     /// # Errors
     /// Returns an error if the table does not exist, or lacks a column that the spec names.
-    pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableFeed<'a>>, Error> {
+    pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableSource<'a>>, Error> {
         let Some(mut table) = open_table(spec, &spec.from, spec.options.query.as_deref())? else {
             return Ok(None);
         };
         let source_columns = columns_of(&mut *table, &spec.from)?;
-        Ok(Some(TableFeed {
+        Ok(Some(TableSource {
             spec,
             table,
             transformer: Transformer::new(spec, &source_columns)?,
@@ -152,8 +152,8 @@ impl<'a> TableFeed<'a> {
         }))
     }
 
-    pub(super) fn require(spec: &'a TransferSpec) -> Result<TableFeed<'a>, Error> {
-        TableFeed::open(spec)?.ok_or_else(|| Error::invalid("the source is not a table"))
+    pub(super) fn require(spec: &'a TransferSpec) -> Result<TableSource<'a>, Error> {
+        TableSource::open(spec)?.ok_or_else(|| Error::invalid("the source is not a table"))
     }
 
     /// Returns the columns after the transformations.
@@ -184,7 +184,7 @@ impl<'a> TableFeed<'a> {
         Ok(TableRead { bytes, watermark })
     }
 
-    /// Returns the entry for the next [`TableFeed::read`], if the load is incremental.
+    /// Returns the entry for the next [`TableSource::read`], if the load is incremental.
     fn next_entry(&mut self) -> Result<Option<String>, Error> {
         let Some(window) = &self.window else { return Ok(None) };
         if window.has_regressed() {
@@ -230,7 +230,7 @@ impl<'a> TableFeed<'a> {
         consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let started = self.begin()?;
-        let TableFeed { spec, table, source_columns, transformer, window, .. } = self;
+        let TableSource { spec, table, source_columns, transformer, window, .. } = self;
         let bound = window.as_mut().and_then(|window| window.start(started));
         let export = Export { since: spec.options.newer_by.as_deref().zip(bound.as_deref()) };
         let mut meter = Meter::new(None, spec.options.rate);
@@ -346,7 +346,7 @@ impl Resources {
 }
 
 /// The rows of CSV or JSON files.
-pub(super) struct FileFeed<'a> {
+pub(super) struct FileSource<'a> {
     spec: &'a TransferSpec,
     source: &'a dyn Source,
     entries: Vec<Entry>,
@@ -357,18 +357,18 @@ pub(super) struct FileFeed<'a> {
     transformer: Transformer<'a>,
 }
 
-impl<'a> FileFeed<'a> {
+impl<'a> FileSource<'a> {
     fn open(
         spec: &'a TransferSpec,
         source: &'a dyn Source,
         expected: &[Column],
-    ) -> Result<FileFeed<'a>, Error> {
+    ) -> Result<FileSource<'a>, Error> {
         let entries = list_files(spec, source)?;
         let expected = transform::source_columns(&spec.options.transforms, expected);
         let rows = FileRows::open(spec, source, entries.clone(), &expected)?;
         let columns: Vec<Column> = rows.names().iter().map(|name| Column::text(name)).collect();
         let transformer = Transformer::new(spec, &columns)?;
-        Ok(FileFeed { spec, source, entries, expected, unread: Some(rows), transformer })
+        Ok(FileSource { spec, source, entries, expected, unread: Some(rows), transformer })
     }
 
     fn with_rows<T>(
