@@ -64,8 +64,9 @@ pub(crate) trait Table: Send {
     }
 
     /// Makes all later reads see the same rows, if the store can. Returns the time on the store's clock.
-    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
-        Ok(Timestamp::now())
+    fn begin_snapshot(&mut self) -> Result<Clock, Error> {
+        let now = Timestamp::now().as_microsecond();
+        Ok(Clock { utc_micros: now, local_micros: now })
     }
 
     /// Returns `None` for a store without a schema or transactions. Such a store accepts any columns, and takes
@@ -116,6 +117,14 @@ pub(crate) trait SqlTable: Table {
     fn commit(&mut self) -> Result<(), Error>;
 
     fn rollback(&mut self) -> Result<(), Error>;
+}
+
+/// The time on a store's clock, in microseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Clock {
+    pub(crate) utc_micros: i64,
+    /// The time in the store's zone. If the clocks go back within an hour, it is as if they already had.
+    pub(crate) local_micros: i64,
 }
 
 /// How far an incremental load has come.

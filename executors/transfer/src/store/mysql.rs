@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::os::fd::AsRawFd;
 
-use jiff::Timestamp;
 use mysql::Conn;
 use mysql::prelude::Queryable;
 use nix::sys::socket::{Shutdown, shutdown};
@@ -11,7 +10,7 @@ use nix::sys::socket::{Shutdown, shutdown};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column, Generated};
-use crate::table::{BUFFER_SIZE, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
+use crate::table::{BUFFER_SIZE, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
 pub(crate) use connect::connect;
 use values::convert_row;
 
@@ -24,9 +23,21 @@ mod values;
 const SCHEME: &str = "mysql";
 /// Session settings. The first line ensures that values are formatted consistently and that the server
 /// rejects data instead of truncating it. The timeouts limit how long the server waits for a slow reader or
-/// for a lock, and how long it holds the locks of a dead transfer.
-const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', \
-                        sql_notes = 1, net_write_timeout = 3600, wait_timeout = 3600, innodb_lock_wait_timeout = 3600";
+/// for a lock, and how long it holds the locks of a dead transfer. The last line overrides server defaults that
+/// would drop rows or admit duplicates. The time zone stays the server's, because views and defaults depend on it.
+const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', \
+                        sql_notes = 1, net_write_timeout = 3600, wait_timeout = 3600, innodb_lock_wait_timeout = 3600, \
+                        sql_select_limit = 18446744073709551615, sql_auto_is_null = 0, sql_safe_updates = 0, unique_checks = 1";
+/// Restores the server's modes that decide what `"a"` and `a || b` mean in a query.
+const QUERY_MODES: &str = "SET sql_mode = concat_ws(',', @@sql_mode, \
+                           if(find_in_set('ANSI_QUOTES', @@global.sql_mode), 'ANSI_QUOTES', NULL), \
+                           if(find_in_set('PIPES_AS_CONCAT', @@global.sql_mode), 'PIPES_AS_CONCAT', NULL))";
+/// A query that returns the session's time zone, unless it is UTC.
+const LOCAL_ZONE: &str = "SELECT @@time_zone FROM DUAL \
+                          WHERE if(@@time_zone = 'SYSTEM', @@system_time_zone, @@time_zone) NOT IN ('+00:00', 'UTC', 'Etc/UTC')";
+/// Warnings that a limit has cut a result short: `group_concat_max_len`, `max_allowed_packet`, and
+/// `max_recursive_iterations` or `LIMIT ROWS EXAMINED`.
+const INCOMPLETE_WARNINGS: [u16; 3] = [1260, 1301, 1931];
 /// SQL condition that detects a JSON column in MariaDB, where such a column is text with a `json_valid` check
 /// constraint.
 const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINTS j WHERE j.CONSTRAINT_SCHEMA = ? AND j.TABLE_NAME = ? \
@@ -45,6 +56,8 @@ pub(crate) struct Mysql {
     query: Option<String>,
     /// Name used in messages: `mysql://shop/orders`.
     display_name: String,
+    /// The session's time zone, unless it is UTC.
+    local_zone: Option<String>,
     is_mariadb: bool,
     has_uuid: bool,
     /// A binary collation, under which strings are equal only if they are identical, as in other databases.
@@ -78,6 +91,10 @@ impl Mysql {
         let (mut conn, database) = connect(connection, &display_name)?;
         let failed = |error: mysql::Error| convert_error(&display_name, &error);
         conn.query_drop(SESSION_SETTINGS).map_err(failed)?;
+        if query.is_some() {
+            conn.query_drop(QUERY_MODES).map_err(failed)?;
+        }
+        let local_zone = conn.query_first(LOCAL_ZONE).map_err(failed)?;
         let version: String = conn.query_first("SELECT version()").map_err(failed)?.unwrap_or_default();
         let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
         let number = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
@@ -88,6 +105,7 @@ impl Mysql {
             table: table.to_owned(),
             query: query.map(|query| query.trim().trim_end_matches(';').to_owned()),
             display_name,
+            local_zone,
             is_mariadb,
             has_uuid: is_mariadb && number >= (10, 7),
             collation: match (is_mariadb, number) {
@@ -117,7 +135,40 @@ impl Mysql {
             Ok(_) => bound.push_str(value),
             Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
         }
-        format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
+        let name = quoted(name);
+        let condition = if self.local_zone.is_some() && value.ends_with("+00") {
+            // Only the first comparison can use an index.
+            format!("{name} >= {bound} - INTERVAL 1 DAY AND {} >= {bound}", values::in_utc(&name))
+        } else {
+            format!("{name} >= {bound}")
+        };
+        format!("{} WHERE {condition} OR {name} IS NULL", self.relation())
+    }
+
+    /// Fails unless the account can read all columns. The catalog hides the others.
+    fn ensure_readable(&mut self) -> Result<(), Error> {
+        self.execute(&format!("SELECT * FROM {} LIMIT 0", self.name())).map_err(|error| match error.kind {
+            Kind::AccessDenied => {
+                let remedy = "grant SELECT on the whole table, or name the columns in a `query`";
+                Error::new(error.kind, format!("cannot read all columns of {error}; {remedy}"))
+            }
+            _ => error,
+        })
+    }
+
+    /// Returns the codes and messages of the last statement's warnings.
+    fn warnings(&mut self) -> Result<Vec<(u16, String)>, Error> {
+        let warnings =
+            self.conn.query_map("SHOW WARNINGS", |(_, code, message): (String, _, _)| (code, message));
+        warnings.map_err(|error| self.failed(&error))
+    }
+
+    /// Fails if the server has cut the last result short.
+    fn ensure_complete(&mut self) -> Result<(), Error> {
+        let warning = self.warnings()?.into_iter().find(|(code, _)| INCOMPLETE_WARNINGS.contains(code));
+        let Some((_, cause)) = warning else { return Ok(()) };
+        let why = format!("cannot read all of {}: {cause}; raise the server's limit", self.display_name);
+        Err(Error::new(Kind::Rejected, why))
     }
 
     fn failed(&self, error: &mysql::Error) -> Error {
@@ -203,8 +254,12 @@ impl Table for Mysql {
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
+        if self.query.is_none() {
+            self.ensure_readable()?;
+        }
         let columns = self.columns()?.unwrap_or_default();
-        let select = columns.iter().map(values::select_expression);
+        let select =
+            columns.iter().map(|column| values::select_expression(column, self.local_zone.is_none()));
         let query =
             format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.selection(options));
         let socket = self.conn.as_raw_fd();
@@ -229,7 +284,8 @@ impl Table for Mysql {
             // Close the socket, because the driver would otherwise read all remaining rows before returning.
             let _ = shutdown(socket, Shutdown::Both);
         }
-        written
+        drop(found);
+        written.and_then(|()| self.ensure_complete())
     }
 
     fn import(&mut self, from: &mut dyn std::io::Read, how: &mut Import) -> Result<u64, Error> {
@@ -247,12 +303,14 @@ impl Table for Mysql {
         self.count_exported(&Export::default())
     }
 
-    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
+    fn begin_snapshot(&mut self) -> Result<Clock, Error> {
         self.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
         self.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
-        let query = "SELECT cast(unix_timestamp(now(6)) * 1000000 AS signed)";
+        let query = "SELECT timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6)), timestampdiff(MICROSECOND, \
+                     '1970-01-01', least(now(6), from_unixtime(unix_timestamp() + 3601) - INTERVAL 1 HOUR))";
         let micros = self.conn.query_first(query).map_err(|error| self.failed(&error))?;
-        Ok(Timestamp::from_microsecond(micros.unwrap_or_default()).unwrap_or_default())
+        let (utc_micros, local_micros) = micros.unwrap_or_default();
+        Ok(Clock { utc_micros, local_micros })
     }
 
     fn as_sql(&mut self) -> Option<&mut dyn SqlTable> {

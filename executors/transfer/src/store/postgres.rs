@@ -2,13 +2,14 @@
 
 use std::io::{self, BufRead, Read, Write};
 
-use jiff::Timestamp;
 use postgres::Client;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
-use crate::table::{BUFFER_SIZE, BinaryTable, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark};
+use crate::table::{
+    BUFFER_SIZE, BinaryTable, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark,
+};
 pub(crate) use connect::connect;
 
 mod catalog;
@@ -21,10 +22,11 @@ mod types;
 const SCHEME: &str = "pg";
 /// SQL that configures each session. Without the TCP keepalives, a transfer whose node lost power would hold
 /// its locks for hours. `row_security = off` makes a policy an error instead of a filter. The other settings
-/// ensure that values are formatted consistently.
+/// ensure that values are formatted and parsed consistently, and that no index returns a sample of the rows. The
+/// time zone stays the database's, because views, queries, defaults and triggers depend on it.
 const SESSION_SETTINGS: &str = "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; \
-                        SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex'; \
-                        SET extra_float_digits = 1; SET row_security = off";
+                        SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex'; \
+                        SET extra_float_digits = 1; SET array_nulls = on; SET gin_fuzzy_search_limit = 0; SET row_security = off";
 
 /// A table or query with a dedicated connection.
 pub(crate) struct Postgres {
@@ -102,6 +104,22 @@ impl Postgres {
         format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
     }
 
+    /// Returns the expressions that read all columns, with timestamps in UTC.
+    fn select_list(&mut self) -> Result<String, Error> {
+        if self.query_count("SELECT count(*) WHERE current_setting('TimeZone') IN ('UTC', 'Etc/UTC')")? == 1 {
+            return Ok("*".to_owned());
+        }
+        let select = |column: &Column| {
+            let name = quoted(&column.name);
+            if !matches!(column.kind, column::Kind::TimestampTz(_)) {
+                return name;
+            }
+            let text = format!("({name} AT TIME ZONE 'UTC')::text || '+00'");
+            format!("replace(replace({text}, ' BC+00', '+00 BC'), 'infinity+00', 'infinity') AS {name}")
+        };
+        Ok(self.columns()?.unwrap_or_default().iter().map(select).collect::<Vec<_>>().join(", "))
+    }
+
     fn failed(&self, error: &postgres::Error) -> Error {
         convert_error(&self.display_name, error)
     }
@@ -170,8 +188,8 @@ impl Table for Postgres {
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
-        let statement =
-            format!("COPY (SELECT * FROM {}) TO STDOUT (FORMAT csv, HEADER)", self.selection(options));
+        let (list, selection) = (self.select_list()?, self.selection(options));
+        let statement = format!("COPY (SELECT {list} FROM {selection}) TO STDOUT (FORMAT csv, HEADER)");
         self.copy_out(&statement, to).map(drop)
     }
 
@@ -198,10 +216,14 @@ impl Table for Postgres {
         self.execute("SET row_security = on")
     }
 
-    fn begin_snapshot(&mut self) -> Result<Timestamp, Error> {
+    fn begin_snapshot(&mut self) -> Result<Clock, Error> {
         self.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
-        let micros = self.query_count("SELECT (extract(epoch FROM now()) * 1000000)::bigint")?;
-        Ok(Timestamp::from_microsecond(micros.cast_signed()).unwrap_or_default())
+        let mut micros = |time: &str| {
+            let query = format!("SELECT (extract(epoch FROM {time}) * 1000000)::bigint");
+            self.query_count(&query).map(u64::cast_signed)
+        };
+        let local = "least(localtimestamp, (now() + interval '1 hour')::timestamp - interval '1 hour')";
+        Ok(Clock { utc_micros: micros("now()")?, local_micros: micros(local)? })
     }
 
     fn as_sql(&mut self) -> Option<&mut dyn SqlTable> {

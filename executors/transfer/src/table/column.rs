@@ -51,6 +51,12 @@ pub(crate) enum Restriction {
     CoarseInterval,
     /// An amount with two digits after the point, which may have a currency symbol and thousands separators.
     Money,
+    /// A bit string, written as `0101`.
+    Bits,
+    /// A range or multirange whose bounds are dates or timestamps of this kind.
+    Bounds(Kind),
+    /// The definition of a user-defined composite or range type, whose name says nothing about it.
+    Parts(String),
 }
 
 impl Column {
@@ -70,7 +76,14 @@ impl Column {
 
     /// Returns `true` if both columns have the same type in the same kind of database.
     pub(crate) fn has_type_of(&self, other: &Column) -> bool {
-        self.native_type.is_some() && self.native_type == other.native_type
+        self.native_type.is_some()
+            && self.native_type == other.native_type
+            && self.restriction == other.restriction
+    }
+
+    /// Returns the width of a MySQL `bit` column, whose values are written as numbers.
+    pub(crate) fn bit_field_width(&self) -> Option<usize> {
+        self.native_type_in("mysql")?.strip_prefix("bit(")?.strip_suffix(')')?.parse().ok()
     }
 
     /// Returns the name of the type for messages.

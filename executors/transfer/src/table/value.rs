@@ -33,7 +33,10 @@ pub(crate) fn array_to_json(literal: &str, element: Kind) -> Option<String> {
 
 fn canonical_scalar(kind: Kind, value: &str) -> Cow<'_, str> {
     let text = match kind {
-        Kind::Text(_) | Kind::Array | Kind::Native => None,
+        Kind::Text(_) | Kind::Array => None,
+        Kind::Native => {
+            value.contains('"').then(|| value.split_inclusive(['"', '\\']).map(canonical_part).collect())
+        }
         Kind::Char(_) => return value.trim_end_matches(' ').into(),
         Kind::Bool => parse_bool(value).map(|value| if value { "t" } else { "f" }.to_owned()),
         Kind::Int(_) | Kind::Decimal(_) => Decimal::parse(value).map(|number| number.to_string()),
@@ -49,6 +52,15 @@ fn canonical_scalar(kind: Kind, value: &str) -> Cow<'_, str> {
         Kind::Json => json::Canonical::of(value).map(|json| json.text),
     };
     text.map_or(value.into(), Cow::Owned)
+}
+
+/// Normalizes a timestamp inside a range or composite value, which has the offset of its database. `part` ends
+/// with the quote or backslash that follows it.
+fn canonical_part(part: &str) -> Cow<'_, str> {
+    let text = part.trim_end_matches(['"', '\\']);
+    let moment = Moment::parse(text).filter(|moment| moment.offset.is_some());
+    let utc = moment.and_then(|moment| time::format_timestamp(moment.utc()));
+    utc.map_or(part.into(), |utc| format!("{utc}+00{}", &part[text.len()..]).into())
 }
 
 fn parse_bool(value: &str) -> Option<bool> {

@@ -15,6 +15,7 @@ mod conversions;
 mod exports;
 mod incremental;
 mod rows;
+mod settings;
 
 /// The servers, with the connections `a` and `b` to two PostgreSQL databases, `reader` to `a` as an ordinary
 /// role, and `shop` to MariaDB.

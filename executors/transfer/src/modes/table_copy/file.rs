@@ -2,9 +2,11 @@
 
 use std::io::{self, BufRead, BufReader};
 
+use berth_transfer_spec::patterns;
+
 use crate::error::{Error, Kind};
-use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
+use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 use crate::table::rows::GeneratedReader;
 
@@ -33,5 +35,27 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
     if entries.is_empty() && !spec.options.allow_empty {
         return Err(Error::new(Kind::NotFound, "the source has no files to read rows from"));
     }
-    Ok(entries)
+    Ok(without_hidden(spec, &spec.options.include, entries))
+}
+
+/// Removes and reports the files that Spark and Hadoop hide from readers, such as the output of failed tasks in
+/// `_temporary/`. It keeps a source that is a single file, and the names that `include` spells with their `_` or `.`.
+pub(super) fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entry>) -> Vec<Entry> {
+    let parts =
+        include.iter().flat_map(|pattern| pattern.split('/')).filter(|part| part.starts_with(['_', '.']));
+    let named: Vec<_> = parts.filter_map(|part| Some(patterns::glob(part).ok()?.compile_matcher())).collect();
+    let is_hidden = |part: &str| {
+        // A directory such as `_day=1/` is a partition.
+        let is_partition = part.starts_with('_') && part.contains('=') && part.ends_with('/');
+        let name = part.trim_end_matches('/');
+        name.starts_with(['_', '.']) && !is_partition && !named.iter().any(|glob| glob.is_match(name))
+    };
+    if matches!(&entries[..], [only] if location::name_of(&spec.from).as_ref() == Some(&only.path)) {
+        return entries;
+    }
+    for entry in entries.extract_if(.., |entry| entry.path.split_inclusive('/').any(is_hidden)) {
+        spec.report
+            .skipped(&entry.path, "a name that starts with `_` or `.` is read only if `include` names it");
+    }
+    entries
 }

@@ -5,7 +5,6 @@
 //! every later load tries them again, and reports those that are still rejected.
 
 use berth_transfer_spec::cast::Excess;
-use jiff::Timestamp;
 
 use super::source::TableSource;
 use super::transform::Mask;
@@ -16,7 +15,7 @@ use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
 use crate::table::value::time::{self, Moment};
-use crate::table::{SqlTable, Watermark};
+use crate::table::{Clock, SqlTable, Watermark};
 
 /// The default lookbacks, for transactions that commit some time after they chose their values.
 const TIMESTAMP_LOOKBACK: i128 = 600 * time::SECOND;
@@ -35,6 +34,8 @@ pub(super) struct Window {
     /// The highest position that can become the watermark.
     limit: i128,
     newest: Option<i128>,
+    /// The highest position below `newest`.
+    second: Option<i128>,
 }
 
 impl Window {
@@ -65,7 +66,15 @@ impl Window {
                 return Err(invalid("it is a time, so `lookback` needs a unit, as in 10m or 3d"));
             }
         };
-        Ok(Some(Window { index, kind, lookback, previous: None, limit: i128::MAX, newest: None }))
+        Ok(Some(Window {
+            index,
+            kind,
+            lookback,
+            previous: None,
+            limit: i128::MAX,
+            newest: None,
+            second: None,
+        }))
     }
 
     /// Sets the watermark for the next read. Without one, all rows are read.
@@ -74,9 +83,14 @@ impl Window {
     }
 
     /// Starts a read at this time on the source's clock, and returns the lowest value to read.
-    pub(super) fn start(&mut self, now: Timestamp) -> Option<String> {
-        self.newest = None;
-        self.limit = if self.kind.is_number() { i128::MAX } else { now.as_nanosecond() };
+    pub(super) fn start(&mut self, now: Clock) -> Option<String> {
+        (self.newest, self.second) = (None, None);
+        self.limit = match self.kind {
+            kind if kind.is_number() => i128::MAX,
+            Kind::TimestampTz(_) => i128::from(now.utc_micros) * 1000,
+            // A column without a zone may hold either time.
+            _ => i128::from(now.utc_micros.min(now.local_micros)) * 1000,
+        };
         // A fraction was cut off, which raises a negative number.
         let rounding = i128::from(matches!(self.kind, Kind::Decimal(_) | Kind::Float(_)));
         self.format(self.previous?.min(self.limit).saturating_sub(self.lookback + rounding))
@@ -84,12 +98,22 @@ impl Window {
 
     pub(super) fn observe(&mut self, row: &Row) {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
-        self.newest = self.newest.max(position.filter(|position| *position <= self.limit));
+        let position = position.filter(|position| *position <= self.limit);
+        if position != self.newest {
+            self.second = self.second.max(position.min(self.newest));
+            self.newest = self.newest.max(position);
+        }
     }
 
     /// Returns the watermark after a read. It is empty if no row had a usable value.
     pub(super) fn watermark(&self) -> String {
-        self.newest.and_then(|position| self.format(position)).unwrap_or_default()
+        // No clock bounds a number, so one that is far above all others is passed over.
+        let is_far_below = |other: &i128| {
+            let threshold = other.saturating_add(NUMBER_LOOKBACK.max(*other));
+            self.kind.is_number() && *other > 0 && self.newest > Some(threshold)
+        };
+        let position = self.second.or(self.previous).filter(is_far_below).or(self.newest);
+        position.and_then(|position| self.format(position)).unwrap_or_default()
     }
 
     /// Returns `true` if the read found no row as new as its watermark, as after the source was restored.
@@ -226,7 +250,8 @@ mod tests {
 
     #[test]
     fn next_read_starts_a_lookback_before_the_newest_past_value() {
-        let now: Timestamp = "2026-01-31T12:00:00Z".parse().unwrap();
+        let utc_micros = "2026-01-31T12:00:00Z".parse::<jiff::Timestamp>().unwrap().as_microsecond();
+        let now = Clock { utc_micros, local_micros: utc_micros };
         for (kind, lookback, values, start) in [
             (
                 Kind::TimestampTz(6),
@@ -238,6 +263,7 @@ mod tests {
             (Kind::Date, Some("1h"), ["2026-01-02", "0000-00-00"], Some("2026-01-01")),
             (Kind::Date, None, ["2026-02-01", "9999-12-31"], None),
             (Kind::Int(8), Some("5"), ["9", "10"], Some("5")),
+            (Kind::Int(8), Some("5"), ["999999", "10"], Some("5")),
             (Kind::Float(8), Some("0"), ["-1.5", "NaN"], Some("-2")),
         ] {
             let options = Options::parse(

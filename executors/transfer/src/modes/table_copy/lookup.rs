@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use berth_transfer_spec::csv::Csv;
 
-use super::{columns_of, source, stream};
+use super::{columns_of, file, source, stream};
 use crate::error::{self, Error};
 use crate::format::FileRows;
 use crate::report::Report;
@@ -139,7 +139,7 @@ fn read(
     spec.options.csv = Csv::default();
     let source = location::source(&spec)?;
     let entries = filter::all_files(&*source).collect::<Result<_, Error>>()?;
-    let mut files = FileRows::open(&spec, &*source, entries, &[])?;
+    let mut files = FileRows::open(&spec, &*source, file::without_hidden(&spec, &[], entries), &[])?;
     let columns: Vec<Column> = files.names().iter().map(|name| Column::text(name)).collect();
     consume(&columns, &mut || files.next(&mut |_, error| Err(error)))
 }

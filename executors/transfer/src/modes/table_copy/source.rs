@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 
-use jiff::Timestamp;
-
 use super::columns_of;
 pub(crate) use super::file::list_files;
 use super::incremental::{self, Window};
@@ -20,7 +18,7 @@ use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 use crate::table::column::{self, Column};
 use crate::table::rows::{self, Reader, Row, Rows};
-use crate::table::{Export, Table};
+use crate::table::{Clock, Export, Table};
 
 /// Receives a record that cannot be parsed. The record is skipped if this succeeds.
 pub(super) type Reject<'a> = dyn FnMut(&Row, Error) -> Result<(), Error> + 'a;
@@ -120,7 +118,7 @@ pub(crate) struct TableSource<'a> {
     /// Selects the rows of an incremental load.
     pub(super) window: Option<Window>,
     /// The source's clock when the snapshot began.
-    started: Option<Timestamp>,
+    started: Option<Clock>,
     bytes: u64,
 }
 
@@ -290,7 +288,7 @@ impl<'a> TableSource<'a> {
     }
 
     /// Begins the snapshot, once. It begins late, because its locks could block changes to the destination's schema.
-    fn begin(&mut self) -> Result<Timestamp, Error> {
+    fn begin(&mut self) -> Result<Clock, Error> {
         if let Some(started) = self.started {
             return Ok(started);
         }

@@ -19,6 +19,13 @@ const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME)
 /// A query that returns the table's storage engine if that engine is not transactional.
 const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
+/// A query that finds the table if it is a view.
+const VIEW: &str = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
+/// A query for the table's triggers, and the columns whose default or expression may use the local time.
+const ZONE_DEPENDENTS: &str = "SELECT 'column', COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? \
+                    AND DATA_TYPE <> 'timestamp' AND lower(concat_ws(' ', COLUMN_DEFAULT, EXTRA, GENERATION_EXPRESSION)) \
+                    REGEXP 'time|date|now|hour|day|week|month|quarter|year' \
+                    UNION ALL SELECT 'trigger', TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?";
 /// Target length of an `INSERT` statement.
 const STATEMENT_SIZE: usize = 1 << 20;
 /// The column of the staging table that numbers the batches.
@@ -29,6 +36,11 @@ const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
     let columns = options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
+    if find_in_catalog(table, VIEW)?.is_some() {
+        let cause =
+            "it is a view, which hides the storage engine and foreign keys of its table; write to that table";
+        return Err(Error::new(Kind::Rejected, format!("cannot write to {}: {cause}", table.display_name)));
+    }
     if let Some(engine) = find_in_catalog(table, NON_TRANSACTIONAL_ENGINE)? {
         let (name, display_name) = (table.name(), &table.display_name);
         let why = format!(
@@ -63,10 +75,19 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Impor
     let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
     from.read_header().map_err(Error::from_read)?;
     let max_packet = max_packet.unwrap_or(STATEMENT_SIZE);
+    let has_timestamps = columns.iter().any(|column| matches!(column.kind, column::Kind::TimestampTz(_)));
+    let local_zone = table.local_zone.clone().filter(|_| has_timestamps);
+    if local_zone.is_some() {
+        switch_to_utc(table, options)?;
+    }
     let mut writer = Writer { table, columns, merge, max_packet, batch: 0, written: 0 };
     let count = from.in_batches(|rows, _| {
         rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
     });
+    if let Some(zone) = local_zone.filter(|_| count.is_ok()) {
+        let restored = writer.table.conn.exec_drop("SET time_zone = ?", (zone,));
+        restored.map_err(|error| writer.table.failed(&error))?;
+    }
     count.map_err(|error| match error.kind {
         // An error from an earlier stage has its own position.
         Kind::Rejected if options.rejected.limit == 0 && options.rejected.count > 0 => {
@@ -74,6 +95,21 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Impor
         }
         _ => error,
     })
+}
+
+/// Puts the session in UTC, and reports what else that affects. A `timestamp` can only be written in the session's
+/// zone, and a local time is ambiguous when the clocks go back.
+fn switch_to_utc(table: &mut Mysql, options: &Import) -> Result<(), Error> {
+    let names = (&table.schema, &table.table, &table.schema, &table.table);
+    let dependents = table.conn.exec::<(String, String), _, _>(ZONE_DEPENDENTS, names);
+    for (what, name) in dependents.map_err(|error| table.failed(&error))? {
+        if what == "trigger" || options.columns.iter().all(|column| column.name != name) {
+            options.report.warn(format_args!(
+                "{what} `{name}` is evaluated in UTC instead of the server's time zone, because the rows have a `timestamp`"
+            ));
+        }
+    }
+    table.execute("SET time_zone = '+00:00'")
 }
 
 /// Runs a query whose parameters are the table's database and name.
@@ -257,10 +293,12 @@ impl Writer<'_> {
         if self.table.conn.warnings() == 0 {
             return Ok(count);
         }
-        let warnings = self.table.conn.query::<(String, u16, String), _>("SHOW WARNINGS");
-        let warnings = warnings.map_err(|error| self.table.failed(&error))?;
-        match warnings.iter().find(|(_, code, _)| !HARMLESS_WARNINGS.contains(code)) {
-            Some((_, _, message)) => Err(self.rejection(message)),
+        let warnings = self.table.warnings()?;
+        match warnings.iter().find(|(code, _)| !HARMLESS_WARNINGS.contains(code)) {
+            Some((_, message)) => Err(self.rejection(message)),
+            None if warnings.is_empty() => {
+                Err(self.rejection("`max_error_count` hides a warning about a value"))
+            }
             None => Ok(count),
         }
     }

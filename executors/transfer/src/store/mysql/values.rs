@@ -2,25 +2,29 @@
 
 use mysql::{Row, Value};
 
-use super::{SCHEME, quoted};
+use super::quoted;
 use crate::table::column::{Column, Kind};
 use crate::table::rows;
 
-/// Returns a `SELECT` expression that reads a column without losing precision.
-pub(super) fn select_expression(column: &Column) -> String {
+/// Returns a `SELECT` expression that reads a column without losing precision. `is_utc` describes the session.
+pub(super) fn select_expression(column: &Column, is_utc: bool) -> String {
     let expression = quoted(&column.name);
     match column.kind {
         // Convert to a double. Otherwise, MySQL returns a `float` with only six digits.
         Kind::Float(4) => format!("{expression} * 1e0"),
-        _ if is_bits(column) => format!("{expression} + 0"),
+        Kind::TimestampTz(_) if !is_utc => {
+            format!("if(year({expression}) = 0, '0000-00-00 00:00:00', {})", in_utc(&expression))
+        }
+        // The database would return bytes.
+        _ if column.bit_field_width().is_some() => format!("{expression} + 0"),
         _ => expression,
     }
 }
 
-/// Returns `true` for `BIT` columns, which are treated as numbers. They need special handling, because the
-/// database returns them as bytes and would also interpret a quoted number as bytes.
-fn is_bits(column: &Column) -> bool {
-    column.native_type_in(SCHEME).is_some_and(|of| of.starts_with("bit"))
+/// Returns an expression for a `timestamp` column in UTC. Unlike `convert_tz`, it does not go through local time,
+/// which is ambiguous when the clocks go back.
+pub(super) fn in_utc(name: &str) -> String {
+    format!("(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL unix_timestamp({name}) * 1000000 MICROSECOND)")
 }
 
 /// Converts a value returned by the database to the text used in the common row format.
@@ -81,7 +85,7 @@ pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> 
             Some(digits) => into.extend(["X'", digits, "'"]),
             None => quote(value, into),
         },
-        // The session's time zone is UTC.
+        // A session that writes such a column is in UTC.
         (Kind::TimestampTz(_), _) => quote(value.strip_suffix("+00").unwrap_or(value), into),
         _ => quote(value, into),
     }

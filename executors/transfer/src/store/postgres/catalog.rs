@@ -3,7 +3,7 @@
 use postgres::{Client, Error, Row};
 
 use super::types;
-use crate::table::column::{Column, Generated};
+use crate::table::column::{Column, Generated, Restriction};
 
 /// The columns of a table. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
 const COLUMNS: &str = "SELECT attname::text, atttypid, atttypmod, attnotnull, attgenerated <> '', attidentity = 'a', \
@@ -24,8 +24,27 @@ const BASE_TYPES: &str = r"WITH RECURSIVE step (position, type_id, modifier, is_
     SELECT DISTINCT ON (position)
         CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END || CASE WHEN is_array THEN '[]' ELSE '' END,
         CASE typtype WHEN 'e' THEN NOT is_array
-            ELSE type_id < 10000 AND typsend::oid <> 0 AND typname NOT LIKE 'reg%' AND (depth = 1 OR NOT is_array) END
+            ELSE type_id < 10000 AND typsend::oid <> 0 AND typname NOT LIKE 'reg%' AND (depth = 1 OR NOT is_array) END,
+        CASE WHEN typtype IN ('c', 'r', 'm') AND type_id >= 10000 THEN type_id END
     FROM step JOIN pg_type ON pg_type.oid = type_id ORDER BY position, depth DESC";
+/// Lists the names and base types of everything that a composite or range type contains, in order. Servers before
+/// version 14 lack the column `rngmultitypid`.
+const PARTS: &str = "WITH RECURSIVE part (position, path, type_id, modifier) AS (
+        SELECT '{}'::int2[], '' COLLATE \"C\", $1::oid, -1
+    UNION ALL
+        SELECT position || number, path || step, inner_id, inner_modifier
+        FROM part JOIN pg_type ON pg_type.oid = type_id, LATERAL (
+            SELECT attnum, '.' || quote_ident(attname), atttypid, atttypmod FROM pg_attribute
+                WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped
+            UNION ALL SELECT 0::int2, '', typbasetype, typtypmod WHERE typtype = 'd'
+            UNION ALL SELECT 0::int2, '[]', typelem, modifier WHERE typtype = 'b' AND typcategory = 'A'
+            UNION ALL SELECT 0::int2, ' ' || typtype::text, rngsubtype, -1 FROM pg_range
+                WHERE type_id IN (rngtypid, (to_jsonb(pg_range) ->> 'rngmultitypid')::oid)
+        ) AS inside (number, step, inner_id, inner_modifier)
+    )
+    SELECT coalesce(string_agg(path || ' ' || CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END,
+        ', ' ORDER BY position), '')
+    FROM part JOIN pg_type ON pg_type.oid = type_id WHERE typtype IN ('b', 'e') AND typcategory <> 'A'";
 
 /// The columns of a table or query.
 pub(super) struct Description {
@@ -88,12 +107,13 @@ fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description
     let (type_ids, modifiers): (Vec<u32>, Vec<i32>) =
         declared.iter().map(|column| (column.type_id, column.modifier)).unzip();
     let rows = client.query(BASE_TYPES, &[&type_ids, &modifiers])?;
-    Ok(Description {
-        columns: declared
-            .iter()
-            .zip(&rows)
-            .map(|(column, row)| types::column(column.name, row.get(0)))
-            .collect(),
-        is_portable: rows.iter().all(|row| row.get(1)),
-    })
+    let mut columns = Vec::new();
+    for (declared, row) in declared.iter().zip(&rows) {
+        let mut column = types::column(declared.name, row.get(0));
+        if let Some(type_id) = row.get::<_, Option<u32>>(2) {
+            column.restriction = Some(Restriction::Parts(client.query_one(PARTS, &[&type_id])?.try_get(0)?));
+        }
+        columns.push(column);
+    }
+    Ok(Description { columns, is_portable: rows.iter().all(|row| row.get(1)) })
 }

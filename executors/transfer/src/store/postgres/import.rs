@@ -9,9 +9,12 @@ use crate::spec::options::RowsMode;
 use crate::table::rows::{self, Reader, Row};
 use crate::table::{Import, RECEIPTS_TABLE, STAGING_TABLE, rejected};
 
-/// SQL query that finds another table with a cascading foreign key to the given table.
-const CASCADING_TABLE: &str = "SELECT conrelid::regclass::text FROM pg_constraint WHERE confrelid = to_regclass($1) AND contype = 'f' \
-                    AND confdeltype IN ('c', 'n', 'd') AND conrelid <> confrelid LIMIT 1";
+/// SQL query for a reason why deleting the rows of a table and its partitions could change other tables.
+const REPLACE_HAZARD: &str = "WITH own (id) AS (SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) \
+    SELECT 'a cascading foreign key would delete or modify rows in ' || conrelid::regclass::text FROM pg_constraint \
+        WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd') AND confrelid IN (TABLE own) AND conrelid NOT IN (TABLE own) \
+    UNION ALL SELECT oid::regclass::text || ' is a view or a foreign table, which hides what else that would delete' \
+        FROM pg_class WHERE relkind IN ('v', 'f') AND oid IN (TABLE own) LIMIT 1";
 /// SQL query for the integer columns that take their default from a sequence, with the sequence and whether it
 /// ascends. An identity column owns its sequence, and a `nextval` default depends on it.
 const SEQUENCES: &str = "SELECT attname::text, seqrelid::regclass::text, seqincrement > 0 FROM pg_attribute JOIN pg_sequence ON seqrelid IN ( \
@@ -63,13 +66,11 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Im
 
 /// Deletes all rows. Readers see them until the commit.
 fn delete_all(table: &mut Postgres) -> Result<(), Error> {
-    let cascading =
-        table.client.query_opt(CASCADING_TABLE, &[&table.name]).map_err(|error| table.failed(&error))?;
-    if let Some(other) = cascading.map(|row| row.get::<_, String>(0)) {
-        let why = format!(
-            "cannot replace the rows of {}: a cascading foreign key would delete or modify rows in {other}",
-            table.display_name
-        );
+    let hazard =
+        table.client.query_opt(REPLACE_HAZARD, &[&table.name]).map_err(|error| table.failed(&error))?;
+    if let Some(cause) = hazard.map(|row| row.get::<_, String>(0)) {
+        let remedy = "use `rows: merge` or `append`, or write to another table";
+        let why = format!("cannot replace the rows of {}: {cause}; {remedy}", table.display_name);
         return Err(Error::new(Kind::Rejected, why));
     }
     // Lock the table against other writers, because concurrent transfers would not see each other's rows. The

@@ -54,6 +54,13 @@ fn parse(sql_type: &str) -> (Kind, Option<Restriction>) {
         "name" => Some(Restriction::MaxBytes(63)),
         "\"char\"" => Some(Restriction::MaxBytes(1)),
         "jsonb" => Some(Restriction::UniqueKeys),
+        "bit" | "\"bit\"" | "bit varying" => Some(Restriction::Bits),
+        // The database wraps a negative number around.
+        "oid" | "xid" | "cid" => Some(Restriction::Range(0..=u32::MAX.into())),
+        "xid8" => Some(Restriction::Range(0..=u64::MAX.into())),
+        "daterange" | "datemultirange" => Some(Restriction::Bounds(Kind::Date)),
+        "tsrange" | "tsmultirange" => Some(Restriction::Bounds(Kind::DateTime(TIME_DIGITS))),
+        "tstzrange" | "tstzmultirange" => Some(Restriction::Bounds(Kind::TimestampTz(TIME_DIGITS))),
         "money" => Some(Restriction::Money),
         name if name.starts_with("interval ") && !name.ends_with("second") => {
             Some(Restriction::CoarseInterval)

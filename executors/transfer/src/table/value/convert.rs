@@ -141,6 +141,8 @@ impl Converter {
     }
 
     fn scalar(&mut self, value: &str, from: Kind, to: Kind) -> Converted {
+        let decoded = self.decode(value, from, to)?;
+        let value = decoded.as_deref().unwrap_or(value);
         let value = match (from, value) {
             (Kind::Char(_), _) => value.trim_end_matches(' '),
             (Kind::Bool, "t") if to.is_number() => "1",
@@ -164,8 +166,40 @@ impl Converter {
             Kind::Uuid => parse_uuid(value).ok_or(Loss::invalid("is not a UUID"))?,
             Kind::Json => self.json(value)?,
             Kind::Native if from.is_time() => return Err(Loss::invalid("would lose its date")),
+            Kind::Native if from == Kind::Native && !is_same_family(&self.from, &self.to) => {
+                return Err(Loss::invalid("has a type with another definition, so it might change"));
+            }
             Kind::Array | Kind::Native => self.native(value)?,
         }))
+    }
+
+    /// Rewrites bytes and bits, whose notation the destination would take for a text or a decimal number. Returns
+    /// `None` for other values.
+    fn decode(&self, value: &str, from: Kind, to: Kind) -> Result<Option<String>, Loss> {
+        if from == Kind::Bytes && to != Kind::Bytes {
+            let text = rows::bytes(value).and_then(|bytes| String::from_utf8(bytes).ok());
+            return text.map(Some).ok_or(Loss::invalid("is not text in UTF-8"));
+        }
+        let is_bits = self.from.restriction == Some(Restriction::Bits);
+        if self.to.restriction == Some(Restriction::Bits) {
+            let number =
+                if from == Kind::Bool { parse_bool(value).map(u64::from) } else { value.parse().ok() };
+            return match self.from.bit_field_width().or((from == Kind::Bool).then_some(1)).zip(number) {
+                Some((width, number)) => Ok(Some(format!("{number:0width$b}"))),
+                None if is_bits || from.is_text() => Ok(None),
+                None => Err(Loss::invalid("is not a bit string")),
+            };
+        }
+        if let Some(width) = self.to.bit_field_width().filter(|_| is_bits || from.is_text()) {
+            // A decimal number with one digit per bit would be out of range, so this is not ambiguous.
+            return match u64::from_str_radix(value, 2) {
+                Ok(number) if value.len() == width => Ok(Some(number.to_string())),
+                _ if is_bits || has_leading_zero(value) => Err(Loss::invalid("has another number of bits")),
+                _ => Ok(None),
+            };
+        }
+        let holds_bits = to.is_text() || to == Kind::Bool && value.len() == 1;
+        if is_bits && !holds_bits { Err(Loss::invalid("is a bit string")) } else { Ok(None) }
     }
 
     fn boolean(&mut self, value: &str) -> Result<String, Loss> {
@@ -389,6 +423,16 @@ impl Converter {
 
     /// Passes a value of a type that only the database can parse, such as `interval(0)` or `money`.
     fn native(&mut self, value: &str) -> Result<String, Loss> {
+        match self.to.restriction {
+            Some(Restriction::Range(_)) => return self.integer(value, 8),
+            Some(Restriction::Bounds(kind)) => return self.range(value, kind),
+            _ => {}
+        }
+        let has_offset =
+            || Moment::parse(&format!("2000-01-01 {value}")).is_some_and(|time| time.offset.is_some());
+        if self.to.type_name().contains(" with time zone") && !has_offset() {
+            return Err(Loss::invalid("is not a time with an offset, such as 10:00+02"));
+        }
         // The database ignores commas, so it would take `1,5` for 15.
         let is_thousands = |group: &str| group.bytes().take_while(u8::is_ascii_digit).count() == 3;
         if self.to.restriction == Some(Restriction::Money) && !value.split(',').skip(1).all(is_thousands) {
@@ -405,6 +449,32 @@ impl Converter {
         }
         Ok(value.to_owned())
     }
+
+    /// Checks the bounds of a range or multirange of dates or timestamps.
+    fn range(&mut self, value: &str, kind: Kind) -> Result<String, Loss> {
+        let bounds = value.split(['[', ']', '(', ')', '{', '}', ',', '"']).map(str::trim_ascii);
+        for bound in bounds.filter(|bound| !bound.is_empty() && !bound.eq_ignore_ascii_case("empty")) {
+            let loss = Loss::invalid("has a bound that is not in ISO 8601 form, or does not fit the type");
+            self.timestamp(bound, Kind::Text(None), kind).map_err(|_| loss)?;
+        }
+        Ok(value.to_owned())
+    }
+}
+
+/// Returns `true` if two database-specific types read a text alike, as `interval` and `interval(0)` do.
+fn is_same_family(one: &Column, other: &Column) -> bool {
+    fn family(column: &Column) -> &str {
+        match &column.restriction {
+            Some(Restriction::Parts(definition)) => definition,
+            Some(Restriction::Bits) => "bit",
+            _ => {
+                let name = column.type_name().split(['(', ' ', '[']).next().unwrap_or_default();
+                let unqualified = name.rsplit('.').next().unwrap_or(name);
+                if unqualified == "cidr" { "inet" } else { unqualified }
+            }
+        }
+    }
+    family(one) == family(other)
 }
 
 /// Returns a rule of `cast` that has no meaning for the column's type.

@@ -48,6 +48,10 @@ impl Moment {
     /// Parses text in a `strptime` format.
     pub(super) fn parse_as(format: &str, text: &str) -> Option<Moment> {
         let fields = strtime::parse(format, text).ok()?;
+        // `%Y` also accepts fewer than four digits.
+        if fields.year().is_some_and(|year| year < 1000 && !text.contains(&format!("{year:04}"))) {
+            return None;
+        }
         match fields.to_datetime() {
             Ok(time) => Some(Moment {
                 local: time.duration_since(EPOCH).as_nanos(),

@@ -13,6 +13,8 @@ fn values_are_kept_or_cast() -> Result<()> {
         widened_source_column_needs_a_cast,
         narrower_types_fail_in_both_databases,
         ambiguous_dates_need_a_format,
+        bits_and_bytes_are_not_reinterpreted,
+        postgres_does_not_guess_or_round_its_own_types,
         mariadb_values_have_rules,
         postgres_types_have_default_mappings,
         new_columns_are_added_ignored_or_refused,
@@ -92,7 +94,60 @@ fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
             0,
             "1 rows",
         )?;
+        let short = format!("query SELECT '03/04/26' AS at; {options}; cast at=format=%d/%m/%Y");
+        servers.copy(&format!("pg://a -> {to}"), &short, 79, "does not match the `format`")?;
         servers.expect(connection, "SELECT at FROM days", "2026-04-03 00:00:00")?;
+    }
+    Ok(())
+}
+
+fn bits_and_bytes_are_not_reinterpreted(servers: &Servers) -> Result<()> {
+    servers.sql("shop", "CREATE TABLE bits (v bit(8), raw varbinary(9))")?;
+    servers.write("bits.csv", "v,raw\n00000101,hello\n")?;
+    for (from, query) in [("pg://a", "query SELECT 5::bit(8) AS v"), ("bits.csv", "")] {
+        servers.copy(
+            &format!("{from} -> mysql://shop/bits"),
+            &format!("verify read_back; {query}"),
+            0,
+            "1 rows",
+        )?;
+        servers.expect("shop", "SELECT v + 0 FROM bits", "5")?;
+    }
+    let route = "mysql://shop/bits -> pg://b/bits";
+    servers.copy(route, "types v=varbit; types raw=text; verify read_back", 0, "1 rows")?;
+    servers.expect("b", "TABLE bits", "00000101|hello")?;
+    servers.sql("shop", "UPDATE bits SET raw = X'ff'")?;
+    servers.copy(route, "", 79, "is not text in UTF-8")?;
+    servers
+        .copy("pg://a -> mysql://shop/bits", "query SELECT B'101' AS v", 79, "another number of bits")
+        .map(drop)
+}
+
+fn postgres_does_not_guess_or_round_its_own_types(servers: &Servers) -> Result<()> {
+    for (connection, sql_type) in [("a", "numeric"), ("b", "numeric(4,1)")] {
+        let same = "CREATE TYPE same AS (n int, during daterange)";
+        servers.sql(
+            connection,
+            &format!("CREATE TYPE amount AS (n {sql_type}); CREATE TYPE nest AS (a amount[]); {same}"),
+        )?;
+    }
+    for (value, sql_type, outcome) in [
+        ("ROW(1.25)::amount", "amount", Err("another definition")),
+        ("ARRAY[ROW(ARRAY[ROW(1.25)::amount])::nest]", "nest[]", Err("another definition")),
+        ("ROW(1, 'empty')::same", "same", Ok("(1,empty)")),
+        ("tstzrange('2026-01-31 01:00Z', '2026-01-31 02:00Z')", "daterange", Err("another definition")),
+        ("text '[03/04/2026,)'", "daterange", Err("has a bound")),
+        ("text '[2026-04-03 10:00,)'", "tstzrange", Err("has a bound")),
+        ("text '[2026-04-03,)'", "daterange", Ok("[2026-04-03,)")),
+        ("time '10:00'", "timetz", Err("with an offset")),
+        ("text '-1'", "oid", Err("out of range")),
+        ("5::bit(8)", "int", Err("is a bit string")),
+        ("101", "varbit", Err("is not a bit string")),
+    ] {
+        servers.sql("b", &format!("DROP TABLE IF EXISTS own; CREATE TABLE own (v {sql_type})"))?;
+        let (code, text) = outcome.map_or_else(|error| (79, error), |_| (0, "1 rows"));
+        servers.copy("pg://a -> pg://b/own", &format!("query SELECT {value} AS v"), code, text)?;
+        servers.expect("b", "TABLE own", outcome.unwrap_or_default())?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{Servers, run_cases};
+use super::{Servers, run_cases, settings};
 
 const INCREMENTAL: &str = "rows merge; newer_by at";
 
@@ -15,6 +15,11 @@ fn incremental_loads_miss_no_rows() -> Result<()> {
         changes_on_either_side_cause_a_full_load,
         rejected_rows_are_reported_until_they_are_stored,
         wider_column_causes_a_full_load,
+        outlier_does_not_stop_the_load,
+        // These change the servers, so they come last.
+        settings::local_time_zone_is_kept,
+        settings::local_clock_bounds_the_watermark,
+        settings::server_limits_do_not_cut_results,
     ])
 }
 
@@ -37,6 +42,16 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
         servers.expect(destination, "SELECT count(*) FROM f_copy", "5")?;
     }
     Ok(())
+}
+
+fn outlier_does_not_stop_the_load(servers: &Servers) -> Result<()> {
+    servers
+        .sql("a", "CREATE TABLE o (id int PRIMARY KEY, at bigint); INSERT INTO o VALUES (1, 5), (2, 1e15)")?;
+    for _load in 0..2 {
+        servers.sql("a", "UPDATE o SET at = at + 1 WHERE id = 1")?;
+        servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, 0, "complete")?;
+    }
+    servers.expect("b", "SELECT min(at) FROM o", "7")
 }
 
 fn late_rows_are_found(servers: &Servers) -> Result<()> {

@@ -15,7 +15,74 @@ fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
         sequences_continue_after_the_copied_rows,
         triggers_cannot_drop_or_keep_rows_unnoticed,
         empty_source_does_not_empty_a_table,
+        column_privileges_do_not_hide_columns,
+        replace_cannot_reach_other_tables,
+        hidden_files_are_skipped,
     ])
+}
+
+fn column_privileges_do_not_hide_columns(servers: &Servers) -> Result<()> {
+    let create = "CREATE TABLE part_granted (id int, pay int); INSERT INTO part_granted VALUES (1, 2)";
+    servers.sql("a", &format!("{create}; GRANT SELECT (id) ON part_granted TO reader"))?;
+    servers.sql(
+        "shop",
+        &format!("{create}; CREATE USER clerk IDENTIFIED BY 'x'; GRANT SELECT (id) ON part_granted TO clerk"),
+    )?;
+    let endpoint = format!("127.0.0.1:{}/shop", servers.0.mariadb.port);
+    servers
+        .write("order/clerk.connection", &format!("kind=mysql\nendpoint={endpoint}\naccount=clerk\n\nx\n"))?;
+    for (url, error) in [("pg://reader", "permission denied"), ("mysql://clerk", "cannot read all columns")] {
+        let route = format!("{url}/part_granted -> pg://b/granted");
+        servers.copy(&route, "new_columns ignore", 77, error)?;
+        servers.copy(&route, "query SELECT id FROM part_granted", 0, "1 rows")?;
+    }
+    Ok(())
+}
+
+fn replace_cannot_reach_other_tables(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "b",
+        "CREATE TABLE whole (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE piece PARTITION OF whole DEFAULT; \
+         CREATE TABLE child (id int REFERENCES piece ON DELETE CASCADE); CREATE VIEW front AS TABLE piece; \
+         INSERT INTO whole VALUES (1); INSERT INTO child VALUES (1)",
+    )?;
+    servers.sql(
+        "shop",
+        "CREATE TABLE child ENGINE MyISAM SELECT 1 AS id; CREATE VIEW front AS SELECT id FROM child",
+    )?;
+    for (connection, to, error) in [
+        ("b", "pg://b/whole", "rows in child"),
+        ("b", "pg://b/front", "is a view"),
+        ("shop", "mysql://shop/front", "is a view"),
+    ] {
+        servers.copy(&format!("pg://a -> {to}"), "query SELECT 2 AS id", 79, error)?;
+        servers.expect(connection, "SELECT id FROM child", "1")?;
+    }
+    Ok(())
+}
+
+fn hidden_files_are_skipped(servers: &Servers) -> Result<()> {
+    for (id, name) in
+        ["part-0.csv", "_day=1/part-0.csv", "_temporary/0/part-0.csv", "_c.csv", ".d.csv"].iter().enumerate()
+    {
+        servers.write(&format!("_spark/{name}"), &format!("id\n{id}\n"))?;
+    }
+    for (from, include, skipped, ids) in [
+        ("_spark/", "", 3, "0;1"),
+        ("_spark", "include *.csv", 3, "0;1"),
+        ("_spark/", "include _temporary/", 0, "2"),
+        ("_spark/_c.csv", "", 0, "3"),
+    ] {
+        let run = servers.copy(
+            &format!("{from} -> pg://b/spark"),
+            &format!("types id=int; {include}"),
+            0,
+            "complete",
+        )?;
+        run.expect_output("skipped", skipped)?;
+        servers.expect("b", "TABLE spark ORDER BY id", ids)?;
+    }
+    Ok(())
 }
 
 fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &Servers) -> Result<()> {

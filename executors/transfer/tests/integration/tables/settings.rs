@@ -1,0 +1,110 @@
+//! Cases for servers with a local time zone and other unusual defaults.
+
+use anyhow::{Result, ensure};
+
+use super::Servers;
+
+/// Puts `a` and MariaDB in New York, and `b` in Tokyo. In MariaDB, the clocks change once, on 2025-11-02.
+fn leave_utc(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "ALTER DATABASE a SET TimeZone = 'America/New_York'; ALTER DATABASE b SET TimeZone = 'Asia/Tokyo'",
+    )?;
+    let zone = "USE mysql; REPLACE INTO time_zone VALUES (9999, 'N'); REPLACE INTO time_zone_name VALUES ('East', 9999); \
+                REPLACE INTO time_zone_transition_type VALUES (9999, 0, -14400, 1, 'EDT'), (9999, 1, -18000, 0, 'EST'); \
+                REPLACE INTO time_zone_transition VALUES (9999, 1741503600, 0), (9999, 1762063200, 1); \
+                SET GLOBAL time_zone = 'East'";
+    servers.sql("shop", zone).map(drop)
+}
+
+pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
+    leave_utc(servers)?;
+    for (connection, url, sql_type, local_type) in [
+        ("a", "pg://a", "timestamptz", "timestamp"),
+        ("shop", "mysql://shop", "timestamp(6) NULL", "datetime"),
+    ] {
+        // The last two are both 01:30 in New York.
+        servers.sql(
+            connection,
+            &format!(
+                "CREATE TABLE z (at {sql_type}); CREATE VIEW zv AS SELECT at, cast(at AS date) AS day FROM z; \
+                 INSERT INTO z VALUES ('2025-11-02 02:00:00.000001'), ('2025-11-02 05:30'), ('2025-11-02 06:30'), (NULL); \
+                 CREATE TABLE zd (at {sql_type}, n int, loaded {local_type} DEFAULT now(), utc {sql_type} DEFAULT now())"
+            ),
+        )?;
+        for query in ["", "query SELECT at, cast(at AS date) AS day FROM z"] {
+            servers.copy(&format!("{url}/zv -> z.csv"), query, 0, "4 rows")?;
+            let found = servers.read("z.csv")?;
+            let expected = "at,day\n2025-11-02 02:00:00.000001+00,2025-11-01\n2025-11-02 05:30:00+00,2025-11-02\n\
+                            2025-11-02 06:30:00+00,2025-11-02\n,\n";
+            ensure!(found == expected, "{url}: {found}");
+        }
+        servers.copy(&format!("pg://a -> {url}/zd"), "query SELECT 1 AS n; exact true", 0, "1 rows")?;
+        servers.expect(connection, "SELECT count(*) FROM zd WHERE loaded < utc - INTERVAL '3' HOUR", "1")?;
+    }
+    servers.copy(
+        "pg://a/z -> mysql://shop/zd",
+        "verify read_back",
+        0,
+        "column `loaded` is evaluated in UTC",
+    )?;
+    servers.expect("shop", "SELECT count(DISTINCT at) FROM zd JOIN z USING (at)", "3")?;
+    servers.sql("shop", "INSERT INTO z VALUES (0)")?;
+    servers.copy("mysql://shop/z -> pg://b/z", "", 79, "is a zero date")?;
+    let query = "query SELECT at, ARRAY[at] AS list, tstzrange(at, NULL) AS span, timestamptz 'infinity' AS never, \
+                 timestamptz '0044-03-15 12:00+00 BC' AS ides FROM z";
+    servers.copy("pg://a -> pg://b/spans", &format!("{query}; bad_rows 1; verify read_back"), 0, "4 rows")?;
+    let stored = "SELECT max(lower(span)), max(never), max(ides) FROM spans";
+    servers.expect("b", stored, "2025-11-02 06:30:00+00|infinity|0044-03-15 12:00:00+00 BC")
+}
+
+pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> {
+    leave_utc(servers)?;
+    for (connection, url, sql_type, behind) in [
+        ("a", "pg://a", "timestamp", 5),
+        ("shop", "mysql://shop", "datetime", 5),
+        ("shop", "mysql://shop", "timestamp", 0),
+    ] {
+        // The clients are in UTC.
+        let at = |hours: i32| format!("now() + INTERVAL '{}' HOUR", hours - behind);
+        servers.sql("b", "DROP TABLE IF EXISTS l")?;
+        let create =
+            format!("DROP TABLE IF EXISTS l; CREATE TABLE l (id int PRIMARY KEY, n int, at {sql_type})");
+        let rows = format!("(1, 0, {}), (2, 0, {}), (3, 0, {})", at(-1), at(3), at(-2));
+        servers.sql(connection, &format!("{create}; INSERT INTO l VALUES {rows}"))?;
+        let route = format!("{url}/l -> pg://b/l");
+        servers.copy(&route, "rows merge; newer_by at", 0, "complete: 3 rows")?;
+        servers.sql(connection, &format!("UPDATE l SET n = 1, at = {} WHERE id = 1", at(-1)))?;
+        servers.copy(&route, "rows merge; newer_by at", 0, "complete: 2 rows")?;
+        servers.expect("b", "SELECT sum(n) FROM l", "1")?;
+    }
+    Ok(())
+}
+
+pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "shop",
+        "CREATE TABLE cut (note text) SELECT seq AS id, 'abc' AS note FROM seq_1_to_3; \
+         SET GLOBAL sql_select_limit = 1, GLOBAL group_concat_max_len = 4, GLOBAL sql_mode = 'ANSI'",
+    )?;
+    let route = "mysql://shop/cut -> pg://b/cut";
+    servers.copy(route, "", 0, "3 rows")?;
+    servers.copy(
+        route,
+        "query SELECT group_concat(note) AS note FROM cut",
+        79,
+        "raise the server's limit",
+    )?;
+    servers.expect("b", "SELECT count(note) FROM cut", "3")?;
+    servers.copy(route, "query SELECT \"note\" || 'd' AS note FROM cut", 0, "3 rows")?;
+    servers.expect("b", "SELECT DISTINCT note FROM cut", "abcd")?;
+
+    servers.sql("b", "ALTER DATABASE b SET array_nulls = off")?;
+    servers.copy(
+        "pg://a -> pg://b/nulls",
+        "query SELECT ARRAY['a', NULL] AS list; bad_rows 1",
+        0,
+        "1 rows",
+    )?;
+    servers.expect("b", "SELECT list[2] IS NULL FROM nulls", "t")
+}
