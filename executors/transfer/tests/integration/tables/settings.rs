@@ -84,7 +84,7 @@ pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> 
 pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> {
     servers.sql(
         "shop",
-        "CREATE TABLE cut (note text) SELECT seq AS id, 'abc' AS note FROM seq_1_to_3; \
+        "CREATE TABLE cut (note text) SELECT 'abc' AS note FROM seq_1_to_3; \
          SET GLOBAL sql_select_limit = 1, GLOBAL group_concat_max_len = 4, GLOBAL sql_mode = 'ANSI'",
     )?;
     let route = "mysql://shop/cut -> pg://b/cut";
