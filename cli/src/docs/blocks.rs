@@ -5,6 +5,7 @@ use std::path::Path;
 use std::{fs, iter};
 
 use berth_daemon::config;
+use berth_proto::convert::job_spec;
 use clap::Parser as _;
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
@@ -38,7 +39,9 @@ fn all_specs_and_task_lists_are_valid() {
     assert_all_pass(10, specs, |spec| {
         let spec = spec.replace("sha256:...", &format!("sha256:{:064}", 0));
         let text = berth_client::with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
-        berth_spec::parse(&text, "block").map(drop).map_err(|report| report.render(false))
+        let parsed = berth_spec::parse(&text, "block").map_err(|report| report.render(false))?;
+        // A server receives the spec in this form.
+        job_spec::from_proto(job_spec::to_proto(&parsed.job)).map(drop).map_err(|error| error.to_string())
     });
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum time between two fetches for one identity.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Time before a failed fetch is repeated, so that an unreachable service cannot occupy the launchers.
+/// Time before a failed fetch is repeated.
 const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time between two fetches. A metadata service returns its cached token until shortly before expiry.
 const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
@@ -48,6 +48,7 @@ struct TokenGrant {
 }
 
 /// The result of the last fetch for an identity.
+#[derive(Clone)]
 struct Cached {
     token: Result<String, String>,
     refresh_at: Instant,
@@ -132,12 +133,26 @@ impl Identities {
                 identity.kind
             ));
         }
-        let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = cache.as_ref().filter(|cached| Instant::now() < cached.refresh_at) {
-            return cached.token.clone();
+        // Only the first token is fetched here, so that a slow token service does not hold up the launchers.
+        lock(cache).get_or_insert_with(|| self.fetch(identity, None)).token.clone()
+    }
+
+    /// Fetches the tokens that are due, for all identities that have been used.
+    fn refresh(&self) {
+        for (identity, cache) in self.by_name.values() {
+            let due = lock(cache).clone().filter(|cached| cached.refresh_at <= Instant::now());
+            if let Some(previous) = due {
+                let next = self.fetch(identity, previous.token.ok());
+                *lock(cache) = Some(next);
+            }
         }
-        let program = self.program.as_deref().ok_or("berth-transfer is not installed on the node")?;
-        let fetched = fetch(program, identity).map_err(|error| {
+    }
+
+    fn fetch(&self, identity: &Identity, previous: Option<String>) -> Cached {
+        let name = &identity.name;
+        let program =
+            self.program.as_deref().ok_or_else(|| io::Error::other("berth-transfer is not installed"));
+        let fetched = program.and_then(|program| run_fetch(program, identity)).map_err(|error| {
             tracing::warn!(identity = name, %error, "cannot fetch a token");
             format!("cannot fetch a token for the node's identity `{name}`: {error}")
         });
@@ -145,11 +160,9 @@ impl Identities {
             (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
         });
         // During an outage of the token service, the previous token serves until it expires.
-        let previous = cache.take().and_then(|cached| cached.token.ok());
         let token =
             fetched.or_else(|error| previous.filter(|token| !remaining(token).is_zero()).ok_or(error));
-        *cache = Some(Cached { token: token.clone(), refresh_at: Instant::now() + interval });
-        token
+        Cached { token, refresh_at: Instant::now() + interval }
     }
 
     /// Replaces the outdated tokens of one attempt.
@@ -173,10 +186,15 @@ impl Identities {
 /// Renews the tokens of all attempts until the executor is dropped.
 pub(super) fn renew_tokens(host: &Weak<Host>) {
     while let Some(host) = host.upgrade() {
+        host.identities.refresh();
         host.config.secrets.dirs(Kind::Exec).iter().for_each(|dir| host.identities.renew(dir));
         drop(host);
         thread::sleep(CHECK_INTERVAL);
     }
+}
+
+fn lock(cache: &Mutex<Option<Cached>>) -> MutexGuard<'_, Option<Cached>> {
+    cache.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the time until a token expires.
@@ -189,7 +207,7 @@ fn remaining(token: &str) -> Duration {
 }
 
 /// Fetches a token, as one line of JSON.
-fn fetch(program: &Path, identity: &Identity) -> io::Result<String> {
+fn run_fetch(program: &Path, identity: &Identity) -> io::Result<String> {
     let mut command = Command::new(program);
     command.arg("--fetch-token").env_remove("BERTH_TASK");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

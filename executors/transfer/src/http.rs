@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use berth_transfer_spec::Store;
 use ureq::http::{HeaderMap, Method, Request};
-use ureq::{Agent, Body};
+use ureq::{Agent, Body, ResponseExt as _};
 
 use crate::access::Access;
 use crate::access::tls::{self, Tls};
@@ -190,8 +190,10 @@ impl Service {
 
     /// Explains why there was no response. The kind is [`Kind::Unavailable`] if a retry can help.
     fn transport_error(&self, error: &ureq::Error) -> Error {
+        let is_permanent = matches!(error, ureq::Error::TooManyRedirects | ureq::Error::RedirectFailed);
+        let kind = if is_permanent { Kind::Invalid } else { Kind::Unavailable };
         tls::http_error(&self.name, error)
-            .unwrap_or_else(|| Error::new(Kind::Unavailable, format!("cannot reach {}: {error}", self.name)))
+            .unwrap_or_else(|| Error::new(kind, format!("cannot reach {}: {error}", self.name)))
     }
 
     fn exchange(
@@ -199,8 +201,17 @@ impl Service {
         request: Request<&[u8]>,
         read_body: &mut impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, ureq::Error> {
+        let requested = request.uri().clone();
         let response = self.agent.run(request)?;
-        let (head, mut body) = response.into_parts();
+        let target = Some(response.get_uri()).filter(|uri| **uri != requested).map(|uri| {
+            // The query of a redirect is usually a signature, which differs each time.
+            format!("//{}{}", uri.host().unwrap_or_default(), uri.path())
+        });
+        let (mut head, mut body) = response.into_parts();
+        // This header names the resource that a redirect has led to (RFC 9110, section 8.7).
+        if let Some(target) = target.and_then(|target| target.try_into().ok()) {
+            head.headers.insert("content-location", target);
+        }
         let status = head.status.as_u16();
         let read = if head.status.is_success() { read_body(&mut body) } else { None };
         let text = match read {

@@ -89,6 +89,8 @@ pub struct RemoteJob {
     key: String,
     /// An earlier attempt saw the job, or may have submitted it before its node was lost.
     is_submitted: bool,
+    /// An earlier attempt had the same key, and its submission may still be in flight.
+    is_inherited: bool,
     poll_interval: Duration,
 }
 
@@ -113,6 +115,7 @@ impl RemoteJob {
             api,
             key: settings.key()?.to_owned(),
             is_submitted: settings.get("submitted").is_some(),
+            is_inherited: settings.get("inherited").is_some(),
             poll_interval: settings.poll_interval()?,
         })
     }
@@ -125,10 +128,10 @@ impl RemoteJob {
     pub fn run(&self) -> Result<Finished, Error> {
         let id = if self.is_submitted && self.api.can_find() {
             self.find_patiently()?.ok_or_else(|| forgotten(&self.key))?
-        } else if let Some(id) = self.find()? {
-            id
         } else {
-            self.submit()?
+            let may_be_in_flight = self.is_inherited && self.api.can_find();
+            let found = if may_be_in_flight { self.find_patiently()? } else { self.find()? };
+            found.map_or_else(|| self.submit(), Ok)?
         };
         progress::note(&format!("job {id} was submitted"));
         match self.wait(&id) {

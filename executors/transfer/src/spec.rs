@@ -35,6 +35,8 @@ pub struct TransferSpec {
     pub dir: PathBuf,
     /// True if `from` is a temporary file or directory that each attempt creates anew.
     pub is_staged: bool,
+    /// The `pipe:` location whose output `from` holds, if any.
+    pub piped_from: Option<String>,
     /// The backup generation that `restore` has selected. It is opened in place of its location.
     pub snapshot: Option<Snapshot>,
     /// Collects what the transfer skips or alters.
@@ -68,6 +70,7 @@ impl TransferSpec {
             from,
             to,
             is_staged: false,
+            piped_from: None,
             snapshot: None,
             report: Report::new(options.exact),
             options,

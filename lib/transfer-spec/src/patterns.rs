@@ -7,5 +7,5 @@ use globset::{Glob, GlobBuilder};
 pub fn glob(pattern: &str) -> Result<Glob, globset::Error> {
     let anywhere = if pattern.contains('/') { pattern.to_owned() } else { format!("**/{pattern}") };
     let below = if anywhere.ends_with('/') { format!("{anywhere}**") } else { anywhere };
-    GlobBuilder::new(below.trim_start_matches('/')).literal_separator(true).build()
+    GlobBuilder::new(below.trim_start_matches("./").trim_start_matches('/')).literal_separator(true).build()
 }

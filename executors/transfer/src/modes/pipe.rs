@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
-use crate::modes::table_copy;
+use crate::modes::{search_index, table_copy};
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
@@ -60,12 +60,22 @@ pub(crate) fn from<T>(
     if !succeeds(&mut child, command)? {
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
     }
+    // Loads into tables and indexes have their own rule for a source without rows.
+    let has_rows = location::is_table(&spec.to) || search_index::applies_to(spec);
+    if !has_rows && !spec.options.allow_empty && path.metadata().map_err(failed)?.len() == 0 {
+        let cause = "it printed nothing; set `allow_empty` (`--allow-empty`) if that is expected";
+        return Err(Error::new(Kind::NotFound, format!("cannot copy the output of `{command}`: {cause}")));
+    }
     // Without an extension, table and index transfers recognize the row format by the content.
     let name = location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to));
     let name = name.unwrap_or_else(|| "output".to_owned());
     let named = dir.path().join(name);
     std::fs::rename(&path, &named).map_err(failed)?;
-    next(&TransferSpec { from: named.display().to_string(), ..spec.clone() })
+    next(&TransferSpec {
+        from: named.display().to_string(),
+        piped_from: Some(spec.from.clone()),
+        ..spec.clone()
+    })
 }
 
 /// Sends all selected data to a command.

@@ -120,7 +120,7 @@ impl Location {
     }
 
     /// Returns a form of the location in which a directory is a prefix of everything below it.
-    fn canonical(&self) -> Option<String> {
+    fn canonical(&self, spec: &TransferSpec) -> Option<String> {
         match self {
             Location::File(path) => {
                 let path = std::path::absolute(path).ok()?;
@@ -131,10 +131,17 @@ impl Location {
                 ))
             }
             Location::Web(_) => None,
-            Location::Store(Address { kind, connection, path }) => {
+            Location::Store(address @ Address { kind, path, .. }) => {
+                // Two connections may lead to the same store.
+                let connection = address.connection(&spec.dir).ok()?;
+                let [endpoint, account] =
+                    ["endpoint", "account"].map(|name| connection.get(name).unwrap_or_default());
+                // The account of a bucket store is only a credential.
+                let account = if matches!(kind.scheme, "s3" | "gs") { "" } else { account };
+                let store = format!("{account}@{}", endpoint.trim_end_matches('/'));
                 // An absolute SFTP path is not below the home directory.
                 let root = if path.starts_with('/') { "root" } else { "home" };
-                let path = format!("{}://{connection}/{root}/{path}", kind.scheme);
+                let path = format!("{}://{store}/{root}/{path}", kind.scheme);
                 Some(format!("{}/", path.trim_end_matches('/')))
             }
         }
@@ -198,7 +205,8 @@ pub(crate) fn masked(location: &str) -> String {
 pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
     let from = Location::parse(&spec.from)?;
     let to = destination(&from, Location::parse(&spec.to)?);
-    let Some((source, target)) = from.canonical().zip(to.canonical()).filter(|_| !spec.is_staged) else {
+    let Some((source, target)) = from.canonical(spec).zip(to.canonical(spec)).filter(|_| !spec.is_staged)
+    else {
         return Ok(());
     };
     let contains = |outer: &str, inner: &str| {

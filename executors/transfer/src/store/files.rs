@@ -294,13 +294,10 @@ impl Sink for Files {
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let target = Target::open(&self.dir, source, Parents::Create)?;
-        let write = || {
-            let mut file = target.create_partial(source)?;
-            file.write_all(bytes)?;
-            self.commit(&target, &file, source)
-        };
-        write().map_err(|error| target.abandon(&error))
+        let mut target = Target::open(&self.dir, source, Parents::Create)?;
+        let mut file = target.create_partial(source).map_err(|error| target.error(&error))?;
+        let written = file.write_all(bytes).and_then(|()| self.commit(&target, &file, source));
+        written.map_err(|error| target.abandon(&error))
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
@@ -406,6 +403,21 @@ mod tests {
             .unwrap();
         files.put(&file("c"), b"", None).unwrap();
         assert!(!home.path().join("x").exists());
+    }
+
+    #[test]
+    fn concurrent_writers_publish_only_their_own_content() {
+        let home = tempfile::tempdir().unwrap();
+        let (files, entry) = (Files::dir(home.path()), file("a"));
+        let mut slow = Target::open(home.path(), &entry, Parents::Create).unwrap();
+        let mut partial = slow.create_partial(&entry).unwrap();
+        let mut killed = Target::open(home.path(), &entry, Parents::Create).unwrap();
+        drop(killed.create_partial(&entry).unwrap());
+        files.put(&entry, b"fast", None).unwrap();
+        assert_eq!(fs::read(home.path().join("a")).unwrap(), b"fast");
+        partial.write_all(b"slow").unwrap();
+        slow.commit(&partial, &entry).unwrap();
+        assert_eq!(fs::read(home.path().join("a")).unwrap(), b"slow");
     }
 
     #[test]

@@ -30,7 +30,7 @@ mod account;
 const SCHEME: &str = "s3";
 /// Response headers that reveal a property that no destination keeps.
 const UNSUPPORTED: [(&str, &str); 4] = [
-    ("expires", "the header Expires"),
+    ("expires", "Expires header"),
     ("x-amz-website-redirect-location", "website redirect"),
     ("x-amz-object-lock-mode", "object lock"),
     ("x-amz-missing-meta", "metadata that HTTP cannot carry"),

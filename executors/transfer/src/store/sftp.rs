@@ -45,6 +45,8 @@ pub struct Sftp {
     dir: String,
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
+    /// The path of the directory or the single file, with its symlinks resolved.
+    real_path: OnceLock<String>,
     /// Directories that are known to exist and are not symlinks.
     known_dirs: Mutex<HashSet<String>>,
     /// Determined when the first file without a stamp is compared.
@@ -79,6 +81,7 @@ impl Sftp {
             server: Server::new(connection_name, connection, options)?,
             dir: dir.to_owned(),
             only: Some(name).filter(|name| !name.is_empty()).map(str::to_owned),
+            real_path: OnceLock::new(),
             known_dirs: Mutex::default(),
             time_support: OnceLock::new(),
             may_write: options.mode == Mode::Copy,
@@ -111,6 +114,30 @@ impl Sftp {
         let path = self.remote_path(source)?;
         self.create_dir_all(parent(&path), None)?;
         Ok(path)
+    }
+
+    /// Returns the path that the user named.
+    fn base(&self) -> String {
+        format!("{}{}", self.dir, self.only.as_deref().unwrap_or_default())
+    }
+
+    /// Resolves the symlinks in [`Sftp::base`], so that files get new versions when a symlink is switched.
+    fn resolve_base(&self) -> Result<(), Error> {
+        if self.real_path.get().is_none() {
+            let base = Some(self.base()).filter(|base| !base.is_empty()).unwrap_or_else(|| ".".to_owned());
+            // A destination may not exist yet, and some servers do not resolve paths.
+            let resolved = self.server.run(|session| session.real_path(&base))?.unwrap_or(base);
+            let separator = if self.only.is_none() { "/" } else { "" };
+            self.real_path.get_or_init(|| format!("{}{separator}", resolved.trim_end_matches('/')));
+        }
+        Ok(())
+    }
+
+    /// Returns the [version](Entry::version) of the file at `path`.
+    fn version(&self, path: &str, found: &session::Attributes) -> String {
+        let resolved = self.real_path.get().zip(path.strip_prefix(&self.base()));
+        self.server
+            .version(&resolved.map_or_else(|| path.to_owned(), |(base, rest)| format!("{base}{rest}")), found)
     }
 
     fn known_dirs(&self) -> MutexGuard<'_, HashSet<String>> {
@@ -202,7 +229,7 @@ impl Sftp {
         session.rename(partial, path)?;
         // A drop box may forbid this, or may have moved the file away already.
         let found = session.stat(path, Symlinks::NoFollow).ok();
-        Ok(WriteOutcome::Done { version: found.map(|found| self.server.version(path, &found)) })
+        Ok(WriteOutcome::Done { version: found.map(|found| self.version(path, &found)) })
     }
 
     /// Converts the status of a failed write into an error that explains the cause.
@@ -241,7 +268,7 @@ impl Source for Sftp {
             }
             // The data that was read is valid only if the file has not changed in the meantime.
             let found = file.stat()?;
-            let version = self.server.version(&format!("{}{}", self.dir, expected.path), &found);
+            let version = self.version(&format!("{}{}", self.dir, expected.path), &found);
             Ok((version == expected.version && found.size == expected.size).then_some(()))
         })
     }
@@ -284,6 +311,9 @@ impl Sink for Sftp {
         let mut losses = Loss::all_properties(source);
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
             losses.push(Loss::Other("setuid or setgid bit".to_owned()));
+        }
+        if source.modified.is_some_and(|time| u32::try_from(time.as_second()).is_err()) {
+            losses.push(Loss::Other("modification time".to_owned()));
         }
         if self.time_support.get().is_some_and(|support| *support != TimeSupport::Both) {
             losses.push(Loss::Other("source version, so only sizes and times were compared".to_owned()));

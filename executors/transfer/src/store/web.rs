@@ -72,8 +72,8 @@ impl Web {
             let head = download.head.clone();
             // The engine checks the MD5 only of files that it copies in parts.
             let size = head.length.filter(|size| head.checksum.is_none() || *size > PART_SIZE);
-            if let Some((size, validator)) = size.zip(head.validator.as_ref()) {
-                let entry = self.entry(&head, size, self.client.version(validator));
+            if let Some((size, version)) = size.zip(self.client.version(&head)) {
+                let entry = self.entry(&head, size, version);
                 return Ok(Opened { entry, content: Content::Streamed(Box::new(download)) });
             }
             match self.save(&mut download)? {

@@ -218,3 +218,20 @@ fn killed_download_resumes_within_the_file() -> Result<()> {
     assert_eq!(fs::read_dir(workspace.path("out"))?.count(), 1);
     Ok(())
 }
+
+#[test]
+fn downloads_new_redirect_target_with_the_same_etag() -> Result<()> {
+    let site = Site::start(|request, stream| {
+        if request.head.starts_with("GET /x.bin") {
+            let location = format!("Location: /release-{}", request.number);
+            return send(stream, "302 Found", &[&location, "Content-Length: 0"], b"");
+        }
+        send_whole(stream, &["ETag: \"1\""], request.number.to_string().as_bytes())
+    })?;
+    let workspace = Workspace::new()?;
+    for content in [b"1", b"3"] {
+        workspace.run(&site.spec())?.expect(0, "1 copied")?;
+        ensure!(workspace.read("out/x.bin")? == content);
+    }
+    Ok(())
+}

@@ -268,3 +268,20 @@ fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
     ensure!(log.matches("by authenticating user").count() <= 1, "{log}");
     Ok(())
 }
+
+#[test]
+fn follows_a_switched_symlink_and_never_mirrors_over_its_own_source() -> Result<()> {
+    let Some(sshd) = Sshd::start()? else { return Ok(()) };
+    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    for version in ["v1", "v2"] {
+        write_at(&sshd.home().join(version).join("p"), version, 0)?;
+        stdout_of(Command::new("ln").args(["-sfn", version]).arg(&there))?;
+        ensure_copied(&workspace, DOWNLOAD, 1)?;
+        ensure!(workspace.read("back/p")? == version.as_bytes());
+    }
+    workspace.connect("alias", &sshd.connection()?)?;
+    workspace
+        .run("from sftp://server/v1/\nto sftp://alias/\nmirror 100\n")?
+        .expect(64, "would delete it")
+        .map(drop)
+}

@@ -113,7 +113,7 @@ fn settings_from_proto(
     check_len(settings.len(), OPTIONS_MAX, field)?;
     convert_each(settings, field, |setting| {
         let is_name_char = |c: char| c.is_ascii_lowercase() || c == '_';
-        if !setting.name.is_empty() && setting.name.chars().all(is_name_char) {
+        if setting.name.split('.').all(|part| !part.is_empty() && part.chars().all(is_name_char)) {
             Ok((setting.name, parse_template(&setting.value, "value")?))
         } else {
             Err(Error::at("name", ErrorKind::Invalid("invalid setting name")))

@@ -71,12 +71,15 @@ impl LaunchContext<'_> {
     }
 
     /// Returns the input files for a remote job. Each setting gets its own file, because settings may contain
-    /// secrets. `key` names the job, and `submitted` is present if the job must not be submitted again.
+    /// secrets. `key` names the job, `inherited` is present if an earlier attempt had that key, and `submitted` if
+    /// the job must not be submitted again.
     pub(super) fn remote_files(&mut self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
         let (first, is_submitted) = self.remote_job_history();
         let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.attempt.task));
         let mut files = vec![file("remote/key", FileSource::Text(key))];
-        files.extend(is_submitted.then(|| file("remote/submitted", FileSource::Text("true".to_owned()))));
+        let flag = |name| file(name, FileSource::Text("true".to_owned()));
+        files.extend((first != self.attempt.number).then(|| flag("remote/inherited")));
+        files.extend(is_submitted.then(|| flag("remote/submitted")));
         for (name, value) in &remote.settings {
             let source = self.render_file(value, Syntax::of_remote_setting(name))?;
             files.push(file(&format!("remote/{name}"), source));

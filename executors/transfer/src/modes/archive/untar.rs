@@ -100,6 +100,9 @@ fn add(
         }
         EntryType::Link => return contents.add_hard_link(&name, &target),
         EntryType::XGlobalHeader => return Ok(()),
+        EntryType::Regular if entry.size() > 0 => {
+            return Err(entry_error(&name, "is named like a directory, but has content"));
+        }
         EntryType::Directory | EntryType::Regular => Content::Directory,
         EntryType::Symlink => Content::Symlink(target.into()),
         EntryType::Fifo => Content::Special("FIFO"),

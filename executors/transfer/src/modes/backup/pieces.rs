@@ -178,7 +178,7 @@ impl Pieces {
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {
-            // A concurrent backup may be storing the same piece. On a disk, it takes over the partial file.
+            // A concurrent backup may be storing the same piece.
             match self.directory.put(&path, bytes, existing.as_ref()) {
                 Ok(WriteOutcome::Done { .. }) => return Ok(()),
                 Ok(WriteOutcome::Changed) => {}

@@ -5,12 +5,14 @@
 //! creates it during the transfer.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::process;
 
 use jiff::Timestamp;
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
@@ -35,6 +37,8 @@ pub(super) enum Parents {
 pub(super) struct Target {
     parent: OwnedFd,
     name: Vec<u8>,
+    /// What the name of the partial file is derived from.
+    partial_key: Vec<u8>,
     /// The full path, for messages.
     path: PathBuf,
     /// True if the parent is the directory that the user named.
@@ -59,7 +63,7 @@ impl Target {
             parent = opened.map_err(|error| write_error(&path, &error.into()))?;
             is_top_level = false;
         }
-        Ok(Target { parent, name, path, is_top_level })
+        Ok(Target { parent, partial_key: name.clone(), name, path, is_top_level })
     }
 
     /// Opens what has this name, unless it is a symlink.
@@ -73,20 +77,53 @@ impl Target {
     }
 
     /// Creates an empty partial file, replacing one that an earlier attempt left.
-    pub(super) fn create_partial(&self, source: &Entry) -> io::Result<File> {
-        match self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                self.remove_partial(PARTIAL_SUFFIX);
-                self.remove_partial(MANIFEST_SUFFIX);
-                self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL)
-            }
-            created => created,
+    ///
+    /// A writer locks its partial file, and only the holder of that lock renames or deletes it. If another
+    /// process is writing the same target, this one takes a name of its own.
+    pub(super) fn create_partial(&mut self, source: &Entry) -> io::Result<File> {
+        let mut created = self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL);
+        if created.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
+            self.remove_abandoned();
+            created = self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL);
         }
+        match created {
+            Ok(file) if self.lock_partial(&file) => return Ok(file),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            Ok(_) | Err(_) => {
+                self.partial_key.extend(RandomState::new().hash_one(process::id()).to_le_bytes())
+            }
+        }
+        self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL)
+    }
+
+    /// Deletes the partial file unless another process is writing it.
+    fn remove_abandoned(&self) {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let opened =
+            rustix::fs::openat(&self.parent, self.partial_name(PARTIAL_SUFFIX), flags, Mode::empty());
+        let opened = opened.map(File::from);
+        if opened.as_ref().map_or_else(|error| *error != Errno::NOENT, |file| self.lock_partial(file)) {
+            self.remove_partial(PARTIAL_SUFFIX);
+            self.remove_partial(MANIFEST_SUFFIX);
+        }
+    }
+
+    /// Returns `true` if `file` is now locked and still has the partial file's name. On a file system without
+    /// locks, it is assumed that there is no other writer.
+    fn lock_partial(&self, file: &File) -> bool {
+        let named =
+            || rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
+        !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+            && named().is_ok_and(|named| file.metadata().is_ok_and(|own| own.ino() == named.st_ino))
+    }
+
+    fn partial_name(&self, suffix: &str) -> String {
+        partial_name(&self.partial_key, suffix)
     }
 
     /// The mode of a new file grants other users no more access than the source file's mode does.
     fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
-        let name = partial_name(&self.name, suffix);
+        let name = self.partial_name(suffix);
         let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | 0o600);
         Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
@@ -94,7 +131,7 @@ impl Target {
 
     pub(super) fn remove_partial(&self, suffix: &str) {
         // A file that cannot be deleted is hidden, and the next attempt reuses it.
-        let _ = rustix::fs::unlinkat(&self.parent, partial_name(&self.name, suffix), AtFlags::empty());
+        let _ = rustix::fs::unlinkat(&self.parent, self.partial_name(suffix), AtFlags::empty());
     }
 
     /// Gives a completed partial file the attributes of its source, and renames it into place. Returns the
@@ -119,13 +156,13 @@ impl Target {
     }
 
     fn rename_partial(&self) -> io::Result<()> {
-        let partial = partial_name(&self.name, PARTIAL_SUFFIX);
+        let partial = self.partial_name(PARTIAL_SUFFIX);
         Ok(self.modify(|| rustix::fs::renameat(&self.parent, &partial, &self.parent, &self.name[..]))?)
     }
 
     /// Creates a symlink, or replaces a file or symlink atomically.
     pub(super) fn create_symlink(&self, target: &[u8], source: &Entry) -> io::Result<()> {
-        let partial = partial_name(&self.name, PARTIAL_SUFFIX);
+        let partial = self.partial_name(PARTIAL_SUFFIX);
         self.remove_partial(PARTIAL_SUFFIX);
         self.modify(|| rustix::fs::symlinkat(target, &self.parent, &partial))?;
         // Owners are kept where that is permitted, and not every file system has times for symlinks.

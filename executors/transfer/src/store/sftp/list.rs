@@ -17,6 +17,9 @@ const OWNER_READ: u32 = 0o400;
 impl Sftp {
     /// Lists the store. `symlinks` applies to a single file; those in a directory are never followed.
     pub(super) fn entries(&self, prune: Prune, symlinks: Symlinks) -> Entries<'_> {
+        if let Err(error) = self.resolve_base() {
+            return Box::new(std::iter::once(Err(error)));
+        }
         match &self.only {
             Some(name) => Box::new(std::iter::once(self.single_entry(name, symlinks))),
             None => walk(prune, |dir| self.children(dir)),
@@ -113,7 +116,7 @@ impl Sftp {
     fn with_attributes(&self, entry: Entry, path: &str, found: &Attributes) -> Entry {
         Entry {
             size: if entry.is_file() { found.size } else { 0 },
-            version: self.server.version(path, found),
+            version: self.version(path, found),
             modified: Timestamp::from_second(found.modified.into()).ok(),
             copied_from: version::stamp(found),
             // Servers without Unix permissions report none at all, even for readable files.

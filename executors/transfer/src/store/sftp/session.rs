@@ -167,6 +167,12 @@ impl Session {
         Ok(target.ok_or_else(invalid_response)?.filename)
     }
 
+    /// Returns the absolute path without symlinks.
+    pub(super) fn real_path(&self, path: &str) -> Result<String, SftpError> {
+        let resolved = self.request(self.client.realpath(path))?.files.pop();
+        Ok(resolved.ok_or_else(invalid_response)?.filename)
+    }
+
     /// Creates a directory. The server applies its umask to `mode`.
     pub(super) fn create_dir(&self, path: &str, mode: Option<u32>) -> Result<(), SftpError> {
         let attributes = FileAttributes { permissions: mode, ..FileAttributes::empty() };

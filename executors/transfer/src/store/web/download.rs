@@ -50,8 +50,9 @@ impl Client {
     }
 
     /// Returns the version of a file. A validator identifies a version only together with its URL.
-    pub(super) fn version(&self, validator: &str) -> String {
-        blake3::hash(format!("{} {validator}", self.address.url).as_bytes()).to_string()
+    pub(super) fn version(&self, head: &Head) -> Option<String> {
+        let identity = format!("{} {:?} {}", self.address.url, head.location, head.validator.as_ref()?);
+        Some(blake3::hash(identity.as_bytes()).to_string())
     }
 
     fn get(&self, mut headers: Headers) -> Result<(Response, Body), Error> {
@@ -98,6 +99,8 @@ pub(super) struct Head {
     pub(super) is_delimited: bool,
     /// A strong ETag, or else a `Last-Modified` that is old enough.
     pub(super) validator: Option<String>,
+    /// The resource that the URL has led to, if it is another one.
+    location: Option<String>,
     pub(super) modified: Option<Timestamp>,
     pub(super) checksum: Option<Checksum>,
     pub(super) content_type: Option<String>,
@@ -121,6 +124,7 @@ impl Head {
             length: body.content_length(),
             is_delimited: body.content_length().is_some() || is_chunked,
             validator,
+            location: text("content-location"),
             modified,
             checksum: Checksum::from_header(response),
             content_type: text("content-type"),
@@ -153,6 +157,12 @@ impl Download {
         let (response, body) = client.get(Vec::new())?;
         if !is_whole(&response) {
             return Err(client.status_error(&response));
+        }
+        if let Some(coding) =
+            response.header("transfer-encoding").filter(|it| !it.eq_ignore_ascii_case("chunked"))
+        {
+            let cause = format!("the transfer encoding `{coding}` is not supported");
+            return Err(Error::new(Kind::Rejected, format!("cannot read {}: {cause}", client.name())));
         }
         Ok(Download { head: Head::of(&response, &body), body: Some(body.into_reader()), position: 0 })
     }
@@ -213,6 +223,9 @@ impl Download {
             range.map(|_| vec![("range", format!("bytes={offset}-")), ("if-range", validator.clone())]);
         let (response, body) = client.get(headers.unwrap_or_default())?;
         let found = Head::of(&response, &body);
+        if response.is_success() && found.location != self.head.location {
+            return Ok(false);
+        }
         let is_same = found.validator.as_ref() == Some(&validator);
         match (response.status, range) {
             _ if is_whole(&response) && !(is_same && found.length == self.head.length) => return Ok(false),

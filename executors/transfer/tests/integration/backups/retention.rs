@@ -154,3 +154,18 @@ fn backup_whose_lease_was_broken_writes_no_generation() -> Result<()> {
     ensure!(generations(&workspace, "bk/")?.is_empty());
     Ok(())
 }
+
+#[test]
+fn expires_generations_of_a_command_and_rejects_empty_output() -> Result<()> {
+    let workspace = Workspace::new()?;
+    let backup = |dump: &str| {
+        workspace.write("dump", dump)?;
+        workspace.run("from pipe:cat dump\nto bk/\ngenerations 2\nexact true\n")
+    };
+    for dump in ["1", "2", "3"] {
+        backup(dump)?.expect(0, "1 file")?;
+    }
+    backup("")?.expect(66, "printed nothing")?;
+    ensure!(objects(&workspace)? == "2 3");
+    Ok(())
+}
