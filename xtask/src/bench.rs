@@ -43,7 +43,11 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     }
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
     if ["all", "transfers"].contains(&name) {
-        environment.provide_available(&[Prerequisite::Azurite, Prerequisite::Postgres])?;
+        environment.provide_available(&[
+            Prerequisite::Azurite,
+            Prerequisite::Postgres,
+            Prerequisite::Rclone,
+        ])?;
     }
     // The benchmarks start real servers and agents.
     let binaries = ["berth", "berth-transfer", "berth-search", "berth-bench"].map(|name| ["--bin", name]);
