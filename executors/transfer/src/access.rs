@@ -3,7 +3,7 @@
 //! Signatures (AWS Signature Version 4, Azure Shared Key) and token providers come from `object_store`. Only
 //! Shared Key Lite, which Azure Table Storage requires and that library lacks, is computed here.
 //!
-//! A store builds unsigned requests and sends them through [`crate::http::Service::with_access`], which
+//! A store builds unsigned requests and sends them through `http::Service::with_access`, which
 //! authorizes every attempt with a current credential.
 
 mod aws;

@@ -2,7 +2,7 @@
 //!
 //! A request can succeed even if its response is lost, and an earlier attempt may already have started the
 //! job. So all attempts share a unique key, and the job is submitted only if the service does not know that
-//! key (ADR 71). This module makes those decisions for every kind of service; an [`Api`] only sends requests.
+//! key (ADR 71). This module makes those decisions for every kind of service; an `Api` only sends requests.
 //!
 //! The servers read an attempt's last status message to prepare the next attempt
 //! (`scheduler/state/src/assignment/transfer.rs`): it starts with `job ` if and only if the job exists, and

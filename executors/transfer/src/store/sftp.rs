@@ -1,7 +1,7 @@
 //! A store backed by an SFTP server.
 //!
 //! As on a local disk, a file is renamed into place once it is complete. Its times record which version of
-//! the source it holds (see [`version`]).
+//! the source it holds (see the `version` module).
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
