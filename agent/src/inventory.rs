@@ -86,6 +86,7 @@ impl Inventory {
             shared: self.shared.clone(),
             unhealthy: disk_shortage(&self.data_dir),
             over_disk_quota: BTreeMap::new(),
+            tenants: BTreeSet::new(),
         }
     }
 

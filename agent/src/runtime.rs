@@ -24,7 +24,7 @@ use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{Event, EventSink, Executor};
 use berth_proto::bearer::Bearer;
-use berth_tls::Dialer;
+use berth_tls::{Credentials, Dialer};
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::NodeFacts;
@@ -42,6 +42,8 @@ use crate::inventory::{Capacity, Inventory, SharedDir};
 use crate::journal;
 use crate::supervisor::{self, AttemptLocation, Input, LogSources, Recovery, Stats};
 use connection::inspect::InspectHandler;
+use connection::renewal::Renewer;
+pub use connection::renewal::{save_servers, saved_servers};
 pub use connection::secrets::SecretClient;
 use connection::{log_upload, restore};
 use contact::ContactFile;
@@ -70,10 +72,12 @@ pub struct Config {
     pub version: String,
     /// Addresses of the servers to connect to, as `host:port` or `unix:/path`. Must not be empty.
     pub servers: Vec<String>,
-    /// The agent's bearer token. Not needed on a local server's Unix socket or with mTLS.
+    /// The metadata that the agent sends with each request.
     pub bearer: Bearer,
     /// Connects to remote servers.
     pub dialer: Dialer,
+    /// The credentials that `dialer` presents, which the agent keeps renewed. `None` if it has never joined.
+    pub keys: Option<Arc<Credentials>>,
     /// The client that executors use to fetch an attempt's secrets.
     pub secrets: Option<SecretClient>,
     /// The data directory. It must exist, and no other process may use it.
@@ -102,6 +106,7 @@ impl Config {
             servers,
             bearer: Bearer::default(),
             dialer: Dialer::Plain,
+            keys: None,
             secrets: None,
             data_dir: data_dir.into(),
             capacity: Capacity::default(),
@@ -307,6 +312,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         run_dirs,
         quotas: Arc::new(Mutex::new(quotas)),
         upload_channel: log_upload::start(config.node.clone(), handle.clone(), tasks),
+        renewer: Renewer::new(config.keys.clone(), &deps.registry),
         config,
         inspect_handler: InspectHandler::new(handle.clone(), inspectors, inventory.run_dirs),
         metrics: metrics::Metrics::new(&deps.registry),

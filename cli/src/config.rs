@@ -44,7 +44,6 @@ impl Sections for Settings {
         ("server.ui_key", Kind::String),
         ("agent.name", Kind::String),
         ("agent.pool", Kind::String),
-        ("agent.token_file", Kind::String),
         ("agent.join", Kind::String),
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),

@@ -9,10 +9,8 @@ pub(crate) mod web_ui;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use berth_agent::disk::quota;
 use berth_agent::disk::retention::Retention;
@@ -25,7 +23,6 @@ use berth_daemon::open_files;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::cgroups::Mounts;
 use berth_executors::secrets::Secrets;
-use berth_proto::bearer::{self, Bearer};
 use berth_raft::node::INITIALIZED_MARKER;
 use berth_scheduler::config::{self as scheduler, Bootstrap, KEYS};
 use berth_scheduler::leader;
@@ -34,17 +31,13 @@ use berth_scheduler::server::Server;
 use berth_shim::process::Process;
 use berth_tls::Dialer;
 use berth_types::id::ClusterId;
-use tokio_util::sync::CancellationToken;
 
 use self::executors::ExecutorFactory;
-use crate::args::global::TOKEN_VARIABLE;
 use crate::config;
 use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 
-/// Interval at which an agent refreshes its server list and checks whether its certificate needs renewal.
-const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
 /// The agent's component name in its health report.
@@ -178,14 +171,11 @@ pub(crate) async fn start_agent(
         None => host_name()?,
     };
     let keys = join::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
-    let (servers, dialer) = server_connection(config, keys.as_ref())?;
-    if let Some((keys, _)) = keys {
-        tasks.spawn(
-            "keys",
-            OnFailure::Log,
-            renew_certificate_loop(keys, data_dir.path().join(KEYS), name.clone(), tasks.token()),
-        );
-    }
+    let servers = server_addresses(config, keys.as_deref());
+    let dialer = match &keys {
+        Some(keys) => Dialer::trusting(keys.fingerprint(), Some(keys))?,
+        None => Dialer::Plain,
+    };
     let config = &config::Agent { servers: servers.clone(), ..config.clone() };
     let invalid = |reason| Failure::new(Exit::InvalidSpec, None, reason);
     let capacity = Capacity {
@@ -215,9 +205,8 @@ pub(crate) async fn start_agent(
         // `berth dev` has a single user, so it needs no disk quotas.
         disk: (lifetime != TaskLifetime::StopWithAgent).then_some(disk),
         stop_tasks_on_exit: lifetime == TaskLifetime::StopWithAgent,
-        bearer: Bearer::new(load_token(config)?.as_deref())
-            .map_err(|error| token_error(error.to_string()))?,
         dialer,
+        keys,
         secrets: Some(secret_client.clone()),
         ..runtime::Config::new(name.clone(), servers, data_dir.path())
     };
@@ -242,61 +231,15 @@ pub(crate) async fn start_agent(
     Ok(StartedAgent { name, metrics, missing, rootless_summary, _data_dir: data_dir })
 }
 
-/// Returns the server addresses and the dialer for an agent. If the agent has already joined a cluster, the
-/// list includes the addresses that it saved.
-fn server_connection(
-    config: &config::Agent,
-    joined: Option<&(Arc<Credentials>, Vec<String>)>,
-) -> Result<(Vec<String>, Dialer), Failure> {
-    let is_configured = config.servers != config::Agent::default().servers;
-    if let Some((keys, known)) = joined {
-        // Try the configured servers first, because a server on the same host always accepts this agent. The
-        // saved addresses are fallbacks.
-        let configured = if is_configured { config.servers.clone() } else { Vec::new() };
-        let known = known.iter().filter(|server| !configured.contains(server)).cloned();
-        let servers = configured.iter().cloned().chain(known).collect();
-        return Ok((servers, Dialer::trusting(keys.fingerprint(), Some(keys))?));
+/// Returns the server addresses for an agent, including those that it saved if it has joined a cluster.
+fn server_addresses(config: &config::Agent, keys: Option<&Credentials>) -> Vec<String> {
+    let saved = keys.map(runtime::saved_servers).unwrap_or_default();
+    if config.servers == config::Agent::default().servers && !saved.is_empty() {
+        return saved;
     }
-    let token = load_token(config)?;
-    let dialer = match token.as_deref().and_then(|token| bearer::split_token(token).1) {
-        Some(ca) => {
-            let authority =
-                ca.parse().map_err(|_| token_error("malformed CA fingerprint after the dot".to_owned()))?;
-            Dialer::trusting(authority, None)?
-        }
-        None => Dialer::Plain,
-    };
-    Ok((config.servers.clone(), dialer))
-}
-
-/// Renews the agent's certificate before it expires.
-async fn renew_certificate_loop(keys: Arc<Credentials>, dir: PathBuf, node: String, stop: CancellationToken) {
-    loop {
-        if let Err(failure) = join::renew(&keys, &dir, &node).await {
-            tracing::warn!(reason = failure.summary(), "cannot renew the agent's certificate");
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL) => {}
-        }
-    }
-}
-
-fn token_error(reason: String) -> Failure {
-    Failure::new(Exit::InvalidSpec, None, format!("cannot use the agent's token: {reason}"))
-}
-
-/// Reads the token from `token_file`, which must be private to this user, or else from `BERTH_TOKEN`.
-fn load_token(config: &config::Agent) -> Result<Option<String>, Failure> {
-    let Some(path) = &config.token_file else {
-        return Ok(std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()));
-    };
-    let io_error = |error: std::io::Error| token_error(format!("{}: {error}", path.display()));
-    if fs::metadata(path).map_err(io_error)?.permissions().mode() & 0o077 != 0 {
-        let reason = format!("{} is readable by other users", path.display());
-        return Err(token_error(reason).help(format!("chmod 600 {}", path.display())));
-    }
-    Ok(Some(fs::read_to_string(path).map_err(io_error)?.trim().to_owned()))
+    // Try the configured servers first, because the saved addresses may predate a move or a restore.
+    let fallbacks = saved.into_iter().filter(|server| !config.servers.contains(server));
+    config.servers.iter().cloned().chain(fallbacks).collect()
 }
 
 async fn serve_metrics(

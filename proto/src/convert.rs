@@ -1,6 +1,7 @@
 //! Conversions between protobuf messages and the types in `berth-types`. `from_proto` validates all
 //! invariants of the target type, and `to_proto` is infallible.
 
+pub mod binding;
 mod error;
 pub mod facts;
 mod field;

@@ -11,6 +11,7 @@
 //! ([`Authenticator`]). With `--insecure`, anyone who can reach the listener has full access. Peers use a
 //! separate listener, which this module does not protect. [`vault`] encrypts tenant secrets.
 
+pub(crate) mod certificates;
 mod epoch;
 mod grant;
 mod identify;
@@ -20,6 +21,7 @@ pub(crate) mod listener;
 mod methods;
 mod middleware;
 mod relayed;
+pub(crate) mod rotation;
 pub mod vault;
 
 use std::collections::BTreeSet;
@@ -152,8 +154,10 @@ pub enum Action {
     Operate,
     /// Act as the agent of a node.
     Serve,
+    /// Join the cluster as a node.
+    JoinNode,
     /// Join the cluster as a server.
-    Join,
+    JoinServer,
 }
 
 impl Action {
@@ -164,8 +168,8 @@ impl Action {
             Action::Submit => Role::Submitter,
             Action::Manage => Role::Admin,
             Action::Operate => Role::Operator,
-            Action::Serve => Role::Node,
-            Action::Join => Role::Server,
+            Action::Serve | Action::JoinNode => Role::Node,
+            Action::JoinServer => Role::Server,
         }
     }
 }
@@ -198,6 +202,11 @@ pub enum Denied {
         /// The minimum role for the action.
         required: Role,
     },
+    /// The caller has the node role through a token instead of a certificate.
+    #[error(
+        "permission denied: {subject} is a join token, which can only join; pass it to `berth agent --join`"
+    )]
+    JoinToken { subject: String },
     /// The tenant is outside the caller's scope. The error is the same if the tenant does not exist.
     #[error("tenant `{tenant}` does not exist or is not visible to {subject}")]
     Tenant { subject: String, tenant: String },

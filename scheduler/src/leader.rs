@@ -306,7 +306,8 @@ impl Leader {
             );
         }
         let presence = |node: NodeHandle| Presence {
-            is_alive: self.serving.contains_key(&node) || self.tasks.leases.is_valid(node, now.monotonic),
+            is_connected: self.serving.contains_key(&node),
+            has_lease: self.tasks.leases.is_valid(node, now.monotonic),
             is_being_lost: self.tasks.is_losing(node),
             process: self.processes.get(&node).cloned(),
         };
@@ -337,6 +338,7 @@ impl Leader {
                 self.delay(connection, *report, self.last_input);
             }
             Action::Report(report) => self.propose_reports(connection, report),
+            Action::RejectClone(node) => self.reject_clone(connection, node),
             Action::Reject(rejection) => {
                 self.send(connection, agent::to_agent::Message::Rejected(*rejection));
                 self.outputs.push(Output::Close(connection));
@@ -347,6 +349,19 @@ impl Leader {
 
     fn reject(&mut self, connection: ConnectionId, code: Code, message: &str) {
         self.perform(connection, Action::reject(code, message));
+    }
+
+    /// Rejects the second of two agents that run on copies of one data directory. It keeps retrying, so it is
+    /// logged only once per session of the first.
+    fn reject_clone(&mut self, connection: ConnectionId, node: NodeHandle) {
+        let message = "another agent with a copy of this data directory is serving the node; stop one of them, or \
+            start this one with an empty data directory and its own --name";
+        let first = self.serving.get(&node).and_then(|first| self.sessions.get_mut(first));
+        if first.is_some_and(|first| !std::mem::replace(&mut first.clone_logged, true)) {
+            let node = &self.view.state.node(node).name;
+            tracing::warn!(node, "rejected a second agent that runs on a copy of the node's data directory");
+        }
+        self.perform(connection, Action::reject_with_retry(Code::NameTaken, message, 1000));
     }
 
     /// Queues a report for a retry. Closes the session if the queue is full.

@@ -134,10 +134,18 @@ impl Collector for SchedulerCollector {
         let help = "Notifications whose last delivery attempt failed, excluding test notifications and those \
             abandoned more than a day ago";
         gauge(e, "failed_notifications", help, failed_notifications(&view.state, now))?;
+        let help =
+            "Unix time at which the first certificate of a registered node expires, or 0 if none has one";
+        gauge(e, "node_certificate_expiry_timestamp_seconds", help, first_node_expiry(&view.state))?;
         capacity(e, &view.state)?;
         let help = "Time from run creation to the first placement of a task without dependencies, in seconds";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }
+}
+
+fn first_node_expiry(state: &State) -> u64 {
+    let registered = state.node_certificates().filter(|(name, _)| state.node_named(name).is_some());
+    registered.map(|(_, certificate)| certificate.expires.0 / 1000).min().unwrap_or(0)
 }
 
 fn shortage_level(space: DiskSpace) -> u64 {

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{ExecBroker, Subsystems};
 use crate::auth::known_agents::KnownAgents;
+use crate::auth::rotation::KeyringReplica;
 use crate::auth::vault::Vault;
 use crate::auth::{Authenticator, Identify, LeaderProxyLayer, listener};
 use crate::autoscaler::Autoscaler;
@@ -168,8 +169,9 @@ impl Server {
 
         let client_address = config.advertise.clone().unwrap_or_else(|| address.to_string());
         let logs = logs::OpenedLogStore::new(&config.data_dir, config.logs.clone(), random()?);
+        let keyring = keys.clone().map(|keys| KeyringReplica { keys, mixed: Arc::clone(&mixed) });
         let peer_handler =
-            PeerHandler::new(client_address.clone(), keys.is_some(), logs.segment_source.clone());
+            PeerHandler::new(client_address.clone(), keyring.clone(), logs.segment_source.clone());
         let metrics = Arc::new(Metrics::default());
         let (publisher, views) = Publisher::new();
         let lag = publisher.lag();
@@ -212,9 +214,12 @@ impl Server {
         metrics::register(registry, &log, metrics, lag);
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);
-        if let Some(keys) = keys.clone() {
-            epoch_fencing::watch(&tasks, Arc::clone(&keys), dialer.clone(), &config.data_dir);
-            tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, keys::renew(keys));
+        let key_metrics = keys::Metrics::new(registry);
+        if let Some(keyring) = keyring {
+            epoch_fencing::watch(&tasks, Arc::clone(&keyring.keys), dialer.clone(), &config.data_dir);
+            let renewal = keys::renew(Arc::clone(&keyring.keys), key_metrics);
+            tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, renewal);
+            tasks.spawn_until_stop("keyring", OnFailure::Log, keys::follow_rotations(keyring, log.clone()));
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
@@ -244,7 +249,7 @@ impl Server {
         };
         let router =
             routes(subsystems, health, authenticator(&log), LeaderProxyLayer::new(log.clone(), dialer));
-        serve(&tasks, listener, keys, socket, router);
+        serve(&tasks, listener, keys, socket, log.clone(), router);
         tracing::info!(%address, peer.address = %peer_address, "server started");
         Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
     }
@@ -372,11 +377,12 @@ fn serve(
     listener: TcpListener,
     keys: Option<Arc<Credentials>>,
     socket: Option<Socket>,
+    log: Log,
     router: ApiRouter,
 ) {
     let stop = tasks.child_token();
     let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = listener::connections(listener, keys, socket);
+    let incoming = listener::connections(listener, keys, socket, log);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // A graceful shutdown would wait forever for watch streams, so drop the connections. Clients resume

@@ -49,13 +49,15 @@ func connect(addresses []string, token string) (*cluster, error) {
 // pinnedCA accepts only server certificates signed by the CA with this fingerprint.
 func pinnedCA(fingerprint string) credentials.TransportCredentials {
 	verify := func(state tls.ConnectionState) error {
-		roots := x509.NewCertPool()
+		roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
 		for _, certificate := range state.PeerCertificates {
 			if hash := blake3.Sum256(certificate.Raw); hex.EncodeToString(hash[:16]) == fingerprint {
 				roots.AddCert(certificate)
+			} else {
+				intermediates.AddCert(certificate)
 			}
 		}
-		_, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, DNSName: "server.berth.internal"})
+		_, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, DNSName: "server.berth.internal"})
 		return err
 	}
 	// verify replaces verification against the system roots.

@@ -9,32 +9,42 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::bearer::Bearer;
+use berth_proto::convert::status;
+use berth_proto::v1::ErrorCode;
 use berth_tls::{Connector, Dialer, FIRST_EPOCH};
+use berth_types::time::Millis;
 use inspect::InspectHandler;
 use log_upload::UploadChannel;
+use renewal::Renewer;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 use tracing::Instrument as _;
 
 use super::run_dirs::RunDirs;
 use super::{AgentHandle, SecretClient};
-use crate::protocol::{HighestFence, Intent, LeaderMessage, ToAgent, wire};
+use crate::protocol::{
+    ElectionStatus, HighestFence, Intent, LeaderMessage, RefusalCode, Rejection, ToAgent, wire,
+};
 use crate::session::SessionId;
 use crate::supervisor::Input;
 
 pub(super) mod inspect;
 pub(super) mod log_stream;
 pub(super) mod log_upload;
+pub(super) mod renewal;
 pub(super) mod restore;
 pub(super) mod secrets;
 
 /// Capacity of the send queue. If it fills because the leader is not reading, the agent opens a new session.
 const QUEUE_CAPACITY: usize = 256;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay after a server has rejected the credentials. It is short, because only that server's clock may be
+/// wrong.
+const REJECTED_RETRY: Millis = Millis::from_secs(1);
 /// Maximum size of an incoming message. Must be large enough for one part of the node's desired state.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
@@ -112,14 +122,8 @@ async fn run_session(
             response.into_inner()
         }
         Err(status) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
-            let help =
-                "create a token with `berth token create NAME --role node`, and pass it with --token-file";
-            tracing::warn!(
-                address,
-                reason = status.message(),
-                help,
-                "the server rejected this agent's credentials"
-            );
+            let rejection = ToAgent::Rejected(credentials_rejection(&status));
+            context.handle.input(Input::Message(context.session, rejection)).await;
             return;
         }
         Err(status) => {
@@ -130,15 +134,22 @@ async fn run_session(
     context.secrets.iter().for_each(|secrets| secrets.set_channel(server.clone()));
     let (handle, session) = (context.handle.clone(), context.session);
     let (tasks, closed) = (context.tasks.clone(), open.clone());
+    let (renewed, mut reconnect) = oneshot::channel();
     let serving = async move {
         if let Ok(fence) = welcome.await {
             if fence.cluster_epoch > FIRST_EPOCH {
                 restore::send_recovered_attempts(server.clone(), &context).await;
             }
             context.upload_channel.send_replace(Some(server.clone()));
+            let renewal = async {
+                context.renewer.run(server.clone()).await;
+                // If the session has ended meanwhile, the next one uses the new certificate anyway.
+                let _ = renewed.send(());
+            };
             tokio::join!(
+                renewal,
                 log_stream::serve(server.clone(), fence, &context),
-                context.run_dirs.sweep_periodically(server, closed)
+                context.run_dirs.sweep_periodically(server.clone(), closed)
             );
         }
     };
@@ -146,7 +157,12 @@ async fn run_session(
         open.run_until_cancelled(serving).await;
     });
     loop {
-        match incoming.message().await {
+        let received = tokio::select! {
+            received = incoming.message() => received,
+            // The sender is also dropped when the session is being closed.
+            _ = &mut reconnect => return,
+        };
+        match received {
             Ok(Some(message)) => match wire::from_leader(message) {
                 Ok(decoded) => {
                     log_assignments(&decoded);
@@ -164,6 +180,20 @@ async fn run_session(
                 return tracing::debug!(address, code = ?status.code(), reason = status.message(), "session stream failed");
             }
         }
+    }
+}
+
+/// Converts a server's rejection of the agent's credentials. A revoked node stops its tasks, like a removed one.
+fn credentials_rejection(status: &Status) -> Rejection {
+    let error = status::from_status(status).map(|detail| detail.error());
+    let code = if error == Some(ErrorCode::Revoked) { RefusalCode::Removed } else { RefusalCode::Invalid };
+    let message = status.message().to_owned();
+    Rejection {
+        code,
+        message,
+        leader: None,
+        retry_after: REJECTED_RETRY,
+        election: ElectionStatus::default(),
     }
 }
 
@@ -200,7 +230,7 @@ fn root_cause(error: &tonic::transport::Error) -> String {
     text
 }
 
-/// A channel that attaches the agent's token to every RPC.
+/// A channel that attaches the signed cluster epoch to every RPC.
 pub(super) type ServerChannel = InterceptedService<Channel, Bearer>;
 
 #[derive(Debug)]
@@ -211,6 +241,7 @@ pub(super) struct ConnectionContext {
     pub(super) data_dir: PathBuf,
     pub(super) bearer: Bearer,
     pub(super) dialer: Dialer,
+    pub(super) renewer: Renewer,
     pub(super) secrets: Option<SecretClient>,
     pub(super) upload_channel: UploadChannel,
     pub(super) handle: AgentHandle,

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::connection::inspect::InspectHandler;
 use super::connection::log_upload::UploadChannel;
+use super::connection::renewal::Renewer;
 use super::connection::{Connection, ConnectionContext};
 use super::contact::ContactFile;
 use super::disk_quota::DiskQuotas;
@@ -44,6 +45,7 @@ pub(super) struct Deps {
     pub(super) quotas: Arc<Mutex<Option<DiskQuotas>>>,
     pub(super) upload_channel: UploadChannel,
     pub(super) config: Config,
+    pub(super) renewer: Renewer,
     pub(super) inspect_handler: InspectHandler,
     pub(super) metrics: Metrics,
     pub(super) handle: AgentHandle,
@@ -190,6 +192,7 @@ impl Driver {
                     data_dir: self.deps.config.data_dir.clone(),
                     bearer: self.deps.config.bearer.clone(),
                     dialer: self.deps.config.dialer.clone(),
+                    renewer: self.deps.renewer.clone(),
                     secrets: self.deps.config.secrets.clone(),
                     upload_channel: self.deps.upload_channel.clone(),
                     handle: self.deps.handle.clone(),

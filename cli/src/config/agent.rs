@@ -21,15 +21,14 @@ pub(crate) struct Agent {
     pub(crate) pool: Option<String>,
     /// Server addresses: HOST:PORT of the client listener, or `unix:` followed by the path of a local socket.
     pub(crate) servers: Vec<String>,
-    /// File containing a token with the `node` role. It must be readable only by the agent.
-    pub(crate) token_file: Option<PathBuf>,
     /// Address to serve `/metrics` on.
     pub(crate) metrics_listen: SocketAddr,
     /// Allows `metrics_listen` to be a non-loopback address.
     pub(crate) metrics_public: bool,
     /// Directory for the journal, attempts and their logs.
     pub(crate) data_dir: PathBuf,
-    /// Join token from `berth operator join-token`, used when the agent first joins a cluster.
+    /// Join token from `berth operator join-token`, used when the agent first joins a cluster, or when its
+    /// certificate is no longer valid.
     pub(crate) join: Option<String>,
     /// Directory shared with other nodes, which holds the run directories. If `None`, puts them under
     /// `data_dir`.
@@ -82,7 +81,6 @@ impl Default for Agent {
             name: None,
             pool: None,
             servers: vec![local_socket::address(&local_socket::own_socket())],
-            token_file: None,
             join: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
             metrics_public: false,

@@ -3,16 +3,20 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use berth_agent::runtime;
 use berth_client::{Client, Config, Credentials, Error, HostKey, Identity, JoinedServer};
-use berth_tls::write_private_file;
+use berth_durable::write_private_file;
+use berth_proto::bearer;
+use berth_tls::Dialer;
+use berth_types::id::TokenHash;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 
-/// File that stores an agent's server addresses, next to its certificate.
-const SERVERS: &str = "servers";
+/// File that stores the hash of the join token that an agent last used, next to its certificate.
+const JOINED_WITH: &str = "joined-with";
 /// File that stores a server's cluster membership, next to its certificate.
 const MEMBER: &str = "member";
 /// Staging directory for a server's credentials until they are complete.
@@ -38,24 +42,40 @@ impl JoinToken {
     }
 
     /// Returns true if the token was issued by the cluster that `keys` belong to.
-    fn matches_cluster(&self, keys: &Credentials) -> bool {
-        self.token.split_once('.').is_none_or(|(_, ca)| ca == keys.fingerprint().to_string())
+    async fn matches_cluster(&self, keys: &Credentials) -> bool {
+        let (_, authority) = bearer::split_token(&self.token);
+        if authority.is_none_or(|ca| ca.parse().is_ok_and(|ca| keys.keyring().includes(ca))) {
+            return true;
+        }
+        // The CA may have been rotated while this host was off. The servers' chain then leads to the old one.
+        let Ok(dialer) = Dialer::trusting(keys.fingerprint(), None) else { return false };
+        for server in &self.servers {
+            if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_RETRY_TIMEOUT, dialer.connect(server)).await {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Tries each server in turn, because some may not have TLS certificates yet. Authenticates with `keys`
-    /// if given, and otherwise with the token.
+    fn hash(&self) -> String {
+        format!("{:032x}", TokenHash::of(&self.token).0)
+    }
+
+    /// Returns a client configuration that authenticates with the token.
+    fn config(&self) -> Config {
+        Config::new(&self.servers).token(&self.token)
+    }
+
+    /// Tries each server in turn, because some may not have TLS certificates yet.
     async fn call_any<T>(
         &self,
-        keys: Option<&Arc<Credentials>>,
+        config: Config,
         request: impl AsyncFn(Client) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let mut last = None;
         for server in &self.servers {
-            let config = Config { refused_timeout: CONNECT_RETRY_TIMEOUT, ..Config::new([server]) };
-            let config = match keys {
-                Some(keys) => Config { keys: Some(Arc::clone(keys)), ..config },
-                None => config.token(&self.token),
-            };
+            let endpoints = vec![server.clone()];
+            let config = Config { endpoints, refused_timeout: CONNECT_RETRY_TIMEOUT, ..config.clone() };
             match request(Client::connect(config)?).await {
                 Err(error @ (Error::Conflict(_) | Error::Unreachable { .. })) => last = Some(error),
                 response => return Ok(response?),
@@ -78,9 +98,9 @@ fn invalid_token(text: &str) -> Failure {
 }
 
 /// Rejects a join token from another cluster instead of silently ignoring it.
-fn check_cluster(dir: &Path, join: Option<&str>, keys: &Credentials) -> Result<(), Failure> {
+async fn check_cluster(dir: &Path, join: Option<&str>, keys: &Credentials) -> Result<(), Failure> {
     match join.and_then(JoinToken::parse) {
-        Some(join_token) if !join_token.matches_cluster(keys) => {
+        Some(join_token) if !join_token.matches_cluster(keys).await => {
             let data_dir = dir.parent().unwrap_or(dir).display();
             Err(Failure::new(Exit::QuotaOrConflict, None, format!("{data_dir} belongs to another cluster"))
                 .help("to join this cluster, clear that directory or pass an empty one with --data-dir"))
@@ -89,52 +109,55 @@ fn check_cluster(dir: &Path, join: Option<&str>, keys: &Credentials) -> Result<(
     }
 }
 
-/// Loads an agent's credentials and server addresses. On first start, obtains them from the cluster using
-/// `join`.
+/// Loads an agent's credentials. Joins the cluster if the agent has none, if its certificate has expired or is
+/// for another name, or if `join` is a token that it has not used yet.
 pub(crate) async fn agent(
     dir: &Path,
     node: &str,
     join: Option<&str>,
-) -> Result<Option<(Arc<Credentials>, Vec<String>)>, Failure> {
-    let is_usable =
-        |keys: &Credentials| !keys.is_expired() && keys.identity() == Some(Identity::Node(node.to_owned()));
-    // If a join token is given, the agent joins again when its certificate has expired or was issued to
-    // another node.
-    if let Some(keys) = Credentials::open(dir).map_err(credentials_error)?
-        && (join.is_none() || is_usable(&keys))
-    {
-        check_cluster(dir, join, &keys)?;
-        let servers = fs::read_to_string(dir.join(SERVERS)).unwrap_or_default();
-        return Ok(Some((Arc::new(keys), servers.lines().map(str::to_owned).collect())));
-    }
-    let Some(join) = join else { return Ok(None) };
+) -> Result<Option<Arc<Credentials>>, Failure> {
+    let existing = Credentials::open(dir).map_err(credentials_error)?.map(Arc::new);
+    let Some(join) = join else { return Ok(existing) };
     let join_token = JoinToken::parse(join).ok_or_else(|| invalid_token(join))?;
-    let key_pair = HostKey::create().map_err(credentials_error)?;
-    let (credentials, mut servers) =
-        join_token.call_any(None, async |client| client.join_node(node, &key_pair).await).await?;
-    // List the join token's servers first, since they are known to be reachable from here.
-    servers.retain(|server| !join_token.servers.contains(server));
-    servers.splice(0..0, join_token.servers);
-    fs::create_dir_all(dir)?;
-    fs::write(dir.join(SERVERS), servers.join("\n"))?;
-    let keys = Credentials::install(dir, &key_pair, &credentials).map_err(credentials_error)?;
-    Ok(Some((Arc::new(keys), servers)))
+    if let Some(keys) = &existing {
+        check_cluster(dir, Some(join), keys).await?;
+    }
+    let Some(keys) = existing.filter(|keys| keys.certificate().identity == Identity::Node(node.to_owned()))
+    else {
+        return join_as_node(dir, node, &join_token, None).await;
+    };
+    // A token that stays in a configuration file must not bring back a node that an operator has revoked.
+    let is_used = fs::read_to_string(dir.join(JOINED_WITH)).is_ok_and(|hash| hash == join_token.hash());
+    if is_used && !keys.certificate().is_expired(SystemTime::now()) {
+        return Ok(Some(keys));
+    }
+    // The certificate may well be valid, and the node's tasks need their agent, so start in any case.
+    Ok(join_as_node(dir, node, &join_token, Some(Arc::clone(&keys))).await.unwrap_or_else(|failure| {
+        tracing::warn!(
+            reason = failure.summary(),
+            "cannot use the join token; keeping the current certificate"
+        );
+        Some(keys)
+    }))
 }
 
-/// Refreshes the saved server list for the agent's next start, and renews the certificate if it is due.
-pub(crate) async fn renew(keys: &Arc<Credentials>, dir: &Path, node: &str) -> Result<(), Failure> {
-    let saved_servers = fs::read_to_string(dir.join(SERVERS)).unwrap_or_default();
-    let config = Config { keys: Some(Arc::clone(keys)), ..Config::new(saved_servers.lines()) };
-    let key_pair = HostKey::create().map_err(credentials_error)?;
-    let (credentials, servers) = Client::connect(config)?.join_node(node, &key_pair).await?;
-    let servers = servers.join("\n");
-    if !servers.is_empty() && servers != saved_servers {
-        write_private_file(&dir.join(SERVERS), servers.as_bytes())?;
-    }
-    if keys.needs_renewal() {
-        keys.renew(&key_pair, &credentials.certificate).map_err(credentials_error)?;
-    }
-    Ok(())
+/// Joins with a token, also presenting the node's `current` credentials. Returns those if they are still valid.
+async fn join_as_node(
+    dir: &Path,
+    node: &str,
+    join_token: &JoinToken,
+    current: Option<Arc<Credentials>>,
+) -> Result<Option<Arc<Credentials>>, Failure> {
+    let key = HostKey::create().map_err(credentials_error)?;
+    let config = Config { keys: current.clone(), ..join_token.config() };
+    let joined = join_token.call_any(config, async |client| client.join_node(node, &key).await).await?;
+    // List the join token's servers first, since they are known to be reachable from here.
+    let others = joined.servers.into_iter().filter(|server| !join_token.servers.contains(server));
+    runtime::save_servers(dir, &join_token.servers.iter().cloned().chain(others).collect::<Vec<_>>())?;
+    let installed = joined.credentials.map(|bundle| Credentials::install(dir, &key, &bundle)).transpose();
+    let installed = installed.map_err(credentials_error)?.map(Arc::new);
+    write_private_file(&dir.join(JOINED_WITH), join_token.hash().as_bytes())?;
+    Ok(installed.or(current))
 }
 
 /// Loads a server's cluster membership. On first start, joins the cluster using the `join` token. `address`
@@ -148,7 +171,7 @@ pub(crate) async fn server(
 ) -> Result<Option<JoinedServer>, Failure> {
     let existing_keys = Credentials::open(dir).map_err(credentials_error)?;
     if let Some(keys) = &existing_keys {
-        check_cluster(dir, join, keys)?;
+        check_cluster(dir, join, keys).await?;
     }
     let has_keys = existing_keys.is_some();
     let saved = match fs::read_to_string(dir.join(MEMBER)) {
@@ -176,7 +199,9 @@ pub(crate) async fn server(
     let existing_id = existing_id.or(saved.as_ref().map(|member| member.id));
     let key_pair = HostKey::create().map_err(credentials_error)?;
     let (mut credentials, member) = join_token
-        .call_any(None, async |client| client.join_server(address, existing_id, &key_pair).await)
+        .call_any(join_token.config(), async |client| {
+            client.join_server(address, existing_id, &key_pair).await
+        })
         .await?;
     if existing_id.is_some() && saved.is_none() && credentials.signed_epoch.is_some() {
         return Err(Failure::new(
@@ -190,8 +215,8 @@ pub(crate) async fn server(
     // keys.
     let staging = dir.join(STAGING);
     let keys = Arc::new(Credentials::install(&staging, &key_pair, &credentials).map_err(credentials_error)?);
-    credentials.secrets =
-        Some(join_token.call_any(Some(&keys), async |client| client.server_keys().await).await?);
+    let as_member = Config { keys: Some(keys), ..Config::new(&join_token.servers) };
+    credentials.keyring = join_token.call_any(as_member, async |client| client.server_keys().await).await?;
     let was_member = existing_id.is_some() && saved.is_none();
     if !was_member {
         // Write the credentials last: once they exist, the server starts without a join token.

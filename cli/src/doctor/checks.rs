@@ -1,5 +1,6 @@
 //! Health checks. Each is a pure function of the survey.
 
+mod certificates;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         settings(status, &mut findings);
         notifications(survey, status.time_ms, &mut findings);
         tokens(survey, status.time_ms, &mut findings);
+        certificates::check(survey, status.time_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));

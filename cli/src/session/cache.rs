@@ -61,6 +61,6 @@ pub(crate) fn remember_epoch(config: &Config) {
     if fs::read_to_string(&path).ok().is_none_or(|cached| cached != text) {
         // Ignore errors, because servers and agents also propagate the epoch.
         let _ = path.parent().map(fs::create_dir_all);
-        let _ = berth_tls::write_private_file(&path, text.as_bytes());
+        let _ = berth_durable::write_private_file(&path, text.as_bytes());
     }
 }

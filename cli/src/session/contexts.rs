@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use berth_tls::write_private_file;
+use berth_durable::write_private_file;
 use clap_complete::engine::CompletionCandidate;
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-use berth_client::api::{NodeFacts, NodeState, NodeView};
+use berth_client::api::{CertificateView, NodeBinding, NodeFacts, NodeState, NodeView};
 use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 
 use crate::output::table::{Table, key_values};
@@ -72,6 +72,8 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
         ("drain", drain.unwrap_or_default()),
         ("unhealthy", unhealthy.unwrap_or_default()),
         ("previous", previous),
+        ("bound to", node.binding.as_ref().map(binding).unwrap_or_default()),
+        ("certificate", node.certificate.as_ref().map(|own| certificate(own, now_ms)).unwrap_or_default()),
         ("registered", format!("at log index {}", node.epoch)),
         ("tasks", tasks),
         ("run dirs", if host.run_dirs.is_empty() { String::new() } else { run_dirs }),
@@ -98,6 +100,33 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
         text.push_str(&table.render());
     }
     text
+}
+
+/// Formats a binding, such as `pool gpu; class=pci; tenants acme, bank`.
+pub(crate) fn binding(binding: &NodeBinding) -> String {
+    let attributes = binding.attributes.iter().map(|(name, value)| format!("{name}={value}"));
+    let tenants = match &binding.tenants[..] {
+        [] => "all tenants".to_owned(),
+        [only] => format!("tenant {only}"),
+        several => format!("tenants {}", several.join(", ")),
+    };
+    [format!("pool {}", binding.pool)]
+        .into_iter()
+        .chain(attributes)
+        .chain([tenants])
+        .collect::<Vec<_>>()
+        .join("; ")
+}
+
+fn certificate(certificate: &CertificateView, now_ms: u64) -> String {
+    let when = units::relative(now_ms, certificate.expires_ms);
+    if certificate.revoked {
+        "revoked".to_owned()
+    } else if certificate.expires_ms <= now_ms {
+        format!("expired {when}; restart the agent with a token from `berth operator join-token agent`")
+    } else {
+        format!("expires {when}")
+    }
 }
 
 fn usage(node: &NodeView, facts: &NodeFacts, resource: &str) -> String {

@@ -1,8 +1,8 @@
 //! A data directory, locked exclusively by one process with flock(2).
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -117,23 +117,11 @@ fn lock_with_timeout(file: &File) -> Result<(), TryLockError> {
 /// Creates `path` with mode 0700, and missing parents with the default mode. An existing directory is left
 /// unchanged, with a warning if other users can access it.
 fn create_private(path: &Path) -> io::Result<()> {
-    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        fs::create_dir_all(parent)?;
+    berth_durable::create_private_dir(path)?;
+    if fs::metadata(path)?.permissions().mode() & 0o077 != 0 {
+        tracing::warn!(path = %path.display(), "the data directory is accessible to other users; restrict it with chmod 700");
     }
-    match DirBuilder::new().mode(0o700).create(path) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let metadata = fs::metadata(path)?;
-            if !metadata.is_dir() {
-                return Err(io::ErrorKind::NotADirectory.into());
-            }
-            if metadata.permissions().mode() & 0o077 != 0 {
-                tracing::warn!(path = %path.display(), "the data directory is accessible to other users; restrict it with chmod 700");
-            }
-            Ok(())
-        }
-        Err(error) => Err(error),
-    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-use crate::ca::{Fingerprint, SERVER_NAME};
+use crate::ca::Fingerprint;
+use crate::certificate::SERVER_NAME;
 use crate::incoming::AcceptPolicy;
 use crate::keys::Credentials;
 use crate::trust;
@@ -34,6 +35,8 @@ pub enum Dialer {
 
 impl Dialer {
     /// Creates a dialer that trusts the given CA and presents a client certificate if one is provided.
+    /// If the CA is one that the credentials know, the dialer trusts whichever CAs they trust at the time of
+    /// each handshake, so that it follows rotations.
     ///
     /// # Errors
     /// Fails if the client credentials are invalid.

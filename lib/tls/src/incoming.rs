@@ -1,12 +1,13 @@
 //! Accepts plaintext and TLS connections on one port, and identifies their peers.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::time::SystemTime;
+use std::{fmt, io};
 
 use futures_util::{Stream as Many, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::{Connected, TcpIncoming};
 
-use crate::ca::Identity;
+use crate::certificate::{Certificate, Identity};
 use crate::connect::{HANDSHAKE_TIMEOUT, Stream};
 use crate::keys::Credentials;
 use crate::trust;
@@ -74,7 +75,7 @@ impl AcceptPolicy {
             AcceptPolicy::Everyone => true,
             AcceptPolicy::Servers { plain } => {
                 if peer.encrypted {
-                    matches!(peer.identity, Some(Identity::Server(_)))
+                    matches!(peer.identity(), Some(Identity::Server(_)))
                 } else {
                     plain.load(Ordering::Relaxed)
                 }
@@ -88,12 +89,17 @@ impl AcceptPolicy {
 pub struct PeerInfo {
     /// The peer's address, or `None` if the connection has already closed.
     pub address: Option<SocketAddr>,
-    /// The identity in the client certificate, if one was presented.
-    pub identity: Option<Identity>,
+    /// The client's certificate, if it presented one from a trusted CA. A node's certificate may be expired or
+    /// revoked.
+    pub certificate: Option<Certificate>,
     pub encrypted: bool,
 }
 
 impl PeerInfo {
+    pub fn identity(&self) -> Option<&Identity> {
+        self.certificate.as_ref().map(|certificate| &certificate.identity)
+    }
+
     /// Returns whether the connection is safe from eavesdropping, because it is encrypted or on loopback.
     pub fn is_private(&self) -> bool {
         self.encrypted || self.is_local()
@@ -109,9 +115,27 @@ impl PeerInfo {
 pub struct Accepted<P = PeerInfo> {
     stream: Stream,
     peer: P,
-    /// Whether the connection is still allowed. Once this becomes false, reads fail, which closes the
-    /// connection.
-    allowed: Option<Arc<AtomicBool>>,
+    conditions: Conditions,
+}
+
+/// What must stay true for a connection to remain open.
+#[derive(Default)]
+struct Conditions(Vec<Box<dyn FnMut() -> bool + Send + Sync>>);
+
+impl Conditions {
+    fn check(&mut self) -> io::Result<()> {
+        if self.0.iter_mut().all(|holds| holds()) {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
+    }
+}
+
+impl fmt::Debug for Conditions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Conditions").field(&self.0.len()).finish()
+    }
 }
 
 /// Returns a stream of the connections that the policy allows. Without credentials, all connections are
@@ -140,8 +164,8 @@ pub fn incoming(
 async fn accept(stream: TcpStream, keys: Option<&Credentials>, policy: &AcceptPolicy) -> Option<Accepted> {
     let address = stream.peer_addr().ok();
     let log_rejection =
-        |reason: &dyn std::fmt::Display| tracing::debug!(?address, %reason, "rejected a connection");
-    let plain = PeerInfo { address, identity: None, encrypted: false };
+        |reason: &dyn fmt::Display| tracing::debug!(?address, %reason, "rejected a connection");
+    let plain = PeerInfo { address, certificate: None, encrypted: false };
     let (stream, peer): (Stream, _) = match keys {
         Some(keys) => handshake(stream, keys, plain).await.inspect_err(|error| log_rejection(error)).ok()?,
         None => (Box::new(stream), plain),
@@ -150,11 +174,18 @@ async fn accept(stream: TcpStream, keys: Option<&Credentials>, policy: &AcceptPo
         log_rejection(&"the peer did not present a server certificate");
         return None;
     }
-    let allowed = match policy {
-        AcceptPolicy::Servers { plain } if !peer.encrypted => Some(Arc::clone(plain)),
-        AcceptPolicy::Servers { .. } | AcceptPolicy::Everyone => None,
-    };
-    Some(Accepted { stream, peer, allowed })
+    let issuer = peer.certificate.as_ref().map(|certificate| certificate.issuer);
+    let mut accepted = Accepted::new(stream, peer);
+    if let AcceptPolicy::Servers { plain } = policy
+        && !accepted.peer.encrypted
+    {
+        let plain = Arc::clone(plain);
+        accepted.keep_open_while(move || plain.load(Ordering::Relaxed));
+    }
+    if let Some((issuer, keys)) = issuer.zip(keys.map(Credentials::live)) {
+        accepted.keep_open_while(move || keys.trusts(issuer));
+    }
+    Some(accepted)
 }
 
 async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io::Result<(Stream, PeerInfo)> {
@@ -165,19 +196,42 @@ async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io
     }
     let config = trust::server(keys).map_err(io::Error::other)?;
     let stream = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::new(config)).accept(stream)).await??;
-    let certificates = stream.get_ref().1.peer_certificates();
-    let identity = certificates.and_then(|chain| chain.first()).and_then(Identity::of);
-    Ok((Box::new(stream), PeerInfo { identity, encrypted: true, ..plain }))
+    let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = presented.and_then(|der| keys.keyring().verify(der)).filter(is_acceptable);
+    Ok((Box::new(stream), PeerInfo { certificate, encrypted: true, ..plain }))
+}
+
+/// Servers reissue their own certificates, so theirs must be valid now. A node's is checked for each request.
+fn is_acceptable(certificate: &Certificate) -> bool {
+    let now = SystemTime::now();
+    match certificate.identity {
+        Identity::Server(_) => !certificate.is_expired(now) && !certificate.is_not_yet_valid(now),
+        Identity::Node(_) => true,
+    }
 }
 
 impl<P> Accepted<P> {
     pub fn new(stream: Stream, peer: P) -> Self {
-        Accepted { stream, peer, allowed: None }
+        Accepted { stream, peer, conditions: Conditions::default() }
+    }
+
+    pub fn peer(&self) -> &P {
+        &self.peer
+    }
+
+    /// Checks `condition` before every read and write. Once it is false they fail, which closes the connection
+    /// with all of its streams.
+    pub fn keep_open_while(&mut self, condition: impl FnMut() -> bool + Send + Sync + 'static) {
+        self.conditions.0.push(Box::new(condition));
     }
 
     /// Transforms the peer information.
     pub fn map<Q>(self, describe: impl FnOnce(P) -> Q) -> Accepted<Q> {
-        Accepted { stream: self.stream, peer: describe(self.peer), allowed: self.allowed }
+        Accepted { stream: self.stream, peer: describe(self.peer), conditions: self.conditions }
+    }
+
+    fn checked_stream(&mut self) -> io::Result<Pin<&mut Stream>> {
+        self.conditions.check().map(|()| Pin::new(&mut self.stream))
     }
 }
 
@@ -195,16 +249,13 @@ impl<P: Unpin> AsyncRead for Accepted<P> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.allowed.as_ref().is_some_and(|allowed| !allowed.load(Ordering::Relaxed)) {
-            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
-        }
-        Pin::new(&mut self.get_mut().stream).poll_read(context, buffer)
+        self.get_mut().checked_stream()?.poll_read(context, buffer)
     }
 }
 
 impl<P: Unpin> AsyncWrite for Accepted<P> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
+        self.get_mut().checked_stream()?.poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -212,7 +263,7 @@ impl<P: Unpin> AsyncWrite for Accepted<P> {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write_vectored(context, parts)
+        self.get_mut().checked_stream()?.poll_write_vectored(context, parts)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -2,43 +2,32 @@
 //!
 //! | file | contents | present on |
 //! |---|---|---|
-//! | `authority.crt` | the CA certificate | all hosts |
-//! | `authority.key` | the CA's private key | servers |
-//! | `secrets.key` | the encryption key for secrets | servers |
-//! | `own` | this host's private key and certificate | all hosts |
+//! | `credentials` | this host's private key and certificate, and the [`Keyring`] | all hosts |
+//! | `mixed` | nothing | servers whose peers may not have certificates yet |
 //! | `epoch` | the signed epoch of the last restore | servers of a restored cluster |
 //! | `replaced` | a later signed epoch | fenced servers, which must never start again |
 
 mod epoch;
-pub(crate) mod storage;
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-use std::{fmt, io};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+use std::{fmt, fs, io};
 
-use arc_swap::ArcSwap;
-use rustls::pki_types::CertificateDer;
+use prost::Message;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::crypto::ring;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
-use crate::ca::{CertificateAuthority, Fingerprint, Identity, VALIDITY};
+use crate::ca::Fingerprint;
+use crate::certificate::{Certificate, CertificateRequest, Identity};
+use crate::keyring::Keyring;
 use crate::signed_epoch::SignedEpoch;
-use crate::trust::provider;
-use storage::{certified_key, decode_pair, encode_pair, write_private_file};
 
-pub use storage::HostKey;
-
-const CA_CERTIFICATE: &str = "authority.crt";
-const CA_KEY: &str = "authority.key";
-const SECRETS_KEY: &str = "secrets.key";
-/// The name of a marker file that exists while other servers may not have certificates yet.
+const CREDENTIALS: &str = "credentials";
 const MIXED: &str = "mixed";
-/// The name of the file with this host's private key and certificate. They share one file so that they are
-/// replaced atomically. Layout: the key length (4 bytes), the key, the certificate.
-const OWN: &str = "own";
 
 /// An error loading or storing credentials.
 #[derive(Debug, thiserror::Error)]
@@ -47,29 +36,141 @@ pub enum Error {
     File { path: PathBuf, source: io::Error },
     #[error("invalid TLS credentials: {0}")]
     Key(String),
+    #[error("only servers have the cluster's private keys")]
+    NotAServer,
+    #[error(
+        "the new certificate is expired or about to expire; check the clocks of this host and the leader"
+    )]
+    ExpiresSoon,
 }
 
-/// The credentials that a server or agent receives when it joins the cluster.
-#[derive(Clone)]
-#[expect(missing_debug_implementations, reason = "it contains private keys")]
+/// A newly generated private key that has no certificate yet.
+pub struct HostKey(KeyPair);
+
+impl fmt::Debug for HostKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HostKey")
+    }
+}
+
+impl HostKey {
+    /// Generates a new P-256 key.
+    ///
+    /// # Errors
+    /// Fails if the random number generator does.
+    pub fn create() -> Result<HostKey, Error> {
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(HostKey).map_err(invalid_key)
+    }
+
+    /// Returns the public key for the CA to sign.
+    pub fn public_key(&self) -> &[u8] {
+        self.0.public_key_raw()
+    }
+}
+
+/// What a server or agent receives for its [`HostKey`].
+#[derive(Debug, Clone)]
 pub struct CredentialBundle {
-    pub ca_certificate: Vec<u8>,
+    /// The host's certificate, in DER.
     pub certificate: Vec<u8>,
-    /// Servers only: the CA's private key and the encryption key for secrets.
-    pub secrets: Option<(Vec<u8>, Vec<u8>)>,
+    pub keyring: Keyring,
     /// The cluster epoch, signed by the CA. Set only for the servers of a cluster that was restored from a
     /// backup.
     pub signed_epoch: Option<SignedEpoch>,
 }
 
+impl CredentialBundle {
+    /// Issues a certificate to a server from its own copy of the CA.
+    fn for_server(member: u64, key: &HostKey, keyring: Keyring) -> Result<CredentialBundle, Error> {
+        let request = CertificateRequest {
+            identity: &Identity::Server(member),
+            public_key: key.public_key(),
+            claims: &[],
+            issued: SystemTime::now(),
+        };
+        let certificate = keyring.signer().ok_or(Error::NotAServer)?.sign(&request).map_err(invalid_key)?;
+        Ok(CredentialBundle { certificate, keyring, signed_epoch: None })
+    }
+}
+
+/// The contents of [`CREDENTIALS`]. They share one file so that they are replaced atomically.
+#[derive(Message)]
+struct CredentialsFile {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    certificate: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    keyring: Vec<u8>,
+}
+
+impl CredentialsFile {
+    fn new(key: &HostKey, bundle: &CredentialBundle) -> CredentialsFile {
+        let (certificate, keyring) = (bundle.certificate.clone(), bundle.keyring.encode());
+        CredentialsFile { key: key.0.serialize_der(), certificate, keyring }
+    }
+
+    /// Checks that the key, the certificate and the keyring belong together.
+    fn parse(&self) -> Result<Current, Error> {
+        let keyring = Keyring::decode(&self.keyring)?;
+        let certificate = keyring
+            .verify(&self.certificate)
+            .ok_or_else(|| invalid_key("the certificate has an unknown issuer"))?;
+        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.key.clone()));
+        let key = ring::sign::any_supported_type(&key).map_err(invalid_key)?;
+        let chain = [self.certificate.clone().into()].into_iter().chain(keyring.chain()).collect();
+        let certified_key = CertifiedKey::new(chain, key);
+        certified_key.keys_match().map_err(invalid_key)?;
+        Ok(Current {
+            trusted: keyring.trusted().collect(),
+            keyring: Arc::new(keyring),
+            certified_key: Arc::new(certified_key),
+            certificate,
+        })
+    }
+}
+
+/// The part of the credentials that renewals and rotations replace.
+#[derive(Debug)]
+struct Current {
+    keyring: Arc<Keyring>,
+    /// A cache of [`Keyring::trusted`], which is consulted for every read and write on a connection.
+    trusted: Vec<Fingerprint>,
+    certified_key: Arc<CertifiedKey>,
+    certificate: Certificate,
+}
+
+/// Follows a host's credentials through renewals and rotations. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct LiveKeys(watch::Receiver<Current>);
+
+impl LiveKeys {
+    pub fn keyring(&self) -> Arc<Keyring> {
+        Arc::clone(&self.0.borrow().keyring)
+    }
+
+    /// Waits until the credentials have changed since this handle was created or last waited.
+    pub async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    pub(crate) fn trusts(&self, authority: Fingerprint) -> bool {
+        self.0.borrow().trusted.contains(&authority)
+    }
+
+    pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.0.borrow().certified_key)
+    }
+}
+
 /// A complete set of credentials, loaded from disk.
 pub struct Credentials {
     dir: PathBuf,
-    ca_certificate: CertificateDer<'static>,
-    /// The CA with its signing key. Only servers have it.
-    signer: Option<CertificateAuthority>,
-    secrets: Option<[u8; 32]>,
-    own: Arc<ArcSwap<CertifiedKey>>,
+    current: watch::Sender<Current>,
+    /// Serializes replacements of `current`, without blocking its readers during the disk write.
+    replacing: Mutex<()>,
     signed_epoch: Option<SignedEpoch>,
     /// A newer cluster epoch that this server has observed, if any. Observing one fences the server, which
     /// must then stop permanently.
@@ -78,66 +179,42 @@ pub struct Credentials {
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Keys")
-            .field("dir", &self.dir)
-            .field("signs", &self.signer.is_some())
-            .finish_non_exhaustive()
+        f.debug_struct("Credentials").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 
 impl Credentials {
-    /// Generates the CA of a new cluster and the credentials of its first server, `member`.
+    /// Generates the keys of a new cluster and the credentials of its first server, `member`.
     ///
     /// # Errors
     /// Fails if a file cannot be written or the directory already contains credentials.
     pub fn bootstrap(dir: &Path, member: u64) -> Result<Credentials, Error> {
-        // Refuse to generate a new encryption key, because that would make the existing secrets permanently
-        // unreadable.
-        if dir.join(SECRETS_KEY).exists() {
-            let message = format!(
-                "{} contains incomplete credentials; restore the missing files from a backup",
-                dir.display()
-            );
-            return Err(Error::Key(message));
+        // Replacing the encryption key would make the existing secrets permanently unreadable.
+        if dir.join(CREDENTIALS).exists() {
+            return Err(Error::File {
+                path: dir.join(CREDENTIALS),
+                source: io::ErrorKind::AlreadyExists.into(),
+            });
         }
-        let authority = CertificateAuthority::create().map_err(invalid_key)?;
-        let own = HostKey::create()?;
-        let certificate = authority
-            .sign(&Identity::Server(member), own.public_key(), SystemTime::now())
-            .map_err(invalid_key)?;
-        let mut secrets_key = [0; 32];
-        provider()
-            .secure_random
-            .fill(&mut secrets_key)
-            .map_err(|_| Error::Key("the random number generator failed".to_owned()))?;
-        let bundle = CredentialBundle {
-            ca_certificate: authority.certificate().to_vec(),
-            certificate: certificate.to_vec(),
-            secrets: Some((authority.private_key(), secrets_key.to_vec())),
-            signed_epoch: None,
-        };
-        Credentials::install(dir, &own, &bundle)
+        let key = HostKey::create()?;
+        Credentials::install(dir, &key, &CredentialBundle::for_server(member, &key, Keyring::create()?)?)
     }
 
     /// Stores the credentials received from the cluster.
     ///
     /// # Errors
     /// Fails if a file cannot be written or a key is invalid.
-    pub fn install(dir: &Path, own: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(|source| Error::File { path: dir.to_owned(), source })?;
-        write(&dir.join(CA_CERTIFICATE), &bundle.ca_certificate)?;
-        if let Some((authority, secrets)) = &bundle.secrets {
-            write(&dir.join(CA_KEY), authority)?;
-            write(&dir.join(SECRETS_KEY), secrets)?;
-        }
+    pub fn install(dir: &Path, key: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
+        let file = CredentialsFile::new(key, bundle);
+        let current = file.parse()?;
+        berth_durable::create_private_dir(dir)
+            .map_err(|source| Error::File { path: dir.to_owned(), source })?;
         if let Some(signed_epoch) = &bundle.signed_epoch {
             write(&dir.join(epoch::EPOCH), signed_epoch.to_string().as_bytes())?;
         }
         // Write this file last, because its presence marks the credentials as complete.
-        write(&dir.join(OWN), &encode_pair(&own.0.serialize_der(), &bundle.certificate))?;
-        Credentials::open(dir)?
-            .ok_or_else(|| Error::Key("the credential files disappeared after being written".to_owned()))
+        write(&dir.join(CREDENTIALS), &file.encode_to_vec())?;
+        Credentials::load(dir, current)
     }
 
     /// Loads the credentials, or returns `None` if there are none.
@@ -145,58 +222,47 @@ impl Credentials {
     /// # Errors
     /// Fails if a file cannot be read or a key is invalid.
     pub fn open(dir: &Path) -> Result<Option<Credentials>, Error> {
-        let Some(own) = read(&dir.join(OWN))? else { return Ok(None) };
-        let read_required = |name: &str| {
-            let path = dir.join(name);
-            let missing = io::Error::from(io::ErrorKind::NotFound);
-            read(&path)?.ok_or(Error::File { path, source: missing })
-        };
-        let authority = CertificateDer::from(read_required(CA_CERTIFICATE)?);
-        let signer = read(&dir.join(CA_KEY))?;
-        let signer = signer
-            .map(|key| CertificateAuthority::read(authority.clone(), &key).map_err(invalid_key))
-            .transpose()?;
-        let secrets = read(&dir.join(SECRETS_KEY))?;
-        let secrets = secrets.map(|key| {
-            <[u8; 32]>::try_from(&key[..])
-                .map_err(|_| Error::Key(format!("{SECRETS_KEY} has the wrong length")))
-        });
-        let (key, certificate) = decode_pair(&own).ok_or_else(|| Error::Key(format!("{OWN} is corrupt")))?;
-        let own = certified_key(&authority, certificate.to_vec(), key.to_vec())?;
-        let keys = Credentials {
+        let Some(bytes) = read(&dir.join(CREDENTIALS))? else { return Ok(None) };
+        let current = CredentialsFile::decode(&bytes[..]).map_err(invalid_key)?.parse()?;
+        Credentials::load(dir, current).map(Some)
+    }
+
+    fn load(dir: &Path, current: Current) -> Result<Credentials, Error> {
+        let fenced_by = epoch::read_signed_epoch(&dir.join(epoch::REPLACED))?;
+        Ok(Credentials {
             dir: dir.to_owned(),
-            ca_certificate: authority,
-            signer,
-            secrets: secrets.transpose()?,
-            own: Arc::new(ArcSwap::from_pointee(own)),
+            current: watch::Sender::new(current),
+            replacing: Mutex::default(),
             signed_epoch: epoch::read_signed_epoch(&dir.join(epoch::EPOCH))?,
-            fenced_by: watch::Sender::new(
-                epoch::read_signed_epoch(&dir.join(epoch::REPLACED))?.map(|fenced_by| fenced_by.epoch),
-            ),
-        };
-        Ok(Some(keys))
+            fenced_by: watch::Sender::new(fenced_by.map(|fenced_by| fenced_by.epoch)),
+        })
     }
 
-    /// Returns the CA, if this is a server.
-    pub fn signer(&self) -> Option<&CertificateAuthority> {
-        self.signer.as_ref()
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// Returns the encryption key for secrets, if this is a server.
-    pub fn secrets_key(&self) -> Option<&[u8; 32]> {
-        self.secrets.as_ref()
+    pub fn keyring(&self) -> Arc<Keyring> {
+        Arc::clone(&self.current.borrow().keyring)
     }
 
+    pub fn live(&self) -> LiveKeys {
+        LiveKeys(self.current.subscribe())
+    }
+
+    /// Returns the fingerprint of the active CA.
     pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&self.ca_certificate)
+        self.keyring().fingerprint()
     }
 
-    pub(crate) fn ca_certificate(&self) -> &CertificateDer<'static> {
-        &self.ca_certificate
+    /// Returns this host's certificate.
+    pub fn certificate(&self) -> Certificate {
+        self.current.borrow().certificate.clone()
     }
 
-    pub(crate) fn own(&self) -> Arc<ArcSwap<CertifiedKey>> {
-        Arc::clone(&self.own)
+    /// Returns this host's certificate in DER.
+    pub fn certificate_der(&self) -> Vec<u8> {
+        self.current.borrow().certified_key.cert.first().map(|der| der.to_vec()).unwrap_or_default()
     }
 
     /// Returns whether the cluster is in mixed mode, in which other servers may not have certificates yet.
@@ -210,68 +276,66 @@ impl Credentials {
     /// Fails if the marker file cannot be written or removed.
     pub fn set_mixed(&self, mixed: bool) -> Result<(), Error> {
         let path = self.dir.join(MIXED);
-        match (mixed, path.exists()) {
-            (true, _) => write(&path, &[]),
-            (false, true) => fs::remove_file(&path).map_err(|source| Error::File { path, source }),
-            (false, false) => Ok(()),
+        if mixed {
+            write(&path, &[])
+        } else {
+            berth_durable::remove_file(&path).map_err(|source| Error::File { path, source })
         }
     }
 
-    /// Returns whether less than a third of the certificate's lifetime remains.
-    pub fn needs_renewal(&self) -> bool {
-        self.remaining_validity() < VALIDITY / 3
-    }
-
-    pub fn is_expired(&self) -> bool {
-        self.remaining_validity().is_zero()
-    }
-
-    /// Returns the identity in this host's certificate.
-    pub fn identity(&self) -> Option<Identity> {
-        self.own.load().cert.first().and_then(Identity::of)
-    }
-
-    fn expiry(&self) -> Option<SystemTime> {
-        self.own.load().cert.first().and_then(Identity::expiry_of)
-    }
-
-    fn remaining_validity(&self) -> Duration {
-        self.expiry().and_then(|end| end.duration_since(SystemTime::now()).ok()).unwrap_or_default()
-    }
-
-    /// Replaces this host's certificate and key. Existing connections are not affected.
+    /// Replaces a node's key and certificate. Existing connections are not affected.
     ///
     /// # Errors
-    /// Fails if the file cannot be written or the new certificate expires before the current one.
-    pub fn renew(&self, key: &HostKey, certificate: &[u8]) -> Result<(), Error> {
-        let new = certified_key(&self.ca_certificate, certificate.to_vec(), key.0.serialize_der())?;
-        if new.cert.first().and_then(Identity::expiry_of) < self.expiry() {
-            return Err(Error::Key(
-                "the new certificate expires before the current one; check the clock of the issuing server"
-                    .to_owned(),
-            ));
+    /// Fails if the file cannot be written, or if the new certificate is about to expire. A leader whose clock
+    /// is far behind issues such certificates, and accepting one would lock the node out.
+    pub fn renew_node(&self, key: &HostKey, bundle: &CredentialBundle) -> Result<(), Error> {
+        let _replacing = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
+        let certificate = bundle.keyring.verify(&bundle.certificate);
+        if certificate.is_some_and(|certificate| certificate.expires_soon(SystemTime::now())) {
+            return Err(Error::ExpiresSoon);
         }
-        write(&self.dir.join(OWN), &encode_pair(&key.0.serialize_der(), certificate))?;
-        self.own.store(Arc::new(new));
-        Ok(())
+        self.replace(&CredentialsFile::new(key, bundle))
     }
 
-    /// Renews a server's certificate using its own copy of the CA key.
+    /// Reissues a server's certificate if [`Keyring::is_due_for_renewal`]. Returns whether it was.
     ///
     /// # Errors
     /// Fails if the file cannot be written or this is not a server.
-    pub fn renew_server(&self) -> Result<(), Error> {
-        let (Some(authority), Some(identity)) = (&self.signer, self.identity()) else {
-            return Err(Error::Key("only servers can issue certificates".to_owned()));
-        };
+    pub fn renew_server(&self) -> Result<bool, Error> {
+        let _replacing = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
+        let keyring = self.keyring();
+        let is_due = keyring.is_due_for_renewal(&self.certificate(), SystemTime::now());
+        if is_due {
+            self.reissue(Keyring::clone(&keyring))?;
+        }
+        Ok(is_due)
+    }
+
+    /// Replaces a server's keyring, unless it already has this version or a later one. The server's
+    /// certificate is reissued by the keyring's active CA.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written or the keyring has no private keys.
+    pub fn update_keyring(&self, keyring: Keyring) -> Result<(), Error> {
+        let _replacing = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
+        if keyring.version() > self.keyring().version() { self.reissue(keyring) } else { Ok(()) }
+    }
+
+    fn reissue(&self, keyring: Keyring) -> Result<(), Error> {
+        let Identity::Server(member) = self.certificate().identity else { return Err(Error::NotAServer) };
         let key = HostKey::create()?;
-        let certificate =
-            authority.sign(&identity, key.public_key(), SystemTime::now()).map_err(invalid_key)?;
-        self.renew(&key, &certificate)
+        self.replace(&CredentialsFile::new(&key, &CredentialBundle::for_server(member, &key, keyring)?))
+    }
+
+    fn replace(&self, file: &CredentialsFile) -> Result<(), Error> {
+        let current = file.parse()?;
+        write(&self.dir.join(CREDENTIALS), &file.encode_to_vec())?;
+        self.current.send_replace(current);
+        Ok(())
     }
 }
 
-fn invalid_key(error: impl fmt::Display) -> Error {
+pub(crate) fn invalid_key(error: impl fmt::Display) -> Error {
     Error::Key(error.to_string())
 }
 
@@ -284,5 +348,6 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), Error> {
-    write_private_file(path, bytes).map_err(|source| Error::File { path: path.to_owned(), source })
+    berth_durable::write_private_file(path, bytes)
+        .map_err(|source| Error::File { path: path.to_owned(), source })
 }

@@ -5,23 +5,27 @@
 //!
 //! ```text
 //!   CA ── signs ──> server and node certificates     (keys/ in the data directory)
+//!    ├ cross-signs ──> the next CA, in a rotation
 //!    └ fingerprint ──> embedded in tokens, pinned by clients
 //! ```
 //! This crate only generates and stores credentials and opens connections with them.
 
 mod ca;
+mod certificate;
 mod connect;
 mod incoming;
+mod keyring;
 mod keys;
 mod public;
 mod signed_epoch;
 mod trust;
 
-pub use ca::{CertificateAuthority, Fingerprint, Identity, ParseFingerprintError};
+pub use ca::{CertificateAuthority, Fingerprint, ParseFingerprintError};
+pub use certificate::{Certificate, CertificateRequest, Identity};
 pub use connect::{Connector, Dialer, Duplex, Peering, Stream};
 pub use incoming::{AcceptPolicy, Accepted, PeerInfo, incoming};
-pub use keys::storage::write_private_file;
-pub use keys::{CredentialBundle, Credentials, Error, HostKey};
+pub use keyring::{Keyring, SecretsKey};
+pub use keys::{CredentialBundle, Credentials, Error, HostKey, LiveKeys};
 pub use public::PublicCertificate;
 pub use signed_epoch::{FIRST_EPOCH, SignedEpoch};
 

@@ -30,9 +30,9 @@ impl SignedEpoch {
         Some(SignedEpoch { epoch: epoch.parse().ok()?, signature: URL_SAFE_NO_PAD.decode(signature).ok()? })
     }
 
-    pub(crate) fn is_signed_by(&self, ca: &CertificateDer<'_>) -> bool {
+    pub(crate) fn is_signed_by(&self, ca: &[u8]) -> bool {
         let (algorithm, text) = (webpki::ring::ECDSA_P256_SHA256, signed_text(self.epoch));
-        webpki::EndEntityCert::try_from(ca)
+        webpki::EndEntityCert::try_from(&CertificateDer::from(ca))
             .and_then(|ca| ca.verify_signature(algorithm, text.as_bytes(), &self.signature))
             .is_ok()
     }

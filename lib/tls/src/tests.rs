@@ -41,17 +41,30 @@ async fn connect(
     text.map(|_| caller)
 }
 
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Has a server's CA issue a certificate at the time `issued`.
+fn issue(server: &Credentials, identity: &Identity, issued: SystemTime) -> (HostKey, CredentialBundle) {
+    let (key, keyring) = (HostKey::create().unwrap(), server.keyring());
+    let request = CertificateRequest { identity, public_key: key.public_key(), claims: b"claims", issued };
+    let certificate = keyring.signer().unwrap().sign(&request).unwrap();
+    let keyring = if let Identity::Node(_) = identity { keyring.public() } else { Keyring::clone(&keyring) };
+    (key, CredentialBundle { certificate, keyring, signed_epoch: None })
+}
+
 fn node_credentials(server: &Credentials, dir: &Path, name: &str) -> Credentials {
-    let (own, authority) = (HostKey::create().unwrap(), server.signer().unwrap());
-    let certificate =
-        authority.sign(&Identity::Node(name.into()), own.public_key(), SystemTime::now()).unwrap();
-    let bundle = CredentialBundle {
-        ca_certificate: authority.certificate().to_vec(),
-        certificate: certificate.to_vec(),
-        secrets: None,
-        signed_epoch: None,
-    };
-    Credentials::install(dir, &own, &bundle).unwrap()
+    let (key, bundle) = issue(server, &Identity::Node(name.into()), SystemTime::now());
+    Credentials::install(dir, &key, &bundle).unwrap()
+}
+
+fn rotate_authority(server: &Credentials) {
+    server.update_keyring(server.keyring().stage_authority().unwrap()).unwrap();
+    server.update_keyring(server.keyring().activate_authority()).unwrap();
+}
+
+/// Returns the identity that a server sees in a client.
+async fn identity_seen(server: &Arc<Credentials>, dialer: &Dialer) -> Option<Identity> {
+    connect(server, AcceptPolicy::Everyone, dialer).await.unwrap().unwrap().identity().cloned()
 }
 
 #[tokio::test]
@@ -64,15 +77,13 @@ async fn peers_authenticate_only_within_the_same_ca() {
     let peer = Dialer::trusting(server.fingerprint(), Some(&server)).unwrap();
     let everyone = AcceptPolicy::Everyone;
     let who = async |policy: &AcceptPolicy, dialer| {
-        connect(&server, policy.clone(), dialer).await.unwrap().map(|caller| caller.identity)
+        connect(&server, policy.clone(), dialer).await.unwrap().map(|caller| caller.identity().cloned())
     };
     let is_node = Some(Identity::Node("Rack-7.x".into()));
     assert_eq!(who(&everyone, &anonymous).await, Some(None));
-    assert_eq!(who(&everyone, &agent).await, Some(is_node.clone()));
+    assert_eq!(who(&everyone, &agent).await, Some(is_node));
     assert_eq!(who(&everyone, &peer).await, Some(Some(Identity::Server(1))));
     assert_eq!(who(&everyone, &Dialer::Plain).await, Some(None), "plaintext is accepted");
-    server.renew_server().unwrap();
-    assert_eq!(who(&everyone, &agent).await, Some(is_node));
     for (plain, dialer, allowed) in [
         (false, &peer, true),
         (false, &agent, false),
@@ -90,10 +101,8 @@ async fn peers_authenticate_only_within_the_same_ca() {
 
     let other = Arc::new(Credentials::bootstrap(&dir.path().join("b"), 1).unwrap());
     assert!(connect(&other, everyone.clone(), &anonymous).await.unwrap_err().contains("UnknownIssuer"));
-    assert_eq!(
-        connect(&other, everyone.clone(), &Dialer::trusting(other.fingerprint(), Some(&node)).unwrap()).await,
-        Ok(None)
-    );
+    let foreign = Dialer::trusting(other.fingerprint(), Some(&node)).unwrap();
+    assert_eq!(identity_seen(&other, &foreign).await, None);
     // A node's certificate is signed by the CA but is not valid for a server.
     assert!(connect(&Arc::new(node), everyone, &anonymous).await.is_err());
 }
@@ -101,7 +110,7 @@ async fn peers_authenticate_only_within_the_same_ca() {
 #[test]
 fn loopback_and_encrypted_connections_are_private() {
     let is_private = |address: &str, encrypted| {
-        PeerInfo { address: address.parse().ok(), identity: None, encrypted }.is_private()
+        PeerInfo { address: address.parse().ok(), certificate: None, encrypted }.is_private()
     };
     assert!(!is_private("10.0.0.1:5", false) && !is_private("", false));
     assert!(is_private("10.0.0.1:5", true) && is_private("[::ffff:127.0.0.1]:5", false));
@@ -115,33 +124,88 @@ fn credentials_round_trip_with_private_permissions() {
     let created = Credentials::bootstrap(&dir, 1).unwrap();
     let read = Credentials::open(&dir).unwrap().unwrap();
     assert_eq!(read.fingerprint(), created.fingerprint());
-    assert_eq!(read.secrets_key(), created.secrets_key());
+    assert_eq!(read.keyring(), created.keyring());
     assert_eq!(read.fingerprint().to_string().parse(), Ok(read.fingerprint()));
     assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
     for file in fs::read_dir(&dir).unwrap() {
         assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
-    assert!(!read.needs_renewal() && !read.is_expired() && read.identity() == Some(Identity::Server(1)));
-    // If only the host certificate is missing, bootstrapping must fail, because it would overwrite the
-    // cluster's keys.
-    fs::remove_file(dir.join("own")).unwrap();
-    assert!(Credentials::open(&dir).unwrap().is_none());
-    assert!(Credentials::bootstrap(&dir, 1).is_err());
+    assert_eq!(read.certificate().identity, Identity::Server(1));
+    assert!(!read.renew_server().unwrap());
+    assert!(Credentials::bootstrap(&dir, 1).is_err(), "it would overwrite the cluster's keys");
 }
 
 #[test]
-fn renewal_rejects_earlier_expiry() {
+fn agents_get_no_private_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Credentials::bootstrap(dir.path(), 1).unwrap();
+    rotate_authority(&server);
+    let (keyring, public) = (server.keyring(), server.keyring().public());
+    assert!(public.signer().is_none() && public.secrets_keys().next().is_none());
+    assert_eq!((keyring.trusted().count(), public.trusted().count()), (2, 1));
+}
+
+#[test]
+fn server_reissues_certificate_that_is_not_yet_valid_or_about_to_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Credentials::bootstrap(dir.path(), 1).unwrap();
+    let now = SystemTime::now();
+    for (issued, is_due) in [(now + 365 * DAY, true), (now - 61 * DAY, true), (now - 59 * DAY, false)] {
+        let (key, bundle) = issue(&first, &Identity::Server(1), issued);
+        let server = Credentials::install(dir.path(), &key, &bundle).unwrap();
+        assert_eq!(server.renew_server().unwrap(), is_due);
+        let certificate = Credentials::open(dir.path()).unwrap().unwrap().certificate();
+        assert!(!server.keyring().is_due_for_renewal(&certificate, SystemTime::now()));
+    }
+}
+
+#[test]
+fn node_rejects_renewal_from_a_clock_that_is_far_behind() {
     let dir = tempfile::tempdir().unwrap();
     let server = Credentials::bootstrap(&dir.path().join("s"), 1).unwrap();
     let node = node_credentials(&server, &dir.path().join("n"), "a");
-    let own = HostKey::create().unwrap();
-    let sign =
-        |now| server.signer().unwrap().sign(&Identity::Node("a".into()), own.public_key(), now).unwrap();
-    let day = Duration::from_secs(24 * 3600);
-    assert!(node.renew(&own, &sign(SystemTime::now() - day)).is_err());
-    node.renew(&own, &sign(SystemTime::now() + day)).unwrap();
-    let again = Credentials::open(&dir.path().join("n")).unwrap().unwrap();
-    assert!(again.identity() == Some(Identity::Node("a".into())) && !again.needs_renewal());
-    let expired = sign(SystemTime::now() - 100 * day);
-    assert!(Identity::expiry_of(&expired).unwrap() < SystemTime::now());
+    let renew = |issued| {
+        let (key, bundle) = issue(&server, &Identity::Node("a".into()), issued);
+        node.renew_node(&key, &bundle)
+    };
+    assert!(matches!(renew(SystemTime::now() - 100 * DAY), Err(Error::ExpiresSoon)));
+    renew(SystemTime::now() - DAY).unwrap();
+    let reopened = Credentials::open(node.dir()).unwrap().unwrap().certificate();
+    assert_eq!((&reopened, &reopened.claims[..]), (&node.certificate(), &b"claims"[..]));
+}
+
+#[tokio::test]
+async fn expired_server_certificate_identifies_nobody() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Credentials::bootstrap(&dir.path().join("s"), 1).unwrap());
+    let (key, bundle) = issue(&server, &Identity::Server(2), SystemTime::now() - 91 * DAY);
+    let peer = Credentials::install(&dir.path().join("p"), &key, &bundle).unwrap();
+    assert_eq!(
+        identity_seen(&server, &Dialer::trusting(peer.fingerprint(), Some(&peer)).unwrap()).await,
+        None
+    );
+}
+
+#[tokio::test]
+async fn rotation_keeps_pinned_clients_and_retirement_locks_out_the_old_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Credentials::bootstrap(&dir.path().join("s"), 1).unwrap());
+    let stolen = Arc::new(Credentials::open(server.dir()).unwrap().unwrap());
+    let node = node_credentials(&server, &dir.path().join("n"), "a");
+    let pinned = Dialer::trusting(server.fingerprint(), None).unwrap();
+    let agent = Dialer::trusting(server.fingerprint(), Some(&node)).unwrap();
+    let thief = Dialer::trusting(server.fingerprint(), Some(&stolen)).unwrap();
+    for _ in 0..4 {
+        rotate_authority(&server);
+        assert_eq!(identity_seen(&server, &pinned).await, None);
+        assert_eq!(identity_seen(&server, &agent).await, Some(Identity::Node("a".into())));
+    }
+    assert!(server.keyring().is_due_for_renewal(&node.certificate(), SystemTime::now()));
+    let (key, bundle) = issue(&server, &Identity::Node("a".into()), SystemTime::now());
+    node.renew_node(&key, &bundle).unwrap();
+    server.update_keyring(server.keyring().retire_authorities()).unwrap();
+
+    assert_eq!(identity_seen(&server, &agent).await, Some(Identity::Node("a".into())));
+    assert_eq!(identity_seen(&server, &thief).await, None);
+    assert!(connect(&stolen, AcceptPolicy::Everyone, &agent).await.is_err(), "the agent accepts an impostor");
 }

@@ -4,6 +4,7 @@ mod data;
 mod envelope;
 pub mod event;
 mod fire;
+mod identity;
 pub mod reply;
 mod report;
 mod shares;
@@ -17,12 +18,13 @@ use crate::id::{
 };
 use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
-use crate::model::{AuditEvent, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::model::{AuditEvent, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::{Millis, Timestamp};
 
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
+pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use shares::{Reserve, TenantInTree, TenantSpec};
@@ -73,7 +75,8 @@ pub enum Command {
         drain: Option<DrainRequest>,
     },
     /// Removes an idle node that is lost or drained. With `dead`, the operator asserts that the host is gone,
-    /// and its tasks are rescheduled immediately. The agent cannot register until the node is readmitted.
+    /// and its tasks are rescheduled immediately. The node's certificate is revoked, and its agent cannot
+    /// register until the node is readmitted.
     RemoveNode {
         node: String,
         dead: bool,
@@ -105,6 +108,13 @@ pub enum Command {
     AdmitNode {
         node: String,
     },
+    /// Changes the certificate or the binding of a node name.
+    ChangeIdentity {
+        node: String,
+        change: IdentityChange,
+    },
+    /// Replaces ciphertexts after the secrets key was rotated. The secrets' versions do not change.
+    ReencryptSecrets(Vec<ReencryptedValue>),
     /// Creates a pool or replaces its settings.
     ApplyPool(PoolSpec),
     /// Deletes the settings of a pool whose instances have all terminated.
@@ -250,6 +260,8 @@ canonical!(enum Command {
     73: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store },
     74: DeleteSecret { 1: tenant, 2: name },
     75: RecordAudit(event),
+    78: ChangeIdentity { 1: node, 2: change },
+    79: ReencryptSecrets(values),
     80: RecordRecoveredAttempts(traces),
     81: Resume { 1: force },
     82: Adopt,
@@ -272,9 +284,11 @@ pub struct TokenSpec {
     pub hash: TokenHash,
     /// How long the token is valid, or `None` if it never expires.
     pub lifetime: Option<Millis>,
+    /// Must be empty unless the role is `node`.
+    pub join: JoinTerms,
 }
 
-canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime });
+canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime, 12: join });
 
 /// A partial update of [`crate::model::Retention`]. Fields that are `None` are left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

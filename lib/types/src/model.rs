@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod identity;
 mod job;
 mod lineage;
 mod node;
@@ -22,6 +23,9 @@ pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use cluster::{
     Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase, Retention,
     STOP_AFTER_S, UserIds,
+};
+pub use identity::{
+    CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,
 };
 pub use job::{
     Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,

@@ -1,6 +1,6 @@
 //! Conversions of the node facts that agents report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts};
@@ -65,6 +65,7 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         shared: facts.shared,
         unhealthy: facts.unhealthy,
         over_disk_quota: facts.over_disk_quota,
+        tenants: BTreeSet::new(),
     })
 }
 

@@ -2,12 +2,12 @@
 
 use berth_types::command::TokenSpec;
 use berth_types::id::TokenHash;
-use berth_types::model::Role;
+use berth_types::model::{JoinTerms, Role};
 use berth_types::name::NameKind;
 use berth_types::time::Millis;
 
 use super::field::check_name;
-use super::{Error, ErrorKind, ProtoEnum};
+use super::{Error, ErrorKind, ProtoEnum, binding};
 use crate::v1;
 
 /// Validates and converts a request to create a token.
@@ -18,11 +18,14 @@ pub fn from_proto(token: v1::CreateTokenRequest) -> Result<TokenSpec, Error> {
     check_name(&token.name, NameKind::Object, "name")?;
     let hash = <[u8; 16]>::try_from(&token.hash[..]);
     let hash = hash.map_err(|_| Error::at("hash", ErrorKind::Invalid("must be 16 bytes")))?;
+    token.node.iter().try_for_each(|node| check_name(node, NameKind::Node, "node"))?;
+    let join = JoinTerms { node: token.node, binding: token.binding.map(binding::from_proto).transpose()? };
     Ok(TokenSpec {
         role: Role::from_proto(token.role, "role")?,
         tenant: token.tenant,
         name: token.name,
         hash: TokenHash(u128::from_be_bytes(hash)),
         lifetime: token.lifetime_ms.map(Millis),
+        join,
     })
 }

@@ -383,6 +383,7 @@ pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
             shared,
             unhealthy,
             over_disk_quota: [("acme".to_owned(), "too much".to_owned())].into(),
+            tenants: [].into(),
         })
 }
 

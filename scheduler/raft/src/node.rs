@@ -228,13 +228,13 @@ impl Node {
 }
 
 fn create_directory(path: &Path) -> Result<(), StartError> {
-    std::fs::create_dir_all(path).map_err(|source| StartError::File { path: path.to_owned(), source })
+    berth_durable::create_private_dir(path)
+        .map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
 fn create_marker(path: &Path) -> Result<(), StartError> {
-    let created = OpenOptions::new().write(true).create(true).truncate(false).open(path);
-    let failed = |source| StartError::File { path: path.to_owned(), source };
-    created.and_then(|file| file.sync_all()).map_err(failed)
+    let created = if path.exists() { Ok(()) } else { berth_durable::write_private_file(path, &[]) };
+    created.map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
 fn open_backend<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result<B, StartError> {

@@ -18,7 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
+use super::operator::join::{presented_certificate, record_certificate};
 use super::{Api, ReplyStream, Subsystems};
+use crate::auth::certificates::NodeCredential;
 use crate::auth::{ConnectionSecurity, Identity, Resource};
 use crate::leader::redirect_to_leader;
 use crate::raft_log::{Log, run_logging};
@@ -53,6 +55,7 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<agent::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
+        let presented = presented_certificate(&request).and_then(NodeCredential::of);
         let (admitted, mut inbound) = self.auth.admit(request, |_| Resource::Cluster)?;
         let subject = admitted.certificate().cloned();
         let known = (!admitted.is_anonymous()).then(|| admitted.server.known_agents.clone());
@@ -61,6 +64,9 @@ impl Agents for Api {
             let (address, node) = (log.leader_address().await, log.node());
             let redirect = redirect_to_leader(node.identity().member, &node.status().borrow(), address);
             return Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(redirect)]))));
+        }
+        if let Some(node) = presented.filter(|_| subject.is_some()) {
+            record_certificate(&admitted, &node).await?;
         }
         let connection = connections.open().await;
         let sender = connection.sender();
@@ -151,13 +157,12 @@ impl Agents for Api {
     ) -> Result<Response<agent::SecretsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.require_encryption()?;
-        let Subsystems { log, vault, .. } = admitted.server;
-        let state = &log.latest().state;
+        // A server that is cut off from the leader must not hand out secrets by an outdated binding.
+        let (vault, state) = (&admitted.server.vault, &admitted.read(false).await?.state);
         let handle = AttemptHandle(request.attempt);
         let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live());
         let attempt =
             attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
-        let node = state.tables().nodes.get(attempt.node).map(|node| node.name.as_str());
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
         // server's user are exempt.
         let is_authenticated =
@@ -168,10 +173,14 @@ impl Agents for Api {
                  `berth operator join-token agent`",
             ));
         }
-        if !node.is_some_and(|node| may_act_for(admitted.certificate(), node)) {
+        let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
+        // A replaced node has passed its name, and thus the certificate, on to another host.
+        if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
             return Err(Status::permission_denied("the attempt is assigned to a different node"));
         }
-        let step = state.step_of_attempt(handle);
+        if !state.may_run_on(state.tenant_of_step(step), node) {
+            return Err(Status::permission_denied("the node is bound to other tenants"));
+        }
         let tenant = &state.tenant(state.tenant_of_step(step)).name;
         let vault = vault
             .as_ref()

@@ -11,7 +11,7 @@ use berth_proto::v1::ErrorCode;
 use berth_tls::Credentials;
 use berth_types::command::Command;
 use berth_types::command::reply::Reply;
-use berth_types::id::RequestId;
+use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::AuditEvent;
 use futures_util::future::BoxFuture;
 use tonic::{Request, Status};
@@ -112,6 +112,11 @@ impl Authorized<'_> {
     /// Returns the subject of the caller's client certificate.
     pub(super) fn certificate(&self) -> Option<&Identity> {
         self.grant.caller().certificate.as_ref()
+    }
+
+    /// Returns the hash of the caller's token.
+    pub(super) fn token(&self) -> Option<TokenHash> {
+        self.grant.caller().token
     }
 
     pub(super) fn security(&self) -> ConnectionSecurity {

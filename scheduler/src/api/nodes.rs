@@ -3,13 +3,14 @@
 mod placement;
 mod pools;
 
+use berth_proto::convert::binding;
 use berth_proto::v1::nodes_server::Nodes;
 use berth_proto::v1::{self, ErrorCode};
-use berth_types::command::{Command, DrainRequest};
+use berth_types::command::{Command, DrainRequest, IdentityChange};
 use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
-use super::{Api, error_status, pagination, parse_idempotency_key, render};
+use super::{Api, error_status, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -80,5 +81,29 @@ impl Nodes for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let (index, _) = admitted.write(key, Command::AdmitNode { node: request.name }).await?;
         Ok(Response::new(v1::AdmitNodeReply { index }))
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<v1::RevokeNodeRequest>,
+    ) -> Result<Response<v1::RevokeNodeReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let command = Command::ChangeIdentity { node: request.name, change: IdentityChange::Revoke };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::RevokeNodeReply { index }))
+    }
+
+    async fn bind(
+        &self,
+        request: Request<v1::BindNodeRequest>,
+    ) -> Result<Response<v1::BindNodeReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let binding = request.binding.map(binding::from_proto).transpose().map_err(malformed)?;
+        let command =
+            Command::ChangeIdentity { node: request.name, change: IdentityChange::Bind { binding } };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::BindNodeReply { index }))
     }
 }

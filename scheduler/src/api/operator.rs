@@ -1,6 +1,7 @@
 //! The `Operator` service: status, membership and cluster settings. Its submodules serve the other administrative services.
 
-mod join;
+pub(super) mod join;
+mod keys;
 mod notifications;
 mod recovery;
 mod upgrades;

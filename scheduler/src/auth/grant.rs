@@ -6,7 +6,7 @@ use berth_types::command::Command;
 use berth_types::command::reply::Reply;
 use berth_types::id::RequestId;
 
-use super::{Action, Caller, Denied, Resource, Scope};
+use super::{Action, Caller, Denied, Resource, Role, Scope};
 use crate::raft_log::{Deadlines, Log, Request};
 
 /// Proof that a request is authorized. Only [`authorize`] can create one.
@@ -32,7 +32,12 @@ impl Grant {
     pub fn allows_writes(&self) -> bool {
         match self.action {
             Action::Read => false,
-            Action::Submit | Action::Manage | Action::Operate | Action::Serve | Action::Join => true,
+            Action::Submit
+            | Action::Manage
+            | Action::Operate
+            | Action::Serve
+            | Action::JoinNode
+            | Action::JoinServer => true,
         }
     }
 
@@ -79,9 +84,11 @@ pub fn authorize(caller: &Caller, action: Action, resource: Resource<'_>) -> Res
 
 pub(crate) fn check_role(caller: &Caller, action: Action) -> Result<(), Denied> {
     let required = action.required_role();
-    if caller.role.includes(required) {
-        Ok(())
-    } else {
+    if !caller.role.includes(required) {
         Err(Denied::Role { subject: caller.subject.clone(), required })
+    } else if action == Action::Serve && caller.role == Role::Node && caller.token.is_some() {
+        Err(Denied::JoinToken { subject: caller.subject.clone() })
+    } else {
+        Ok(())
     }
 }

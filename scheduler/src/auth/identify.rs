@@ -1,7 +1,6 @@
 //! Authentication: identifies a caller by bearer token, client certificate or Unix user.
 
 use std::fmt;
-use std::sync::Arc;
 
 use berth_proto::bearer;
 use berth_proto::convert::status::detail;
@@ -13,6 +12,7 @@ use berth_types::time::Timestamp;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 
+use super::certificates::Revocable;
 use super::{Caller, Identity, Peer, Scope};
 use crate::raft_log::Log;
 
@@ -62,19 +62,42 @@ pub enum AuthError {
     Plaintext,
     #[error("this server was removed from the cluster")]
     Removed,
+    #[error(
+        "this node was removed or its certificate was revoked; reinstate it with `berth node admit NAME`, or \
+         restart its agent with a token from `berth operator join-token agent --node NAME`"
+    )]
+    Revoked,
+    #[error(
+        "another host has a newer certificate for this node name; choose a different --name, or restart the agent \
+         with a token from `berth operator join-token agent --node NAME`"
+    )]
+    Superseded,
+    #[error(
+        "this node's certificate has expired; restart its agent with a new join token from `berth operator \
+         join-token agent`"
+    )]
+    Expired,
+    #[error(
+        "the cluster has no record of this node's certificate; restart its agent with a token from `berth operator \
+         join-token agent`"
+    )]
+    UnknownCertificate,
     /// The token may be too new to have been replicated to this server.
     #[error("this server does not know the token yet; try the leader")]
     StaleState,
 }
 
 impl AuthError {
-    pub(super) fn detail(self) -> ErrorDetail {
+    pub(crate) fn detail(self) -> ErrorDetail {
         let code = match self {
             AuthError::NoToken
             | AuthError::LocalUser(_)
             | AuthError::InvalidToken
             | AuthError::Plaintext
-            | AuthError::Removed => ErrorCode::Token,
+            | AuthError::Removed
+            | AuthError::Expired
+            | AuthError::UnknownCertificate => ErrorCode::Token,
+            AuthError::Revoked | AuthError::Superseded => ErrorCode::Revoked,
             AuthError::StaleState => ErrorCode::NotLeader,
         };
         detail(code, self.to_string())
@@ -139,12 +162,9 @@ impl Authenticator {
                 _ if headers.contains_key(bearer::RELAYED_HEADER) => Err(AuthError::NoToken),
                 Peer::Local { user } if user == 0 || user == self.own_user => Ok(operator(user_name(user))),
                 Peer::Local { user } => Err(AuthError::LocalUser(user)),
-                Peer::Remote(PeerInfo { identity: Some(identity), .. }) => {
-                    let members = Arc::clone(&self.log.node().status().borrow().membership);
-                    match identity {
-                        Identity::Server(member) if members.was_removed(member) => Err(AuthError::Removed),
-                        identity => Ok(caller_from_certificate(identity, headers)),
-                    }
+                Peer::Remote(PeerInfo { certificate: Some(certificate), .. }) => {
+                    Revocable::of(&certificate)?.check(&self.log)?;
+                    Ok(caller_from_certificate(certificate.identity, headers))
                 }
                 Peer::Remote(_) => Err(AuthError::NoToken),
             };
@@ -205,7 +225,7 @@ mod tests {
             let headers = [(http::HeaderName::from_static(ACTOR_HEADER), name.parse().unwrap())];
             let headers = headers.into_iter().collect();
             let address = Some("10.0.0.1:7".parse().unwrap());
-            let from = Peer::Remote(PeerInfo { address, identity: None, encrypted: false });
+            let from = Peer::Remote(PeerInfo { address, certificate: None, encrypted: false });
             AllowAll.identify(&headers, from).unwrap().subject
         };
         assert_eq!(subject("ann"), "ann");

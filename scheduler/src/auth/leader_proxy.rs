@@ -30,7 +30,6 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Operator/AddMember",
     "/berth.v1.Operator/RemoveMember",
     "/berth.v1.Operator/RequireAuth",
-    "/berth.v1.Join/JoinNode",
     "/berth.v1.Join/JoinServer",
     "/berth.agent.v1.Agents/Session",
     "/berth.agent.v1.Agents/Logs",

@@ -10,6 +10,8 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 
 use super::ConnectionSecurity;
+use super::certificates::Revocable;
+use crate::raft_log::Log;
 
 /// The remote end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,19 +43,28 @@ impl Peer {
 
     /// Returns a peer about which nothing is known, for example because its connection has just closed.
     pub fn unknown() -> Peer {
-        Peer::Remote(PeerInfo { address: None, identity: None, encrypted: false })
+        Peer::Remote(PeerInfo { address: None, certificate: None, encrypted: false })
     }
 }
 
-/// Merges the incoming connections of both listeners.
+/// Merges the incoming connections of both listeners. A connection is closed when its certificate is revoked.
 pub(crate) fn connections(
     port: TcpListener,
     keys: Option<Arc<Credentials>>,
     socket: Option<UnixListener>,
+    log: Log,
 ) -> impl Stream<Item = io::Result<Accepted<Peer>>> {
-    let remote = incoming(port, keys, AcceptPolicy::Everyone).map(|accepted| Ok(accepted?.map(Peer::Remote)));
+    let remote =
+        incoming(port, keys, AcceptPolicy::Everyone).map(move |accepted| Ok(accept_remote(accepted?, &log)));
     let local = stream::iter(socket.map(UnixListenerStream::new)).flatten();
     stream::select(Box::pin(remote), local.map(|stream| stream.map(accept_local)))
+}
+
+fn accept_remote(mut accepted: Accepted, log: &Log) -> Accepted<Peer> {
+    if let Some(Ok(certificate)) = accepted.peer().certificate.as_ref().map(Revocable::of) {
+        accepted.keep_open_while(certificate.into_condition(log.clone()));
+    }
+    accepted.map(Peer::Remote)
 }
 
 fn accept_local(stream: UnixStream) -> Accepted<Peer> {

@@ -27,13 +27,13 @@ pub(super) fn strip_untrusted_header(headers: &mut HeaderMap, peer: &Peer) {
 fn may_relay(peer: &Peer) -> bool {
     match peer {
         Peer::Local { user } => *user == nix::unistd::geteuid().as_raw(),
-        Peer::Remote(remote) => matches!(remote.identity, Some(Identity::Server(_))),
+        Peer::Remote(remote) => matches!(remote.identity(), Some(Identity::Server(_))),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use berth_tls::PeerInfo;
+    use berth_tls::{Certificate, Fingerprint, PeerInfo};
 
     use super::*;
 
@@ -42,8 +42,11 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(RELAYED_HEADER, "10.9.9.9".parse().unwrap());
         let own = nix::unistd::geteuid().as_raw();
-        let remote_peer = |who| {
-            Peer::Remote(PeerInfo { address: "10.0.0.1:7".parse().ok(), identity: who, encrypted: true })
+        let remote_peer = |who: Option<Identity>| {
+            let (issuer, expires) = (Fingerprint(0), std::time::SystemTime::UNIX_EPOCH);
+            let certificate =
+                who.map(|identity| Certificate { identity, issuer, expires, claims: Vec::new() });
+            Peer::Remote(PeerInfo { address: "10.0.0.1:7".parse().ok(), certificate, encrypted: true })
         };
         for (peer, recorded) in [
             (Peer::Local { user: own }, "10.9.9.9"),

@@ -9,7 +9,7 @@ use std::{fmt, iter};
 
 use berth_logstore::text;
 use berth_state::State;
-use berth_tls::Credentials;
+use berth_tls::{Credentials, LiveKeys, SecretsKey};
 use berth_types::id::RunHandle;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::time::Timestamp;
@@ -19,11 +19,8 @@ use ring::hmac;
 use crate::raft_log::audit;
 use values::SecretMatcher;
 
-/// Holds the key that encrypts tenants' secrets. All servers in the cluster share it.
-pub struct Vault {
-    key: LessSafeKey,
-    nonces: hmac::Key,
-}
+/// Uses the keys that encrypt tenants' secrets. All servers in the cluster share them.
+pub struct Vault(LiveKeys);
 
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -34,15 +31,15 @@ impl fmt::Debug for Vault {
 impl Vault {
     /// Creates a vault from the server's credentials. Returns `None` if they include no encryption key.
     pub fn new(keys: &Credentials) -> Option<Vault> {
-        let secret = keys.secrets_key()?;
-        let key = UnboundKey::new(&CHACHA20_POLY1305, secret).ok()?;
-        Some(Vault { key: LessSafeKey::new(key), nonces: hmac::Key::new(hmac::HMAC_SHA256, secret) })
+        keys.keyring().secrets_key().map(|_| Vault(keys.live()))
     }
 
     /// Encrypts a value. The nonce is derived from the inputs, including the idempotency key `request`, so
     /// that a retry on another server produces the same ciphertext and is recognized as a duplicate.
     pub(crate) fn encrypt(&self, tenant: &str, name: &str, value: &str, request: &[u8]) -> Bytes {
-        let mut mac = hmac::Context::with_key(&self.nonces);
+        let keyring = self.0.keyring();
+        let key = keyring.secrets_key().expect("a server's keyring always has a secrets key");
+        let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in [tenant.as_bytes(), name.as_bytes(), value.as_bytes(), request] {
             mac.update(&(part.len() as u64).to_le_bytes());
             mac.update(part);
@@ -51,19 +48,22 @@ impl Vault {
         nonce.copy_from_slice(&mac.sign().as_ref()[..NONCE_LEN]);
         let mut sealed = value.as_bytes().to_vec();
         let aad = Aad::from(associated_data(tenant, name));
-        self.key
+        cipher(key)
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
             .expect("secrets are far below the cipher's size limit");
         Bytes([&nonce[..], &sealed].concat())
     }
 
     fn decrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
-        let (nonce, sealed) = sealed.0.split_at_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut value = sealed.to_vec();
-        let value =
-            self.key.open_in_place(nonce, Aad::from(associated_data(tenant, name)), &mut value).ok()?;
-        String::from_utf8(value.to_vec()).ok()
+        self.0.keyring().secrets_keys().find_map(|key| open(key, tenant, name, sealed))
+    }
+
+    /// Encrypts a value with the current key. Returns `None` if it already is, or if no key decrypts it.
+    pub(crate) fn reencrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<Bytes> {
+        if open(self.0.keyring().secrets_key()?, tenant, name, sealed).is_some() {
+            return None;
+        }
+        Some(self.encrypt(tenant, name, &self.decrypt(tenant, name, sealed)?, &sealed.0))
     }
 
     /// Returns a connection's non-secret settings: the `name=value` lines before the blank line that precedes
@@ -101,6 +101,20 @@ impl Vault {
         };
         names.map(|name| pair(&name)).collect()
     }
+}
+
+fn cipher(key: &SecretsKey) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has the cipher's length"))
+}
+
+/// Decrypts a value. Returns `None` if it was encrypted with another key, or for another tenant or name.
+fn open(key: &SecretsKey, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
+    let (nonce, sealed) = sealed.0.split_at_checked(NONCE_LEN)?;
+    let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+    let mut value = sealed.to_vec();
+    let value =
+        cipher(key).open_in_place(nonce, Aad::from(associated_data(tenant, name)), &mut value).ok()?;
+    String::from_utf8(value.to_vec()).ok()
 }
 
 /// Returns the secrets of all tasks in a run. The tasks share files, so each can print the others' secrets.
@@ -235,6 +249,24 @@ mod tests {
         assert_eq!(vault.decrypt("other", "db", &sealed), None);
         let other = Vault::new(&Credentials::bootstrap(&dir.path().join("b"), 1).unwrap()).unwrap();
         assert_eq!(other.decrypt("acme", "db", &sealed), None);
+    }
+
+    #[test]
+    fn reencrypted_value_needs_the_new_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = Credentials::bootstrap(dir.path(), 1).unwrap();
+        let stolen = Vault::new(&Credentials::open(dir.path()).unwrap().unwrap()).unwrap();
+        let vault = Vault::new(&keys).unwrap();
+        let old = vault.encrypt("acme", "db", "geheim", &[1]);
+        keys.update_keyring(keys.keyring().stage_secrets_key().unwrap()).unwrap();
+        assert_eq!(vault.reencrypt("acme", "db", &old), None, "other servers may not have a staged key yet");
+        keys.update_keyring(keys.keyring().activate_secrets_key()).unwrap();
+        let new = vault.reencrypt("acme", "db", &old).unwrap();
+        for sealed in [&old, &new] {
+            assert_eq!(vault.decrypt("acme", "db", sealed).as_deref(), Some("geheim"));
+        }
+        assert_eq!(stolen.decrypt("acme", "db", &new), None);
+        assert_eq!(vault.reencrypt("acme", "db", &new), None);
     }
 
     #[test]

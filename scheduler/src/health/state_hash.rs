@@ -90,7 +90,9 @@ impl StateHashCheck {
                 Verdict::Consistent => return Ok(()),
                 Verdict::Diverged => {
                     tracing::error!(log.index = index, "state diverged from the majority; stopping");
-                    if let Err(error) = std::fs::write(&self.marker, index.to_string()) {
+                    if let Err(error) =
+                        berth_durable::write_private_file(&self.marker, index.to_string().as_bytes())
+                    {
                         tracing::error!(%error, "cannot mark the data directory as diverged");
                     }
                     return Err(DivergedError);

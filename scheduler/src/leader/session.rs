@@ -8,7 +8,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{NodeReport, Registration};
 use berth_types::id::{ClusterId, JournalId, NodeEpoch, NodeHandle};
-use berth_types::model::{FileLocation, NodeState};
+use berth_types::model::{DEFAULT_POOL, FileLocation, NodeState, POOL_ATTRIBUTE};
 use berth_types::name::NameKind;
 use prost::bytes::Bytes;
 
@@ -30,13 +30,16 @@ pub(super) struct Session {
     /// Set if the node was not accepting assignments when the session started. No assignments are ever sent
     /// on such a session.
     assignments_withheld: bool,
+    /// Whether a clone of this session's agent has been logged.
+    pub(super) clone_logged: bool,
 }
 
 /// The leader's in-memory information about a node.
 #[derive(Debug)]
 pub(super) struct Presence {
-    /// Whether the node has a session or a lease.
-    pub(super) is_alive: bool,
+    /// Whether the node has a session.
+    pub(super) is_connected: bool,
+    pub(super) has_lease: bool,
     /// Whether the node is being declared lost.
     pub(super) is_being_lost: bool,
     /// The ID of the agent process that last served the node in this term.
@@ -83,6 +86,8 @@ pub(super) enum Action {
     Report(Box<NodeReport>),
     /// Send a rejection and close the session.
     Reject(Box<agent::Rejected>),
+    /// Reject an agent because another one with the same data directory is serving this node.
+    RejectClone(NodeHandle),
 }
 
 impl Action {
@@ -142,7 +147,12 @@ pub(super) fn node_of(event: &StateEvent) -> Option<NodeHandle> {
 
 impl Session {
     pub(super) fn new() -> Session {
-        Session { phase: Phase::AwaitingHello, process: Bytes::new(), assignments_withheld: false }
+        Session {
+            phase: Phase::AwaitingHello,
+            process: Bytes::new(),
+            assignments_withheld: false,
+            clone_logged: false,
+        }
     }
 
     /// Returns the session's node and its epoch, or `None` if the node has not registered yet.
@@ -280,24 +290,32 @@ impl Session {
         }
         let known = view.state.node_named(&registration.name).map(|node| (node, view.state.node(node)));
         if let Some((node, record)) = known.filter(|(_, record)| record.state == NodeState::Ready) {
-            let Presence { is_alive, is_being_lost, process } = presence(node);
-            if record.journal != registration.journal && is_alive {
+            let Presence { is_connected, has_lease, is_being_lost, process } = presence(node);
+            if record.journal != registration.journal && (is_connected || has_lease) {
                 let message = format!(
                     "another agent is already registered as `{}`; stop it or choose a different name",
                     registration.name
                 );
                 return Action::reject_with_retry(Code::NameTaken, &message, 1000);
             }
-            let same = record.journal == registration.journal && *record.facts == registration.facts;
+            let is_new_process = process.is_some_and(|process| process != self.process);
+            // A restarted agent's old session has closed, or ends when its lease expires. If the old process
+            // keeps its session alive, the two run on copies of one data directory.
+            if is_new_process && is_connected && has_lease {
+                return Action::RejectClone(node);
+            }
+            let facts = view.state.bound_facts(&registration.name, registration.facts.clone());
+            let same = record.journal == registration.journal && *record.facts == facts;
             // A new agent process restarts its report numbering, so it needs a new node epoch to distinguish
             // its reports from late reports of the old process. This does not apply across Raft terms,
             // because reports from earlier terms are already in the state.
-            let resumes = !is_being_lost && process.is_none_or(|process| process == self.process);
+            let resumes = !is_being_lost && !is_new_process;
             if same && resumes && record.epoch == epoch {
                 self.phase = Phase::Serving { registration, node, epoch, renewal: Renewal::None };
                 return Action::Welcome;
             }
         }
+        warn_of_overridden_attributes(view, &registration);
         self.phase = Phase::Registering(registration.clone());
         Action::Register(registration)
     }
@@ -385,6 +403,26 @@ impl Session {
         let attempts = view.state.index().attempts_on(node);
         parts.extend(attempts.filter_map(|attempt| assignment_for(&view.state, attempt)));
         Action::SendDesiredState(parts.finish())
+    }
+}
+
+fn warn_of_overridden_attributes(view: &View, Registration { name, facts, .. }: &Registration) {
+    let bound = view.state.bound_facts(name, facts.clone());
+    // Every agent that has no `--pool` reports the default one.
+    let claimed = facts
+        .attributes
+        .iter()
+        .filter(|(key, value)| (key.as_str(), value.as_str()) != (POOL_ATTRIBUTE, DEFAULT_POOL));
+    let ignored: Vec<&String> = claimed
+        .filter(|(key, value)| bound.attributes.get(*key) != Some(value))
+        .map(|(key, _)| key)
+        .collect();
+    if !ignored.is_empty() {
+        tracing::warn!(
+            node = name,
+            ?ignored,
+            "ignoring attributes that the node is not bound to; see `berth node bind`"
+        );
     }
 }
 

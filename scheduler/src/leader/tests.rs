@@ -720,6 +720,28 @@ fn rejects_removed_node_until_admitted() {
 }
 
 #[test]
+fn clone_is_rejected_until_the_first_agent_is_gone() {
+    let mut cluster = Cluster::new();
+    let process = |number| move |hello: &mut agent::Hello| hello.incarnation = vec![number; 16].into();
+    cluster.hello(1, process(1));
+    for connection in 2..12 {
+        cluster.hello(connection, process(2));
+        assert_eq!(cluster.rejection(connection), Some(Code::NameTaken));
+        cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
+        cluster.advance(1_000);
+    }
+    assert_eq!(cluster.rejection(1), None);
+    // The first host loses power, so its connection is never closed.
+    cluster.advance(5_000);
+    cluster.hello(12, process(2));
+    assert_eq!(cluster.rejection(12), None);
+    // An agent that is merely restarted does not have to wait.
+    cluster.handle(Input::Closed(ConnectionId(12)));
+    cluster.hello(13, process(3));
+    assert_eq!(cluster.rejection(13), None);
+}
+
+#[test]
 fn agents_receive_server_addresses_on_change() {
     let mut cluster = Cluster::new();
     cluster.handle(Input::Servers(vec!["a:1".into()]));

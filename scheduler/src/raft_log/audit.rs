@@ -3,9 +3,9 @@
 use std::fmt::Display;
 
 use berth_state::State;
-use berth_types::command::{Command, PauseRequest, Submit, TenantInTree, WindowSelector};
+use berth_types::command::{Command, IdentityChange, PauseRequest, Submit, TenantInTree, WindowSelector};
 use berth_types::id::RunId;
-use berth_types::model::{AuditEvent, AuditEventKind, PoolSpec, Retention};
+use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
 use berth_types::time::Timestamp;
 
@@ -81,6 +81,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::RemoveNode { node, dead: false } => cluster_event("remove node", node),
         Command::RemoveNode { node, dead: true } => cluster_event("declare node dead", node),
         Command::AdmitNode { node } => cluster_event("admit node", node),
+        Command::ChangeIdentity { node, change } => return identity_event(state, node, change),
         Command::ApplyPool(spec) => audit_event("", "apply pool", &spec.name, pool_diff(state, spec)),
         Command::DeletePool { pool } => cluster_event("delete pool", pool),
         Command::SetMaintenance { duration: Some(duration) } => {
@@ -121,6 +122,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::CreateToken(token) => {
             let end = token.lifetime.map(|lifetime| format!("expires after {lifetime}"));
             let lines = [format!("role {}", token.role)].into_iter().chain(end);
+            let node = token.join.node.iter().map(|node| format!("node {node}"));
+            let lines = lines.chain(node).chain(token.join.binding.iter().flat_map(binding_lines));
             audit_event(&token.tenant, "create token", &token.name, lines)
         }
         Command::RevokeToken { tenant, name } => audit_event(tenant, "revoke token", name, []),
@@ -155,9 +158,40 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::AbandonAttempts { .. }
         | Command::Scale(_)
         | Command::Upload(_)
+        | Command::ReencryptSecrets(_)
         | Command::Emit(_)
         | Command::RecordDeliveries(_) => return None,
     })
+}
+
+fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<AuditEvent> {
+    Some(match change {
+        IdentityChange::Join(join) => {
+            let replaces = state.node_named(node).map(|_| "replaces the node's certificate".to_owned());
+            audit_event(
+                "",
+                "join node",
+                node,
+                replaces.into_iter().chain(join.binding.iter().flat_map(binding_lines)),
+            )
+        }
+        // Rotating the CA renews every node, which must not evict the record of operators' actions.
+        IdentityChange::Renew => {
+            AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "renew certificate of node", node, []) }
+        }
+        IdentityChange::Confirm { .. } => return None,
+        IdentityChange::Bind { binding: Some(binding) } => {
+            audit_event("", "bind node", node, binding_lines(binding))
+        }
+        IdentityChange::Bind { binding: None } => audit_event("", "unbind node", node, []),
+        IdentityChange::Revoke => audit_event("", "revoke node", node, []),
+    })
+}
+
+fn binding_lines(binding: &NodeBinding) -> impl Iterator<Item = String> {
+    let attributes = binding.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
+    let tenants = binding.tenants.iter().map(|tenant| format!("tenant {tenant}"));
+    [format!("pool {}", binding.pool)].into_iter().chain(tenants).chain(attributes)
 }
 
 /// Moves an audit event to the `Work` retention class, which holds changes to jobs and secrets.

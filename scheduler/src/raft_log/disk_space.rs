@@ -77,6 +77,8 @@ impl DiskSpace {
             | Command::CheckHash { .. }
             | Command::AbandonAttempts { .. }
             | Command::AdmitNode { .. }
+            | Command::ChangeIdentity { .. }
+            | Command::ReencryptSecrets(_)
             | Command::ApplyPool(_)
             | Command::DeletePool { .. }
             | Command::Scale(_)

@@ -42,6 +42,9 @@ pub struct Metadata {
     pub next_member: MemberId,
     /// The CA's fingerprint, or `None` if the cluster does not use TLS.
     pub authority: Option<String>,
+    /// The number of the key that encrypts the secrets, or 0 if the cluster does not use TLS.
+    #[serde(default)]
+    pub secrets_key: u64,
     /// The release that wrote the backup.
     pub release: String,
 }
@@ -70,8 +73,16 @@ impl Metadata {
             members: members.members().map(|member| (member.id, member.address.clone())).collect(),
             next_member: members.next_id(),
             authority: keys.map(|keys| keys.fingerprint().to_string()),
+            secrets_key: keys.map_or(0, |keys| keys.keyring().secrets_key_number()),
             release: env!("CARGO_PKG_VERSION").to_owned(),
         }
+    }
+
+    /// Returns whether these are the keys of the backup's cluster, as of the backup or later.
+    pub(crate) fn is_covered_by(&self, keys: &Credentials) -> bool {
+        let keyring = keys.keyring();
+        let knows = |authority: &String| authority.parse().is_ok_and(|authority| keyring.includes(authority));
+        self.authority.as_ref().is_none_or(knows) && self.secrets_key <= keyring.secrets_key_number()
     }
 }
 

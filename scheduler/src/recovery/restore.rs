@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_daemon::datadir::{self, DataDir};
+use berth_durable::write_private_file;
 use berth_raft::entry::EntryId;
 use berth_raft::identity::{ClusterId, Identity};
 use berth_raft::membership::{MemberId, Membership};
 use berth_raft::node::{self, offline};
-use berth_tls::{Credentials, Dialer, write_private_file};
+use berth_tls::{Credentials, Dialer};
 use futures_util::future::join_all;
 
 use super::backup::{self, Backup, Metadata};
@@ -84,17 +85,13 @@ impl Plan {
         let (own_keys, is_retry) = (dir.join(KEYS), dir.join(UNFINISHED).exists());
         // Never overwrite existing keys with different ones, because they may be the only remaining copy.
         let own = Credentials::open(&own_keys)?.filter(|_| !is_retry);
-        let matches_backup = |keys: &Credentials| {
-            backup.metadata.authority.as_ref().is_none_or(|known| *known == keys.fingerprint().to_string())
-        };
+        let matches_backup = |keys: &Credentials| backup.metadata.is_covered_by(keys);
         if (has_log(data_dir) && !is_retry) || own.is_some_and(|own| trial || !matches_backup(&own)) {
             return Err(Error::Occupied(data_dir.to_owned()));
         }
         let keys_required = keys.is_some() || (backup.metadata.authority.is_some() && !trial);
         let from = keys.map_or(own_keys, Path::to_owned);
-        let keys = match Credentials::open(&from)?
-            .filter(|keys| keys.signer().is_some() && keys.secrets_key().is_some())
-        {
+        let keys = match Credentials::open(&from)?.filter(|keys| keys.keyring().signer().is_some()) {
             None if keys_required => return Err(Error::NoKeys(from)),
             Some(keys) if keys_required && !matches_backup(&keys) => return Err(Error::OtherKeys(from)),
             keys => keys,
@@ -251,7 +248,8 @@ pub enum Error {
         .0.display()
     )]
     NoKeys(PathBuf),
-    #[error("the keys in {} belong to a different cluster than the backup; use other keys or another directory", .0.display())]
+    #[error("the keys in {} belong to a different cluster than the backup, or predate a rotation; use a newer copy of \
+        a server's `keys` directory", .0.display())]
     OtherKeys(PathBuf),
     #[error(
         "the cluster was restored without this server (epoch {0}), and recovering from this server \

@@ -4,14 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_daemon::metrics::{Gauge, Registry};
 use berth_raft::node;
 use berth_tls::Credentials;
 
+use crate::auth::rotation::{self, KeyringReplica};
 use crate::config::{Bootstrap, Config, KEYS};
 use crate::raft_log::Log;
 
-/// Interval between checks for certificate renewal.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval between checks for certificate renewal. It is short, because a corrected clock can make the
+/// certificate invalid at any moment.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a server asks the others for a newer keyring.
+const KEYRING_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Loads this server's keys. A server that starts a new cluster on its own generates them.
 pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tls::Error> {
@@ -32,6 +37,8 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tl
         }
         (keys, _) => keys,
     };
+    // The last run may have had a wrong clock. If this fails, the renewal task retries and logs the error.
+    let _ = keys.as_ref().map(Credentials::renew_server);
     Ok(keys.map(Arc::new))
 }
 
@@ -53,14 +60,53 @@ pub(super) async fn enforce_peer_tls(log: Log, keys: Option<Arc<Credentials>>, m
     }
 }
 
-/// Renews the server's certificate before it expires.
-pub(super) async fn renew(keys: Arc<Credentials>) {
-    loop {
-        if keys.needs_renewal()
-            && let Err(error) = keys.renew_server()
-        {
-            tracing::error!(%error, "cannot renew the server's certificate");
+/// The gauges of the server's credentials. They are 0 if it has none.
+#[derive(Debug)]
+pub(super) struct Metrics {
+    expiry: Gauge,
+    authorities: Gauge,
+}
+
+impl Metrics {
+    pub(super) fn new(registry: &Registry) -> Metrics {
+        let scheduler = registry.component("scheduler");
+        Metrics {
+            expiry: scheduler.gauge(
+                "certificate_expiry_timestamp_seconds",
+                "Unix time at which this server's certificate expires, or 0 if it has none",
+            ),
+            authorities: scheduler
+                .gauge("trusted_authorities", "CAs that this server trusts; more than 1 during a rotation"),
         }
-        tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
+    }
+}
+
+/// Reissues the server's certificate before it expires, and whenever it is not yet valid.
+pub(super) async fn renew(keys: Arc<Credentials>, metrics: Metrics) {
+    let (mut changes, mut is_failing) = (keys.live(), false);
+    loop {
+        let renewing = Arc::clone(&keys);
+        let Ok(renewed) = tokio::task::spawn_blocking(move || renewing.renew_server()).await else { return };
+        match &renewed {
+            Ok(true) => tracing::info!("reissued the server's certificate"),
+            Err(error) if !is_failing => tracing::error!(%error, "cannot renew the server's certificate"),
+            Ok(false) | Err(_) => {}
+        }
+        is_failing = renewed.is_err();
+        metrics.expiry.set(i64::try_from(keys.certificate().expiry_seconds()).unwrap_or(i64::MAX));
+        metrics.authorities.set(i64::try_from(keys.keyring().trusted().count()).unwrap_or(i64::MAX));
+        // Either way, check again.
+        let _ = tokio::time::timeout(RENEWAL_CHECK_INTERVAL, changes.changed()).await;
+    }
+}
+
+/// Catches up with the steps of a rotation that this server missed, because it was joining or restarting.
+pub(super) async fn follow_rotations(keyring: KeyringReplica, log: Log) {
+    loop {
+        // Unreachable members are reported elsewhere.
+        if let Err(error @ rotation::Error::Store(_)) = keyring.pull(&log).await {
+            tracing::error!(%error, "cannot follow a key rotation");
+        }
+        tokio::time::sleep(KEYRING_CHECK_INTERVAL).await;
     }
 }

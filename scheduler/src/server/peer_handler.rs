@@ -13,6 +13,7 @@ use prost::Message as _;
 use prost::bytes::Bytes;
 use tokio::sync::OnceCell;
 
+use crate::auth::rotation::KeyringReplica;
 use crate::clock;
 use crate::logs::segments::SegmentSource;
 use crate::raft_log::{Log, this_release};
@@ -23,15 +24,20 @@ use crate::raft_log::{Log, this_release};
 pub(super) struct PeerHandler {
     /// This member's client address.
     address: String,
-    has_keys: bool,
+    /// `None` if this member has no certificates.
+    keyring: Option<KeyringReplica>,
     segments: SegmentSource,
     log: Arc<OnceCell<Log>>,
 }
 
 impl PeerHandler {
     /// Creates the handler. `address` is this member's client address.
-    pub(super) fn new(address: String, has_keys: bool, segments: SegmentSource) -> PeerHandler {
-        PeerHandler { address, has_keys, segments, log: Arc::default() }
+    pub(super) fn new(
+        address: String,
+        keyring: Option<KeyringReplica>,
+        segments: SegmentSource,
+    ) -> PeerHandler {
+        PeerHandler { address, keyring, segments, log: Arc::default() }
     }
 
     /// Attaches the log, which enables forwarded commands.
@@ -45,6 +51,16 @@ impl PeerHandler {
         let hashes = self.log.get().map(|log| Arc::clone(&log.latest().hashes)).unwrap_or_default();
         let recorded = hashes.iter().find(|(at, _)| *at == index);
         recorded.map(|(_, hash)| Bytes::copy_from_slice(&hash.to_be_bytes())).unwrap_or_default()
+    }
+
+    async fn sync_keyring(&self, offered: &[u8]) -> Result<Response, tonic::Status> {
+        let replica =
+            self.keyring.as_ref().ok_or_else(|| tonic::Status::failed_precondition("no certificates"))?;
+        let own = replica
+            .serve(offered)
+            .await
+            .map_err(|error| tonic::Status::failed_precondition(error.to_string()))?;
+        Ok(Response::Keyring(own.into()))
     }
 
     async fn command(&self, bytes: &[u8]) -> Result<Response, ErrorDetail> {
@@ -65,10 +81,11 @@ impl ForwardHandler for PeerHandler {
             }
             Some(PeerRequest::GetAddress(_)) => Response::Address(self.address.clone()),
             Some(PeerRequest::GetTime(_)) => Response::TimeMs(clock::now().wall.0),
-            Some(PeerRequest::GetTlsStatus(_)) => Response::HasKeys(self.has_keys),
+            Some(PeerRequest::GetTlsStatus(_)) => Response::HasKeys(self.keyring.is_some()),
             Some(PeerRequest::GetHash(peer::GetHash { index })) => Response::Hash(self.hash_at(index)),
             Some(PeerRequest::ListSegments(request)) => Response::Segments(self.segments.list(&request)),
             Some(PeerRequest::ReadSegment(request)) => Response::Chunks(self.segments.read(request).await?),
+            Some(PeerRequest::SyncKeyring(offered)) => self.sync_keyring(&offered).await?,
             None => return Err(tonic::Status::invalid_argument("unknown peer request type")),
         };
         let Release { feature_level, version } = this_release();

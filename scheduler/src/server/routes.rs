@@ -12,6 +12,7 @@ use berth_proto::v1::batches_server::BatchesServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::jobs_server::JobsServer;
 use berth_proto::v1::join_server::JoinServer;
+use berth_proto::v1::keys_server::KeysServer;
 use berth_proto::v1::lineage_server::LineageServer;
 use berth_proto::v1::log_segments_server::LogSegmentsServer;
 use berth_proto::v1::logs_server::LogsServer;
@@ -90,6 +91,7 @@ pub(super) fn routes(
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))
         .add_service(RecoveryServer::from_arc(Arc::clone(&api)))
         .add_service(JoinServer::from_arc(Arc::clone(&api)))
+        .add_service(KeysServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::from_arc(api).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

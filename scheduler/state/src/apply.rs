@@ -137,6 +137,8 @@ impl Change<'_> {
                 self.abandon_expired_attempts(node, epoch, silent_for)
             }
             Command::AdmitNode { node } => self.admit_node(&node),
+            Command::ChangeIdentity { node, change } => self.change_identity(&node, change),
+            Command::ReencryptSecrets(values) => Ok(self.reencrypt_secrets(values)),
             Command::ApplyPool(spec) => self.apply_pool(spec),
             Command::DeletePool { pool } => self.delete_pool(pool),
             Command::Scale(changes) => Ok(self.scale(changes)),

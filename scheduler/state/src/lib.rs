@@ -36,6 +36,6 @@ pub mod injected_bugs;
 pub mod testing;
 
 pub use state::{
-    Account, Affinity, Balance, Details, History, Index, NodeAllocation, Party, QueueKey, QuotaTree, State,
-    Tables, snapshot,
+    Account, Affinity, Balance, CertificateStatus, Details, History, Index, NodeAllocation, Party, QueueKey,
+    QuotaTree, State, Tables, snapshot,
 };

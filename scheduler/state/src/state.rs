@@ -1,6 +1,7 @@
 //! The cluster state: replicated tables, and an index derived from them.
 
 mod history;
+mod identity;
 mod index;
 mod intern;
 mod quota_tree;
@@ -32,6 +33,7 @@ use berth_types::time::{Millis, Timestamp};
 pub use affinity::Affinity;
 pub(crate) use history::RunEnd;
 pub use history::{Details, History};
+pub use identity::CertificateStatus;
 pub(crate) use index::tenant_of;
 pub use index::{Index, NodeAllocation, QueueKey};
 pub(crate) use limits::Limits;

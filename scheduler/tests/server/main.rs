@@ -1,11 +1,14 @@
 //! Integration tests of real in-process servers with on-disk logs. They share one binary, because each test
-//! binary links the entire server. `requests` and `servers` are the harness.
+//! binary links the entire server. `requests`, `secure_cluster` and `servers` are the harness.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod requests;
+mod secure_cluster;
 mod servers;
 
 mod disk_full;
+mod identities;
+mod key_rotation;
 mod one_server;
 mod three_servers;

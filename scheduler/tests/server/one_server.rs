@@ -107,13 +107,13 @@ async fn interrupted_first_start_is_retried() {
 }
 
 /// A fake agent, driven by the test.
-struct FakeAgent {
+pub(crate) struct FakeAgent {
     sender: mpsc::Sender<agent::FromAgent>,
-    inbound: Streaming<agent::ToAgent>,
+    pub(crate) inbound: Streaming<agent::ToAgent>,
 }
 
 impl FakeAgent {
-    async fn connect(channel: &Channel, name: &str) -> FakeAgent {
+    pub(crate) async fn connect(channel: &Channel, name: &str) -> FakeAgent {
         let (sender, receiver) = mpsc::channel(16);
         let capacity = [("cpu".to_owned(), 1000), ("memory".to_owned(), 1 << 30)].into();
         let facts = NodeFacts { capacity, run_dirs: "/tmp/runs".into(), ..test_node(name).facts };
@@ -138,7 +138,7 @@ impl FakeAgent {
 
     /// Waits for `count` assignments that start an attempt. Returns them along with the node epoch that they
     /// carry.
-    async fn assignments(&mut self, count: usize) -> (Vec<agent::Assignment>, u64) {
+    pub(crate) async fn assignments(&mut self, count: usize) -> (Vec<agent::Assignment>, u64) {
         let mut assignments: Vec<agent::Assignment> = Vec::new();
         loop {
             let received = self.next().await;

@@ -9,7 +9,7 @@ use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::tokens_client::TokensClient;
 use berth_proto::v1::{
     AuditEventView, CreateTokenRequest, DeleteSecretRequest, ListAuditEventsRequest, ListSecretsRequest,
-    ListTokensRequest, RevokeTokenRequest, SecretView, SetSecretRequest, TokenView, WhoAmIReply,
+    ListTokensRequest, NodeBinding, RevokeTokenRequest, SecretView, SetSecretRequest, TokenView, WhoAmIReply,
     WhoAmIRequest,
 };
 use berth_types::id::TokenHash;
@@ -32,6 +32,16 @@ pub struct TokenOptions {
     pub lifetime: Option<Duration>,
 }
 
+/// What an agent join token grants besides the right to join under an unused name.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct JoinTerms {
+    /// The only name under which the token can join. It may be that of an existing node, whose certificate is
+    /// then replaced.
+    pub node: Option<String>,
+    /// The binding of the nodes that join with the token.
+    pub binding: Option<NodeBinding>,
+}
+
 /// Generates a token secret. Returns the secret and the hash to send to the servers.
 pub fn generate_token() -> (String, Vec<u8>) {
     let secret = format!("{PREFIX}{}{}", IdempotencyKey::random(), IdempotencyKey::random());
@@ -47,6 +57,14 @@ impl Client {
     /// Returns [`Error::Conflict`] if a token with this name exists, or [`Error::Denied`] if it would exceed
     /// the caller's own permissions.
     pub async fn create_token(&self, options: TokenOptions) -> Result<String, Error> {
+        self.create_join_token(options, JoinTerms::default()).await
+    }
+
+    /// Like [`Client::create_token`], for a token with the node role that names or binds its nodes.
+    ///
+    /// # Errors
+    /// Also returns [`Error::NotFound`] if the binding names an unknown tenant.
+    pub async fn create_join_token(&self, options: TokenOptions, terms: JoinTerms) -> Result<String, Error> {
         let (token, hash) = generate_token();
         let key = IdempotencyKey::random();
         let request = CreateTokenRequest {
@@ -58,6 +76,8 @@ impl Client {
                 .lifetime
                 .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
             idempotency_key: key.wire(),
+            node: terms.node,
+            binding: terms.binding,
         };
         let reply = self.write(key, call!(TokensClient::create, request)).await?;
         Ok(bearer::with_fingerprint(&token, &reply.ca_fingerprint))

@@ -52,7 +52,7 @@ mod runs;
 mod tasks;
 mod tenants;
 
-pub use access::{TokenOptions, generate_token};
+pub use access::{JoinTerms, TokenOptions, generate_token};
 pub use client::Client;
 pub use client::config::Config;
 pub use client::encoded::RetryMode;
@@ -67,7 +67,7 @@ pub use jobs::{Submit, Submitted};
 pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogItem, LogQuery, LogStream, Logs};
 pub use notifications::NotificationFilter;
-pub use operator::join::JoinedServer;
+pub use operator::join::{JoinedNode, JoinedServer};
 pub use operator::recovery::Snapshot;
 pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;

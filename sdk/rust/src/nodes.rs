@@ -5,8 +5,9 @@ use std::time::Duration;
 use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::pools_client::PoolsClient;
 use berth_proto::v1::{
-    AdmitNodeRequest, ApplyPoolRequest, DeletePoolRequest, DrainNodeRequest, GetNodeRequest, GetPoolRequest,
-    ListNodesRequest, ListPoolsRequest, NodeView, PoolSpec, PoolView, RemoveNodeRequest, UndrainNodeRequest,
+    AdmitNodeRequest, ApplyPoolRequest, BindNodeRequest, DeletePoolRequest, DrainNodeRequest, GetNodeRequest,
+    GetPoolRequest, ListNodesRequest, ListPoolsRequest, NodeBinding, NodeView, PoolSpec, PoolView,
+    RemoveNodeRequest, RevokeNodeRequest, UndrainNodeRequest,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -57,7 +58,7 @@ impl Client {
     }
 
     /// Removes a lost or drained node that has no running tasks. With `dead`, removes a node whose host is
-    /// known to be dead and reschedules its tasks immediately. The node's agent is rejected until
+    /// known to be dead and reschedules its tasks immediately. The node's certificate is revoked until
     /// [`Client::admit_node`] is called, but another host can reuse the name.
     ///
     /// # Errors
@@ -69,7 +70,7 @@ impl Client {
         self.write(key, call!(NodesClient::remove, request)).await.map(drop)
     }
 
-    /// Allows the agent of a removed node to register again.
+    /// Allows the agent of a removed or revoked node to reconnect with its certificate.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the node is unknown.
@@ -77,6 +78,27 @@ impl Client {
         let key = IdempotencyKey::random();
         let request = AdmitNodeRequest { name: name.to_owned(), idempotency_key: key.wire() };
         self.write(key, call!(NodesClient::admit, request)).await.map(drop)
+    }
+
+    /// Revokes a node's certificate at once, whatever it is running, and stops placing tasks on it.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the node is unknown, or [`Error::Invalid`] if it has no certificate.
+    pub async fn revoke_node(&self, name: &str) -> Result<(), Error> {
+        let key = IdempotencyKey::random();
+        let request = RevokeNodeRequest { name: name.to_owned(), idempotency_key: key.wire() };
+        self.write(key, call!(NodesClient::revoke, request)).await.map(drop)
+    }
+
+    /// Replaces the pool, attributes and tenants that are bound to a node, or unbinds it.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the node or a tenant is unknown, or [`Error::Conflict`] if the node is
+    /// running tasks of a tenant that the binding excludes.
+    pub async fn bind_node(&self, name: &str, binding: Option<NodeBinding>) -> Result<(), Error> {
+        let key = IdempotencyKey::random();
+        let request = BindNodeRequest { name: name.to_owned(), binding, idempotency_key: key.wire() };
+        self.write(key, call!(NodesClient::bind, request)).await.map(drop)
     }
 
     /// Creates a pool, or replaces all of its settings.

@@ -1,6 +1,7 @@
 //! Cluster administration: members, health, settings and upgrades.
 
 pub(crate) mod join;
+mod keys;
 pub(crate) mod recovery;
 
 use std::time::Duration;

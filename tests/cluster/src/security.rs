@@ -1,4 +1,5 @@
 //! Authentication, authorization, secrets and mTLS.
 
 mod access;
+mod certificates;
 mod joining;

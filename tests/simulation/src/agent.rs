@@ -143,6 +143,7 @@ impl Agent {
             shared: None,
             unhealthy: None,
             over_disk_quota: [].into(),
+            tenants: [].into(),
         }
     }
 

@@ -226,6 +226,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_certificate_expiry_timestamp_seconds{cluster="healthy"}', values: 2592000+0x60 }
+      - { series: 'berth_scheduler_node_certificate_expiry_timestamp_seconds{cluster="healthy"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_certificate_expiry_timestamp_seconds{cluster="faulty"}', values: 2592000+0x60 }
+      - { series: 'berth_scheduler_node_certificate_expiry_timestamp_seconds{cluster="faulty"}', values: 1728000+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthCertificateExpiring",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'up{job="berth-agent",cluster="healthy"}', values: 1+0x60 }
       - { series: 'up{job="berth-agent",cluster="faulty"}', values: 0+0x60 }
     promql_expr_test:

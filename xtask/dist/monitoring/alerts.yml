@@ -73,6 +73,16 @@ groups:
           summary: Clock skew detected on server {{ $labels.instance }}.
           runbook: docs/alerts/BerthClockSkew.md
 
+      - alert: BerthCertificateExpiring
+        expr: >-
+          (berth_scheduler_certificate_expiry_timestamp_seconds > 0) - time() < 21 * 86400
+          or (berth_scheduler_node_certificate_expiry_timestamp_seconds > 0) - time() < 21 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of server {{ $labels.instance }} or of a node is not being renewed.
+          runbook: docs/alerts/BerthCertificateExpiring.md
+
       - alert: BerthSnapshotUnreadable
         expr: increase(berth_raft_unreadable_snapshots_total[6h]) > 0
         labels: { severity: warning }

@@ -37,7 +37,7 @@ pub(crate) fn save_signed_epoch(context: &ConnectionContext, metadata: &Metadata
         let (path, text) =
             (context.data_dir.join(EPOCH_FILE), context.bearer.epoch.text().unwrap_or_default());
         spawn_blocking(move || {
-            if let Err(error) = berth_tls::write_private_file(&path, text.as_bytes()) {
+            if let Err(error) = berth_durable::write_private_file(&path, text.as_bytes()) {
                 tracing::warn!(%error, "cannot save the cluster's signed epoch");
             }
         });

@@ -24,7 +24,7 @@ pub(crate) enum Token {
         /// Token name: NAME for a cluster-wide token, or TENANT/NAME for one tenant
         name: String,
         /// Role: viewer (read-only), submitter (also starts and stops jobs), admin (also manages the tenant's
-        /// access), operator (full access) or node (for agents)
+        /// access) or operator (full access); for agents, see `berth operator join-token`
         #[arg(long)]
         role: Role,
         /// Token lifetime (e.g. 90d) [default: never expires]

@@ -1,9 +1,9 @@
-//! `berth node list | show | cordon | drain | undrain | remove | admit`
+//! `berth node list | show | cordon | drain | undrain | remove | revoke | admit | bind | unbind`
 
 use std::pin::pin;
 use std::time::Duration;
 
-use berth_client::api::NodeView;
+use berth_client::api::{NodeBinding, NodeView};
 use berth_client::{Client, Error};
 use berth_spec::Code;
 use berth_types::name::pluralize;
@@ -11,6 +11,7 @@ use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
+use super::binding::BindingFlags;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
@@ -61,8 +62,7 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
-    /// Remove a lost or drained node that has no tasks; its agent cannot rejoin until you run `berth node
-    /// admit`
+    /// Remove a lost or drained node that has no tasks, and revoke its certificate
     Remove {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
@@ -70,8 +70,31 @@ pub(crate) enum Node {
         #[arg(long)]
         dead: bool,
     },
-    /// Allow the agent of a removed node to rejoin
+    /// Revoke the certificate of a compromised node at once, even if it is running tasks
+    Revoke {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+    },
+    /// Allow the agent of a removed or revoked node to reconnect with its certificate
     Admit {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+    },
+    /// Set a node's pool, attributes and tenants, overriding its agent; what is not given stays as it is bound
+    Bind {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+        #[command(flatten)]
+        flags: BindingFlags,
+        /// Remove the bound attributes
+        #[arg(long, conflicts_with = "attributes")]
+        no_attributes: bool,
+        /// Run the tasks of all tenants
+        #[arg(long, conflicts_with = "tenants")]
+        all_tenants: bool,
+    },
+    /// Let a node's agent choose its pool and attributes, and run the tasks of all tenants
+    Unbind {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
@@ -111,6 +134,27 @@ impl Node {
                 client.undrain(&name).await?;
                 print_status(session, &client.node(&name).await?)
             }
+            Node::Revoke { name } => {
+                client.revoke_node(&name).await?;
+                let escaped = berth_spec::escape(&name);
+                session.output.info(&format!(
+                    "once the host is off, run `berth node remove --dead {escaped}` to reschedule its tasks"
+                ));
+                session
+                    .output
+                    .data(|| format!("{escaped}: revoked\n"), || json!({ "name": name, "revoked": true }))
+            }
+            Node::Bind { name, flags, no_attributes, all_tenants } => {
+                let mut binding = flags.apply_to(current_binding(&client.node(&name).await?));
+                if no_attributes {
+                    binding.attributes.clear();
+                }
+                if all_tenants {
+                    binding.tenants.clear();
+                }
+                bind(session, &client, &name, Some(binding)).await
+            }
+            Node::Unbind { name } => bind(session, &client, &name, None).await,
             Node::Admit { name } => {
                 client.admit_node(&name).await?;
                 let text = format!("{}: admitted\n", berth_spec::escape(&name));
@@ -123,6 +167,29 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns a node's binding. An unbound node stays in its pool, but the attributes that it claims are not trusted.
+fn current_binding(node: &NodeView) -> NodeBinding {
+    let unbound = || NodeBinding { pool: view::pool(node).to_owned(), ..NodeBinding::default() };
+    node.binding.clone().unwrap_or_else(unbound)
+}
+
+async fn bind(
+    session: &Session,
+    client: &Client,
+    name: &str,
+    binding: Option<NodeBinding>,
+) -> Result<Exit, Failure> {
+    client.bind_node(name, binding).await?;
+    let node = client.node(name).await?;
+    let status = node
+        .binding
+        .as_ref()
+        .map_or("unbound".to_owned(), |binding| format!("bound to {}", view::binding(binding)));
+    session
+        .output
+        .data(|| format!("{}\n", berth_spec::escape(&format!("{name}: {status}"))), || json::render(&node))
 }
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.

@@ -3,6 +3,8 @@
 mod upgrade;
 
 mod diagnostics;
+mod join_token;
+mod keys;
 mod restore;
 mod resume;
 mod saved_logs;
@@ -12,12 +14,11 @@ mod transfer_leader;
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{AddedMember, Client, Error, IdempotencyKey, RetentionUpdate, Role, TokenOptions};
-use clap::{Subcommand, ValueEnum};
+use berth_client::{AddedMember, Error, RetentionUpdate};
+use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::args::duration::DurationArg;
-use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -29,21 +30,17 @@ pub(crate) enum Operator {
     /// List cluster members
     Members,
     /// Create a join token for a new server or agent, and print the command to run on its host
-    JoinToken {
-        /// Kind of daemon that will join
-        #[arg(value_enum)]
-        role: JoinRole,
-        /// Token lifetime; autoscaled pools need a long one (e.g. 90d)
-        #[arg(long, value_name = "DURATION", default_value = "1h")]
-        expires: DurationArg,
-    },
+    JoinToken(join_token::CreateJoinToken),
+    /// Rotate the cluster's CA and the key that encrypts secrets
+    #[command(subcommand)]
+    Keys(keys::Keys),
     /// Add a member to a cluster without TLS; it joins as a learner and becomes a voter once it has caught up
     Add {
         /// Peer address of the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
-    /// Remove a member
+    /// Remove a member, which revokes its certificate
     Remove {
         /// ID of the member to remove
         id: u64,
@@ -112,44 +109,8 @@ pub(crate) enum Operator {
     Debug(diagnostics::DebugBundle),
 }
 
-/// The kind of daemon that a join token admits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum JoinRole {
-    Server,
-    Agent,
-}
-
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
-async fn create_join_token(
-    session: &Session,
-    client: &Client,
-    kind: JoinRole,
-    expires: DurationArg,
-) -> Result<Exit, Failure> {
-    let members = client.members().await?;
-    let servers: Vec<String> = members.into_iter().map(|member| member.client_address).collect();
-    let servers: Vec<String> = servers.into_iter().filter(|address| !address.is_empty()).collect();
-    let role = if kind == JoinRole::Server { Role::Server } else { Role::Node };
-    let name = format!("join-{}", &IdempotencyKey::random().to_string()[18..]);
-    let access = TokenOptions { tenant: String::new(), name, role, lifetime: Some(expires.get()) };
-    let join_token = JoinToken { servers, token: client.create_token(access).await? };
-    // Pass the token in the environment: other users on the host can read a process's arguments.
-    let command = match kind {
-        JoinRole::Server => format!("BERTH_SERVER_JOIN={} berth server --address IP", join_token.text()),
-        JoinRole::Agent => format!("BERTH_AGENT_JOIN={} berth agent", join_token.text()),
-    };
-    let is_local = |server: &String| server.starts_with("127.") || server.starts_with("localhost");
-    if join_token.servers.iter().all(is_local) {
-        session.output.warn(
-            "the servers listen on loopback only; start them with `--address IP` to make them \
-             reachable from other hosts",
-        );
-    }
-    session.output.info(&format!("run this on the new host within {}:", expires.millis()));
-    let json = || json!({ "join": join_token.text(), "command": command });
-    session.output.data(|| format!("{command}\n"), json)
-}
 
 impl Operator {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
@@ -164,7 +125,8 @@ impl Operator {
                 let json = || json!({ "members": json::render_all(&members) });
                 session.output.data(|| view::members(&members), json)
             }
-            Operator::JoinToken { role, expires } => create_join_token(session, &client, role, expires).await,
+            Operator::JoinToken(command) => command.run(session, &client).await,
+            Operator::Keys(command) => command.run(session, &client).await,
             Operator::Add { address } => {
                 let added = client.add_member(&address).await?;
                 let id = added.id;
@@ -180,6 +142,10 @@ impl Operator {
             }
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
+                session.output.info(
+                    "its `keys` directory still holds the cluster's keys; destroy it, or rotate them with `berth \
+                     operator keys`",
+                );
                 session.output.data(|| format!("member {id} removed\n"), || json!({ "removed": id }))
             }
             Operator::TransferLeader(command) => command.run(session).await,

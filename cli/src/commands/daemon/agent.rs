@@ -33,9 +33,6 @@ pub(crate) struct Agent {
     /// Join token from `berth operator join-token agent`; use BERTH_AGENT_JOIN to hide it from other users
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
-    /// File containing a token with the node role; not needed on a server's host
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<String>,
     /// Directory shared with other nodes, for run directories
     #[arg(long, value_name = "DIR")]
     shared_dir: Option<String>,
@@ -71,7 +68,6 @@ impl Agent {
         flag("agent.pool", "--pool", self.pool);
         flag("agent.data_dir", "--data-dir", self.data_dir);
         flag("agent.join", "--join", self.join);
-        flag("agent.token_file", "--token-file", self.token_file);
         flag("agent.shared_dir", "--shared-dir", self.shared_dir);
         flag("agent.metrics_listen", "--metrics-listen", self.metrics_listen);
         flag("agent.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));

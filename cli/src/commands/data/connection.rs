@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_client::Error;
+use berth_durable::write_private_file;
 use berth_spec::escape;
-use berth_tls::write_private_file;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::name::NameKind;
 use clap::{Subcommand, ValueEnum};

@@ -7,8 +7,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use berth_client::api;
+use berth_durable::write_private_file;
 use berth_shim::progress::{Tracker, Update};
-use berth_tls::write_private_file;
 use berth_types::assignment::format_setting;
 use clap::Args;
 use serde_json::Value;

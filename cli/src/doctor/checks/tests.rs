@@ -1,6 +1,6 @@
 use berth_client::api::{
-    AlarmKind, DrainView, ExecutorStatus, MemberView, NodeFacts, NodeRelease, PoolSpec, Release,
-    RetentionView, Scaling, TokenView, UnhealthyView, UpgradeStatusReply,
+    AlarmKind, CertificateView, DrainView, ExecutorStatus, MemberView, NodeBinding, NodeFacts, NodeRelease,
+    PoolSpec, Release, RetentionView, Scaling, TokenView, UnhealthyView, UpgradeStatusReply,
 };
 
 use super::*;
@@ -85,6 +85,30 @@ fn lost_node_is_a_problem_unless_drained() {
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");
+}
+
+#[test]
+fn reports_certificates_before_and_after_they_expire() {
+    for (expires_ms, check) in
+        [(NOW + 29 * DAY, ""), (NOW + 20 * DAY, "certificate_expiring"), (NOW - DAY, "certificate_expired")]
+    {
+        let certificate = Some(CertificateView { expires_ms, ..CertificateView::default() });
+        assert_eq!(checks(|survey| survey.nodes = Some(vec![NodeView { certificate, ..node("a") }])), check);
+    }
+    let expiry = |ms: u64| format!("berth_scheduler_certificate_expiry_timestamp_seconds {}", ms / 1000);
+    for (metrics, check) in [
+        (expiry(NOW + 29 * DAY), ""),
+        (expiry(NOW + 20 * DAY), "certificate_expiring"),
+        ("berth_scheduler_trusted_authorities 2".to_owned(), "ca_not_retired"),
+    ] {
+        assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics)), check);
+    }
+}
+
+#[test]
+fn notes_unbound_nodes_next_to_bound_ones() {
+    let bound = NodeView { binding: Some(NodeBinding::default()), ..node("b") };
+    assert_eq!(checks(|survey| survey.nodes = Some(vec![node("a"), bound])), "node_unbound");
 }
 
 #[test]

@@ -2,10 +2,9 @@
 //! are then fenced (permanently stopped).
 
 use std::path::Path;
-use std::time::SystemTime;
 
 use super::{CredentialBundle, Credentials, Error, HostKey, invalid_key, read, write};
-use crate::ca::{CertificateAuthority, Identity};
+use crate::keyring::Keyring;
 use crate::signed_epoch::{FIRST_EPOCH, SignedEpoch};
 
 pub(super) const EPOCH: &str = "epoch";
@@ -25,26 +24,14 @@ impl Credentials {
         epoch: u64,
         new_ca: bool,
     ) -> Result<Credentials, Error> {
-        let (Some(authority), Some(secrets)) = (&self.signer, self.secrets) else {
-            return Err(Error::Key("not server credentials".to_owned()));
-        };
-        let other = new_ca.then(CertificateAuthority::create).transpose().map_err(invalid_key)?;
-        let authority = other.as_ref().unwrap_or(authority);
-        let signed_epoch = SignedEpoch::sign(authority, epoch).map_err(invalid_key)?;
-        if !signed_epoch.is_signed_by(authority.certificate()) {
-            return Err(Error::Key("authority.key does not match authority.crt".to_owned()));
-        }
-        let own = HostKey::create()?;
-        let certificate = authority
-            .sign(&Identity::Server(member), own.public_key(), SystemTime::now())
-            .map_err(invalid_key)?;
-        let bundle = CredentialBundle {
-            ca_certificate: authority.certificate().to_vec(),
-            certificate: certificate.to_vec(),
-            secrets: Some((authority.private_key(), secrets.to_vec())),
-            signed_epoch: Some(signed_epoch),
-        };
-        Credentials::install(dir, &own, &bundle)
+        let keyring = self.keyring();
+        let keyring = if new_ca { keyring.with_unrelated_authority()? } else { Keyring::clone(&keyring) };
+        let authority = keyring.signer().ok_or(Error::NotAServer)?;
+        let signed_epoch = Some(SignedEpoch::sign(&authority, epoch).map_err(invalid_key)?);
+        let key = HostKey::create()?;
+        let bundle =
+            CredentialBundle { signed_epoch, ..CredentialBundle::for_server(member, &key, keyring)? };
+        Credentials::install(dir, &key, &bundle)
     }
 
     /// Returns the CA-signed cluster epoch, or `None` if the cluster was never restored.
@@ -61,7 +48,9 @@ impl Credentials {
     pub fn observe_epoch(&self, text: &str) {
         let later = SignedEpoch::parse(text)
             .filter(|signed| signed.epoch > self.epoch() && self.fenced_by().is_none());
-        let Some(later) = later.filter(|later| later.is_signed_by(&self.ca_certificate)) else { return };
+        let is_signed =
+            |later: &SignedEpoch| self.keyring().trusted_certificates().any(|ca| later.is_signed_by(ca));
+        let Some(later) = later.filter(is_signed) else { return };
         // `send_modify` serializes the writers, and notifies waiters only after the file is written.
         self.fenced_by.send_modify(|known| {
             if let Err(error) = write(&self.dir.join(REPLACED), text.as_bytes()) {

@@ -3,6 +3,7 @@
 use crate::command::event::StateEvent;
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeEpoch, NodeHandle, NotificationHandle, RunId};
+use crate::model::CertificateSerial;
 use crate::time::Timestamp;
 
 /// The result of applying a command: its reply and the events that it emitted.
@@ -42,6 +43,8 @@ pub enum Reply {
     Emitted { jobs: Vec<String>, duplicates: Vec<String> },
     /// The notification was added to the outbox.
     Enqueued { notification: NotificationHandle },
+    /// A host has joined as a node, and its certificate must carry this serial.
+    Joined { serial: CertificateSerial },
 }
 
 canonical!(enum Reply {
@@ -55,6 +58,7 @@ canonical!(enum Reply {
     30: Enqueued { 1: notification },
     40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },
+    79: Joined { 1: serial },
 });
 
 /// The reason a command was rejected. Each one maps to an error code that clients can act on.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::encoding::canonical::canonical;
 use crate::id::TenantHandle;
 use crate::job_spec::upload::Bytes;
+use crate::model::JoinTerms;
 use crate::time::Timestamp;
 
 /// A token's metadata. The servers store only a hash of its secret.
@@ -21,9 +22,11 @@ pub struct Token {
     pub expires: Option<Timestamp>,
     /// The user who created the token.
     pub by: String,
+    /// Applies only to a token with the node role.
+    pub join: JoinTerms,
 }
 
-canonical!(Token { 1: name, 2: role, 3: tenant, 4: created, 5: expires, 6: by });
+canonical!(Token { 1: name, 2: role, 3: tenant, 4: created, 5: expires, 6: by, 12: join });
 
 /// An RBAC role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +39,7 @@ pub enum Role {
     Admin,
     /// Full access.
     Operator,
-    /// Can only act as a node's agent.
+    /// With a token, can only join as a node. With a certificate, can only act as that node's agent.
     Node,
     /// Can only join as a server.
     Server,

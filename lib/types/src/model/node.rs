@@ -81,6 +81,9 @@ pub struct NodeFacts {
     /// The tenants that are over their disk quota on this node, each with an explanation. Their tasks are not
     /// placed here if they can write to a volume or a local run directory.
     pub over_disk_quota: BTreeMap<String, String>,
+    /// The tenants whose tasks may run here, along with their descendants. Empty means all tenants. It comes
+    /// from the node's [`NodeBinding`](crate::model::NodeBinding), never from its agent.
+    pub tenants: BTreeSet<String>,
 }
 
 canonical!(NodeFacts {
@@ -90,10 +93,16 @@ canonical!(NodeFacts {
     4: run_dirs,
     5: shared,
     6: unhealthy,
-    7: over_disk_quota
+    7: over_disk_quota,
+    12: tenants,
 });
 
 impl NodeFacts {
+    /// Returns whether a tenant's tasks may run here. `path` has the names of the tenant and its ancestors.
+    pub fn admits_tenant<'a>(&self, mut path: impl Iterator<Item = &'a str>) -> bool {
+        self.tenants.is_empty() || path.any(|name| self.tenants.contains(name))
+    }
+
     /// Returns an explanation if the tenant's disk quota excludes the task from this node.
     pub fn disk_quota_rejection(&self, tenant: &str, writes: Writes) -> Option<&str> {
         let takes_space = writes.volume || (writes.run_dir && self.shared.is_none());

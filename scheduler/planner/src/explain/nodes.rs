@@ -13,6 +13,8 @@ use super::size;
 /// The reason a node cannot run a task. Explanations list them in variant order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Blocker {
+    /// The node's binding excludes the task's tenant.
+    OtherTenants,
     Lost,
     Draining,
     Unhealthy,
@@ -192,6 +194,7 @@ fn explain_pinned(
                 format!("is lost; if the host is gone, run `berth node remove --dead {}`", node.name)
             }
         },
+        Some((Blocker::OtherTenants, _)) => "is bound to other tenants".to_owned(),
         Some((Blocker::Draining, _)) => "is draining".to_owned(),
         Some((Blocker::Unhealthy, _)) => format!("is unhealthy ({})", unhealthy_reason(node)),
         Some((Blocker::Unmet(position), _)) => format!("does not meet `{}`", class.constraints[position]),
@@ -242,6 +245,9 @@ fn blocker(
     ties: &[Affinity<'_>],
     step: &Step,
 ) -> Option<(Blocker, u64)> {
+    if !state.may_run_on(state.tenant_of_step(step), node) {
+        return Some((Blocker::OtherTenants, 0));
+    }
     if node.state != NodeState::Ready {
         return Some((Blocker::Lost, 0));
     }
@@ -297,6 +303,7 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
     let plural = |one: &'static str, more: &'static str| if count == 1 { one } else { more };
     let portion = |resource, which: &str| portion(state, class, resource, nodes.nearest, which);
     match blocker {
+        Blocker::OtherTenants => format!("{count} bound to other tenants"),
         Blocker::Lost => format!("{count} lost"),
         Blocker::Reserved => format!("{count} reserved for other tasks"),
         Blocker::Draining => format!("{count} draining"),
@@ -338,6 +345,9 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
 fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestClass) -> String {
     let node = nodes.names[0];
     match blocker {
+        Blocker::OtherTenants => {
+            "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
+        }
         Blocker::Lost => format!("restart the agent of node {node}"),
         Blocker::Draining => format!("run `berth node undrain {node}`"),
         Blocker::Unhealthy if state.is_frozen() => "run `berth operator resume`".to_owned(),

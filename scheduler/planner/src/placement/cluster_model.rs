@@ -155,6 +155,7 @@ impl<'a> ClusterModel<'a> {
     pub(super) fn eligible(&mut self, pending: &PendingStep<'_>) -> NodeSet {
         let group = pending.group;
         let mut nodes = self.hosts.for_class(self.state, group.class);
+        self.hosts.retain_admitting(&mut nodes, self.state, group.tenant);
         match self.pin(pending).unwrap_or(&group.affinity).clone() {
             Affinity::Any => {}
             Affinity::Node(node) => nodes.intersect(&self.hosts.slot(node).into_iter().collect()),

@@ -1,6 +1,7 @@
 //! Placement tests, all run through the state machine. A prefix such as `d4_` refers to a worked example in
 //! `scheduler/planner/fair-share.md`.
 
+mod binding;
 mod fit;
 mod order;
 mod planner;

@@ -69,7 +69,7 @@ impl Service {
 }
 
 fn subject<T>(request: &Request<T>) -> Option<berth_tls::Identity> {
-    request.extensions().get::<PeerInfo>()?.identity.clone()
+    request.extensions().get::<PeerInfo>()?.identity().cloned()
 }
 
 #[tonic::async_trait]

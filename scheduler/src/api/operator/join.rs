@@ -1,51 +1,34 @@
-//! The `Join` service: servers and agents join the cluster by exchanging a token for a certificate.
+//! The `Join` service: servers and agents exchange a join token for a certificate, and agents renew theirs.
 
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
 
+use berth_proto::convert::status::from_status;
 use berth_proto::v1::join_server::Join;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::ChangeRequest;
-use berth_tls::{CertificateAuthority, Credentials, Identity};
+use berth_raft::membership::{MemberId, Suffrage};
+use berth_state::{CertificateStatus, State};
+use berth_tls::{Certificate, CertificateRequest, Credentials, Identity, Keyring};
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, IdentityChange, NodeJoin};
+use berth_types::encoding::stored;
+use berth_types::model::{CertificateClaims, CertificateSerial, JoinTerms, NodeBinding};
 use berth_types::name::NameKind;
 use tonic::{Request, Response, Status};
 
 use super::is_address;
 use crate::api::authorize::Authorized;
-use crate::api::{Api, Subsystems, error_status, failed, invalid};
-use crate::auth::Resource;
+use crate::api::{Api, Subsystems, error_status, failed, invalid, unexpected};
+use crate::auth::certificates::{NodeCredential, timestamp};
+use crate::auth::{Peer, Resource};
 use crate::raft_log::audit::audit_event;
 
 /// Length and first byte of an uncompressed P-256 point.
 const P256_POINT: (usize, u8) = (65, 4);
-
-impl Subsystems {
-    fn ca(&self) -> Result<&CertificateAuthority, Status> {
-        let ca = self.keys.as_deref().and_then(Credentials::signer);
-        ca.ok_or_else(|| {
-            let message = "this cluster was started without a CA, so it cannot issue certificates";
-            error_status(ErrorCode::Membership, message)
-        })
-    }
-
-    fn sign(&self, subject: &Identity, public_key: &[u8]) -> Result<Vec<u8>, Status> {
-        if (public_key.len(), public_key.first()) != (P256_POINT.0, Some(&P256_POINT.1)) {
-            return Err(invalid("public_key", "must be a P-256 point"));
-        }
-        let signed = self.ca()?.sign(subject, public_key, SystemTime::now());
-        let signed = signed.map_err(|error| error_status(ErrorCode::Internal, error.to_string()))?;
-        Ok(signed.to_vec())
-    }
-}
-
-/// Rejects anonymous callers. Joining requires a token or certificate even while authentication is disabled,
-/// because the issued certificate stays valid afterward.
-fn require_credentials(admitted: &Authorized<'_>) -> Result<(), Status> {
-    if admitted.is_anonymous() {
-        Err(error_status(ErrorCode::Token, "joining requires a token from `berth operator join-token`"))
-    } else {
-        admitted.require_encryption()
-    }
-}
+/// How long `RenewNode` waits for a rotation.
+const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 
 #[tonic::async_trait]
 impl Join for Api {
@@ -53,47 +36,62 @@ impl Join for Api {
         &self,
         request: Request<v1::JoinNodeRequest>,
     ) -> Result<Response<v1::JoinNodeReply>, Status> {
+        let presented = presented_certificate(&request).and_then(NodeCredential::of);
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !NameKind::Node.is_valid(&request.node) {
             return Err(invalid("node", "must be a valid node name"));
         }
-        require_credentials(&admitted)?;
-        let subject = Identity::Node(request.node);
-        if admitted.certificate().is_some_and(|own| *own != subject) {
-            return Err(error_status(ErrorCode::Denied, "a node can renew only its own certificate"));
+        let issuer = Issuer::new(&admitted, &request.public_key)?;
+        if let Some(Identity::Node(_)) = admitted.certificate() {
+            return Err(error_status(ErrorCode::Denied, JOIN_TOKEN_REQUIRED));
         }
-        let server = admitted.server;
-        if let (Identity::Node(name), None) = (&subject, admitted.certificate()) {
-            // Only the leader knows which agents are connected. Redirect to it, unless it has no CA and
-            // cannot issue certificates.
-            let log = &server.log;
-            let leader = log.node().status().borrow().leader;
-            if let (false, Some(leader)) = (log.is_leader(), leader)
-                && log.has_keys(leader).await == Some(true)
-            {
-                return Err(failed(&log.not_leader().await));
+        let state = &admitted.read(false).await?.state;
+        let own = presented.filter(|own| {
+            own.name == request.node
+                && state.certificate_status(&own.name, own.certificate.serial) == CertificateStatus::Valid
+        });
+        let issued = match own {
+            Some(own) if !own.is_expired() => None,
+            expired => {
+                let terms = join_terms(&admitted, state, &request.node)?;
+                // A host that proves with its expired certificate to be the node keeps the node's binding.
+                let (may_replace, binding) = match (terms.node, expired) {
+                    (Some(_), _) => (true, terms.binding),
+                    (None, Some(_)) => (true, None),
+                    (None, None) => (may_enable_tls(admitted.server, state, &request.node), terms.binding),
+                };
+                let (expires, authority) = (timestamp(issuer.expiry()), issuer.keyring.fingerprint().0);
+                let join = NodeJoin { expires, authority, may_replace, binding };
+                Some(add_node(&admitted, &issuer, request.node, join).await?)
             }
-            if server.known_agents.contains(name) {
-                let message = format!(
-                    "node `{name}` is already in use; choose a different `--name`, or stop the \
-                     other agent first"
-                );
-                return Err(error_status(ErrorCode::NodeInService, message));
-            }
+        };
+        Ok(Response::new(v1::JoinNodeReply { issued, servers: admitted.server.addresses().await }))
+    }
+
+    async fn renew_node(
+        &self,
+        request: Request<v1::RenewNodeRequest>,
+    ) -> Result<Response<v1::RenewNodeReply>, Status> {
+        let presented = presented_certificate(&request).cloned();
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let mut keys = admitted.server.credentials()?.live();
+        let issuer = Issuer::new(&admitted, &request.public_key)?;
+        // Only operators get here without a node certificate of their own.
+        let certificate = presented.filter(|certificate| matches!(certificate.identity, Identity::Node(_)));
+        let certificate = certificate.or_else(|| issuer.keyring.verify(&request.certificate));
+        let Some((node, certificate)) = certificate.as_ref().and_then(NodeCredential::of).zip(certificate)
+        else {
+            return Err(invalid("certificate", "must be a node certificate from a trusted CA"));
+        };
+        node.check(&admitted.server.log).map_err(|error| failed(&error.detail()))?;
+        record_certificate(&admitted, &node).await?;
+        let is_due = issuer.keyring.is_due_for_renewal(&certificate, issuer.now);
+        let issued = if is_due { Some(renew(&admitted, &issuer, node).await?) } else { None };
+        if request.wait && !is_due {
+            // Either way, the agent asks again.
+            let _ = tokio::time::timeout(RENEWAL_WAIT, keys.changed()).await;
         }
-        let certificate = server.sign(&subject, &request.public_key)?;
-        if admitted.certificate().is_none()
-            && let Identity::Node(name) = &subject
-        {
-            admitted.audit(audit_event("", "approve node join", name, [])).await?;
-        }
-        let ca = server.ca()?.certificate().to_vec();
-        let servers = server.addresses().await;
-        Ok(Response::new(v1::JoinNodeReply {
-            ca_certificate: ca.into(),
-            certificate: certificate.into(),
-            servers,
-        }))
+        Ok(Response::new(v1::RenewNodeReply { issued, servers: admitted.server.addresses().await }))
     }
 
     async fn join_server(
@@ -104,11 +102,7 @@ impl Join for Api {
         if !is_address(&request.address) {
             return Err(invalid("address", "must be a host:port that the other members can reach"));
         }
-        require_credentials(&admitted)?;
-        let server = admitted.server;
-        // Fail before adding the member if there is no CA.
-        let ca = server.ca()?.certificate().to_vec();
-        let node = server.log.node();
+        let (server, issuer) = (admitted.server, Issuer::new(&admitted, &request.public_key)?);
         let id = match request.member_id {
             0 => {
                 let address = request.address.clone();
@@ -117,24 +111,20 @@ impl Join for Api {
                 added.id
             }
             known => {
+                check_needs_certificate(server, known, &request.address)?;
                 admitted.audit(audit_event("", "issue server certificate", &known.to_string(), [])).await?;
                 known
             }
         };
+        let node = server.log.node();
         let members = node.status().borrow().membership.clone();
-        if members.get(id).is_none() {
-            return Err(error_status(ErrorCode::UnknownMember, format!("member {id} not found")));
-        }
-        let certificate = server.sign(&Identity::Server(id), &request.public_key)?;
-        let members = members.members().filter(|member| member.id != id);
-        let members =
-            members.map(|member| v1::JoinedMember { id: member.id, address: member.address.clone() });
+        let others = members.members().filter(|member| member.id != id);
+        let others = others.map(|member| v1::JoinedMember { id: member.id, address: member.address.clone() });
         Ok(Response::new(v1::JoinServerReply {
-            ca_certificate: ca.into(),
-            certificate: certificate.into(),
+            issued: Some(issuer.issue(&Identity::Server(id), &[])?),
             cluster_id: node.identity().cluster.to_string(),
             id,
-            members: members.collect(),
+            members: others.collect(),
         }))
     }
 
@@ -143,17 +133,168 @@ impl Join for Api {
         request: Request<v1::ServerKeysRequest>,
     ) -> Result<Response<v1::ServerKeysReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
-        if !matches!(admitted.certificate(), Some(Identity::Server(_))) {
-            return Err(error_status(
-                ErrorCode::Denied,
-                "only a server with a certificate can fetch the cluster's private keys",
-            ));
-        }
-        let server = admitted.server;
-        let secrets_key = server.keys.as_deref().and_then(Credentials::secrets_key).map(|key| key.to_vec());
-        Ok(Response::new(v1::ServerKeysReply {
-            ca_key: server.ca()?.private_key().into(),
-            secrets_key: secrets_key.unwrap_or_default().into(),
-        }))
+        let Some(Identity::Server(member)) = admitted.certificate() else {
+            let message = "only a server with a certificate can fetch the cluster's private keys";
+            return Err(error_status(ErrorCode::Denied, message));
+        };
+        admitted.audit(audit_event("", "send keys to server", &member.to_string(), [])).await?;
+        let keyring = admitted.server.credentials()?.keyring().encode().into();
+        Ok(Response::new(v1::ServerKeysReply { keyring }))
     }
+}
+
+const JOIN_TOKEN_REQUIRED: &str = "joining requires a token from `berth operator join-token`";
+
+impl Subsystems {
+    pub(super) fn credentials(&self) -> Result<&Arc<Credentials>, Status> {
+        let message = "this server has no CA; see docs/guides/access-control.md to enable TLS";
+        self.keys.as_ref().ok_or_else(|| error_status(ErrorCode::Membership, message))
+    }
+}
+
+/// Issues one certificate. It is created before anything is written, so that a request that cannot get a
+/// certificate changes nothing.
+struct Issuer<'a> {
+    keyring: Arc<Keyring>,
+    public_key: &'a [u8],
+    now: SystemTime,
+}
+
+impl<'a> Issuer<'a> {
+    fn new(admitted: &Authorized<'_>, public_key: &'a [u8]) -> Result<Issuer<'a>, Status> {
+        if (public_key.len(), public_key.first()) != (P256_POINT.0, Some(&P256_POINT.1)) {
+            return Err(invalid("public_key", "must be a P-256 point"));
+        }
+        // This applies even while authentication is disabled, because the certificate stays valid afterward.
+        if admitted.is_anonymous() {
+            return Err(error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED));
+        }
+        admitted.require_encryption()?;
+        Ok(Issuer { keyring: admitted.server.credentials()?.keyring(), public_key, now: SystemTime::now() })
+    }
+
+    fn expiry(&self) -> SystemTime {
+        Certificate::expiry_if_issued(self.now)
+    }
+
+    fn issue(&self, identity: &Identity, claims: &[u8]) -> Result<v1::IssuedCertificate, Status> {
+        let request = CertificateRequest { identity, public_key: self.public_key, claims, issued: self.now };
+        let signed = self.keyring.signer().and_then(|authority| authority.sign(&request).ok());
+        let signed =
+            signed.ok_or_else(|| error_status(ErrorCode::Internal, "cannot sign the certificate"))?;
+        Ok(v1::IssuedCertificate {
+            certificate: signed.into(),
+            keyring: self.keyring.public().encode().into(),
+        })
+    }
+
+    fn issue_to_node(
+        &self,
+        name: String,
+        serial: CertificateSerial,
+        binding: Option<&NodeBinding>,
+    ) -> Result<v1::IssuedCertificate, Status> {
+        let claims = CertificateClaims { serial, binding: binding.cloned() };
+        self.issue(&Identity::Node(name), &stored::write(&claims, u32::MAX))
+    }
+}
+
+/// Returns the client certificate of a request's connection, even if the request authenticates with a token.
+pub(in crate::api) fn presented_certificate<T>(request: &Request<T>) -> Option<&Certificate> {
+    match request.extensions().get::<Peer>()? {
+        Peer::Remote(remote) => remote.certificate.as_ref(),
+        Peer::Local { .. } => None,
+    }
+}
+
+/// Records a node's certificate the first time that it is used, which invalidates the previous one.
+pub(in crate::api) async fn record_certificate(
+    admitted: &Authorized<'_>,
+    node: &NodeCredential,
+) -> Result<(), Status> {
+    let recorded =
+        admitted.server.log.latest().state.identity(&node.name).and_then(|identity| identity.certificate);
+    if recorded.is_none_or(|recorded| recorded.serial < node.certificate.serial) {
+        let change = IdentityChange::Confirm { certificate: node.certificate, binding: node.binding.clone() };
+        admitted.write(None, Command::ChangeIdentity { node: node.name.clone(), change }).await?;
+    }
+    Ok(())
+}
+
+/// Returns the terms of the caller's token, and checks that they allow this name.
+fn join_terms(admitted: &Authorized<'_>, state: &State, name: &str) -> Result<JoinTerms, Status> {
+    let Some(hash) = admitted.token() else { return Ok(JoinTerms::default()) };
+    // Without this check, a token that was revoked a moment ago would join unbound.
+    let token = state.tables().tokens.get(&hash);
+    let terms = token.ok_or_else(|| error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED))?.join.clone();
+    match &terms.node {
+        Some(only) if only != name => {
+            let message =
+                format!("cannot join as `{name}`: the token is for node `{only}`; pass --name {only}");
+            Err(error_status(ErrorCode::Denied, message))
+        }
+        Some(_) | None => Ok(terms),
+    }
+}
+
+/// Returns whether a node may get its first certificate without a token that names it. That is the case while
+/// authentication is disabled, when any agent can use any name anyway.
+fn may_enable_tls(server: &Subsystems, state: &State, name: &str) -> bool {
+    let has_certificate = state.identity(name).is_some_and(|identity| identity.certificate.is_some());
+    server.insecure && !state.tables().header.auth_required && !has_certificate
+}
+
+async fn add_node(
+    admitted: &Authorized<'_>,
+    issuer: &Issuer<'_>,
+    name: String,
+    join: NodeJoin,
+) -> Result<v1::IssuedCertificate, Status> {
+    let command = Command::ChangeIdentity { node: name.clone(), change: IdentityChange::Join(join) };
+    // A name that is in use has the error code `JobBusy`. Deny the request instead, so that it is audited.
+    let (_, reply) = admitted.write(None, command).await.map_err(|status| match from_status(&status) {
+        Some(detail) if detail.error() == ErrorCode::JobBusy => {
+            error_status(ErrorCode::Denied, detail.message)
+        }
+        Some(_) | None => status,
+    })?;
+    let Reply::Joined { serial } = reply else { return Err(unexpected(&reply)) };
+    tracing::info!(node = name, by = admitted.subject(), "a node has joined");
+    let view = admitted.server.log.latest();
+    let binding = view.state.binding(&name);
+    issuer.issue_to_node(name, serial, binding)
+}
+
+async fn renew(
+    admitted: &Authorized<'_>,
+    issuer: &Issuer<'_>,
+    node: NodeCredential,
+) -> Result<v1::IssuedCertificate, Status> {
+    let state = &admitted.read(false).await?.state;
+    node.check(&admitted.server.log).map_err(|error| failed(&error.detail()))?;
+    // Audit each certificate's renewal only once, so that a node cannot flood the audit log.
+    if !state.identity(&node.name).is_some_and(|identity| identity.renewing) {
+        let command = Command::ChangeIdentity { node: node.name.clone(), change: IdentityChange::Renew };
+        admitted.write(None, command).await?;
+    }
+    let current = node.certificate.serial;
+    let serial = CertificateSerial { renewals: current.renewals.saturating_add(1), ..current };
+    let binding = state.binding(&node.name);
+    issuer.issue_to_node(node.name, serial, binding)
+}
+
+/// Checks that a member cannot have a certificate yet, so that a join token cannot impersonate it.
+fn check_needs_certificate(server: &Subsystems, id: MemberId, address: &str) -> Result<(), Status> {
+    let member = server.log.node().status().borrow().membership.get(id).cloned();
+    let member =
+        member.ok_or_else(|| error_status(ErrorCode::UnknownMember, format!("member {id} not found")))?;
+    let is_still_joining = member.suffrage == Suffrage::Learner && member.address == address;
+    if is_still_joining || server.mixed.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot issue a certificate to member {id}: it has already joined; run `berth operator remove {id}`, and \
+         join with an empty data directory"
+    );
+    Err(error_status(ErrorCode::Denied, message))
 }

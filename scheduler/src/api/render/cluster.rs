@@ -6,6 +6,7 @@ use berth_proto::convert::tenant::policy_to_proto;
 use berth_proto::convert::{self, ProtoEnum, facts, notify};
 use berth_proto::v1;
 use berth_state::State;
+use berth_tls::Fingerprint;
 use berth_types::id::{NodeHandle, NotificationHandle, ResourceHandle, TenantHandle};
 use berth_types::model::{
     InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec, TenantDay,
@@ -113,6 +114,14 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
             .map(|unhealthy| v1::UnhealthyView { text: unhealthy.text.clone(), since_ms: unhealthy.since.0 }),
         over_quota_tenants: node.facts.over_disk_quota.len() as u64,
         previous_host_attempts: before.map(|before| state.index().attempts_on(before).count() as u64).sum(),
+        binding: state.binding(&node.name).map(convert::binding::to_proto),
+        certificate: state.identity(&node.name).and_then(|identity| {
+            identity.certificate.map(|certificate| v1::CertificateView {
+                expires_ms: certificate.expires.0,
+                revoked: identity.revoked,
+                ca_fingerprint: Fingerprint(certificate.authority).to_string(),
+            })
+        }),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `Tokens` service.
 
 use berth_proto::convert::ProtoEnum;
-use berth_proto::convert::token;
+use berth_proto::convert::{binding, token};
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::Command;
@@ -62,6 +62,8 @@ impl Tokens for Api {
                 created_ms: token.created.0,
                 expires_ms: token.expires.map(|at| at.0),
                 by: token.by.clone(),
+                node: token.join.node.clone(),
+                binding: token.join.binding.as_ref().map(binding::to_proto),
             })
         });
         let mut tokens: Vec<v1::TokenView> = tokens.collect();

@@ -2,12 +2,15 @@
 
 use std::iter;
 
-use berth_types::command::TokenSpec;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{ReencryptedValue, TokenSpec};
+use berth_types::encoding::hash;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::job_spec::upload::Bytes;
-use berth_types::model::{AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, Role, Secret, Token};
+use berth_types::model::{
+    AuditEvent, AuditEventKind, AuditRecord, JoinTerms, PREVIOUS_VALUES_MAX, Role, Secret, Token,
+};
 use berth_types::name::{NameKind, is_secret_name};
 
 use super::Change;
@@ -45,6 +48,10 @@ impl Change<'_> {
             }
             _ => {}
         }
+        if spec.role != Role::Node && spec.join != JoinTerms::default() {
+            return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
+        }
+        self.check_binding_tenants(spec.join.binding.as_ref())?;
         self.remove_expired_tokens();
         if self.state.token_named(tenant, &spec.name).is_some() {
             return Err(Rejection::InUse(format!(
@@ -66,6 +73,7 @@ impl Change<'_> {
             created: self.now,
             expires: spec.lifetime.map(|lifetime| self.now + lifetime),
             by: self.actor.clone(),
+            join: spec.join,
         };
         tokens.insert(spec.hash, token);
         Ok(Reply::Done)
@@ -146,6 +154,17 @@ impl Change<'_> {
             Some(_) => Ok(Reply::Done),
             None => Err(Rejection::UnknownSecret(name)),
         }
+    }
+
+    pub(super) fn reencrypt_secrets(&mut self, values: Vec<ReencryptedValue>) -> Reply {
+        for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
+            let Some(tenant) = self.state.tenant_named(&tenant) else { continue };
+            self.state.tables.secrets.update(&(tenant, name), |secret| {
+                let all = iter::once(&mut secret.ciphertext).chain(&mut secret.previous);
+                all.filter(|old| hash::of(&**old) == replaces).for_each(|old| old.clone_from(&ciphertext));
+            });
+        }
+        Reply::Done
     }
 
     /// Appends an audit event, evicting the oldest event of the same kind if the log is full.

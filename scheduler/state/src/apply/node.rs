@@ -1,7 +1,8 @@
 //! The node lifecycle: `RegisterNode`, `DrainNode`, `RemoveNode` and `AdmitNode`. The submodules handle disconnected
-//! nodes and pools.
+//! nodes, identities and pools.
 
 mod disconnect;
+mod identity;
 mod pool;
 
 use std::sync::Arc;
@@ -25,10 +26,11 @@ impl Change<'_> {
     /// agent with a different journal has no record of those attempts and may not have the run directories.
     /// In that case, the attempts stay with the old node record and the agent gets a new record. If the
     /// original host reconnects, it reclaims its record and the node name.
-    pub(super) fn register_node(&mut self, registration: Registration) -> Result<Reply, Rejection> {
+    pub(super) fn register_node(&mut self, mut registration: Registration) -> Result<Reply, Rejection> {
         if self.state.tables.removed.get(&registration.journal).is_some() {
             return Err(Rejection::NodeRemoved(registration.name));
         }
+        registration.facts = self.state.bound_facts(&registration.name, registration.facts);
         let state = &*self.state;
         let holder = state.node_named(&registration.name);
         let same_journal = |handle: &NodeHandle| state.node(*handle).journal == registration.journal;
@@ -166,9 +168,13 @@ impl Change<'_> {
         }
     }
 
-    /// Removes a node that is out of service and has no attempts or files.
+    /// Removes a node that is out of service and has no attempts or files, and revokes its certificate.
     pub(super) fn remove_node(&mut self, name: &str) -> Result<Reply, Rejection> {
-        let handle = self.state.node_named(name).ok_or_else(|| Rejection::UnknownNode(name.to_owned()))?;
+        let Some(handle) = self.state.node_named(name) else {
+            // A host may have joined without ever registering.
+            let revoked = self.revoke_certificate(name).then_some(Reply::Done);
+            return revoked.ok_or_else(|| Rejection::UnknownNode(name.to_owned()));
+        };
         let node = self.state.node(handle);
         if node.state == NodeState::Ready && node.drain.is_none() {
             return Err(Rejection::NodeInService(name.to_owned()));
@@ -182,6 +188,7 @@ impl Change<'_> {
             return Err(Rejection::NodeHasFiles { node: name.to_owned(), runs });
         }
         self.check_volumes_on(handle, name)?;
+        self.revoke_certificate(name);
         self.deny_node(handle);
         self.delete_node(handle);
         Ok(Reply::Done)
@@ -197,6 +204,7 @@ impl Change<'_> {
             if self.state.node(handle).state == NodeState::Ready {
                 return Err(Rejection::NodeInService(name.to_owned()));
             }
+            self.revoke_certificate(name);
             dead.push(handle);
         }
         for handle in dead {
@@ -207,18 +215,30 @@ impl Change<'_> {
         Ok(Reply::Done)
     }
 
-    /// Allows agents of removed nodes with this name to register again.
+    /// Allows agents of removed nodes with this name to register again, and reinstates the name's certificate.
     pub(super) fn admit_node(&mut self, name: &str) -> Result<Reply, Rejection> {
+        let has_identity = self
+            .state
+            .tables
+            .identities
+            .update(&name.to_owned(), |identity| identity.revoked = false)
+            .is_some();
+        // Succeed if the node was already admitted, so that the request is idempotent.
+        if self.allow_journals(name) || has_identity || self.state.node_named(name).is_some() {
+            Ok(Reply::Done)
+        } else {
+            Err(Rejection::UnknownNode(name.to_owned()))
+        }
+    }
+
+    /// Takes the agents with this name off the deny list. Returns false if there were none.
+    fn allow_journals(&mut self, name: &str) -> bool {
         let removed = self.state.tables.removed.iter().filter(|(_, removed)| removed.name == name);
         let journals: Vec<JournalId> = removed.map(|(journal, _)| *journal).collect();
-        // Succeed if the node was already admitted, so that the request is idempotent.
-        if journals.is_empty() && self.state.node_named(name).is_none() {
-            return Err(Rejection::UnknownNode(name.to_owned()));
+        for journal in &journals {
+            self.state.tables.removed.remove(journal);
         }
-        for journal in journals {
-            self.state.tables.removed.remove(&journal);
-        }
-        Ok(Reply::Done)
+        !journals.is_empty()
     }
 
     /// Adds the node's agent to the deny list. If the list is full, the oldest entry is evicted and that

@@ -107,7 +107,10 @@ impl Change<'_> {
     /// or its name now refers to another volume.
     fn adopt_volume(&mut self, restore: &Restore, node: NodeHandle, dir: &str) -> Option<()> {
         let (tenant, name, number) = Volume::parse_dir_name(dir)?;
-        let tenant = self.state.tenant_named(tenant)?;
+        let tenant = self
+            .state
+            .tenant_named(tenant)
+            .filter(|tenant| self.state.may_run_on(*tenant, self.state.node(node)))?;
         let known = self.state.volume(tenant, name).map(|volume| volume.number);
         if known == Some(number) {
             return Some(());
@@ -181,7 +184,7 @@ impl Change<'_> {
             Some(attempt) => attempt.node == node && attempt.is_live(),
             None => restore.lost().contains(&handle),
         };
-        if !is_relevant {
+        if !is_relevant || !self.may_have_run(node, &recovered) {
             return;
         }
         if let Some(user) = recovered.user {
@@ -207,6 +210,17 @@ impl Change<'_> {
             self.record_latest(downstream_key(&labels.tenant, &labels.job, None), handle);
         }
         self.state.tables.recovered.insert(handle, (node, Arc::new(recovered)));
+    }
+
+    /// Returns whether an attempt could have been placed on the node that reports it. Otherwise, a node could
+    /// get the secrets of any tenant by claiming to be running one of its tasks.
+    fn may_have_run(&self, node: NodeHandle, recovered: &RecoveredAttempt) -> bool {
+        let (state, labels) = (&*self.state, &recovered.labels);
+        let Some(node) = state.tables.nodes.get(node) else { return false };
+        let of_run = state.run_with_id(labels.run).map(|run| state.job(state.run(run).job).tenant);
+        let tenant = of_run.or_else(|| state.tenant_named(&labels.tenant));
+        // An attempt of an unknown tenant matches no job, and is only listed as dropped.
+        tenant.is_none_or(|tenant| state.may_run_on(tenant, node))
     }
 
     /// Records `attempt` under `key` unless a later attempt is already recorded, and returns the previous

@@ -11,8 +11,8 @@ use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     Attempt, AuditRecord, Batch, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
-    LatestJoin, Materialization, Node, Notification, Outcome, Outputs, Pool, Preemption, Progress,
-    PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
+    LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool, Preemption,
+    Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
     STOP_AFTER_S, Secret, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent,
     Upload, Usage, Volume, Window, WorkItem,
 };
@@ -169,6 +169,8 @@ tables! {
     72: admin_audit_log: ColdTable<u64, AuditRecord>,
     73: job_audit_log: ColdTable<u64, AuditRecord>,
     74: run_audit_log: ColdTable<u64, AuditRecord>,
+    /// The certificate and binding of each node name.
+    79: identities: ColdTable<String, NodeIdentity>,
     /// Attempts that nodes reported after a restore and that the cluster has not adopted yet, each with its
     /// node. For each task, only the latest attempt in each retry of the run is stored.
     80: recovered: ColdTable<AttemptHandle, (NodeHandle, Arc<RecoveredAttempt>)>,

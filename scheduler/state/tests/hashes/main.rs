@@ -4,6 +4,7 @@
 
 mod commands;
 mod data;
+mod identities;
 mod notifications;
 mod pools;
 mod shares;
@@ -33,6 +34,7 @@ impl Hashes {
         pools::add(&mut hashes);
         shares::add(&mut hashes);
         data::add(&mut hashes);
+        identities::add(&mut hashes);
         hashes
     }
 

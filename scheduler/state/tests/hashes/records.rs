@@ -460,6 +460,7 @@ pub(crate) fn facts() -> NodeFacts {
         shared: Some("nfs".into()),
         unhealthy: Some("no room on /var/lib/berth".into()),
         over_disk_quota: [].into(),
+        tenants: [].into(),
     }
 }
 

@@ -74,6 +74,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/nodes/{name}/drain", "Nodes/Drain"),
     route(Method::POST, "/v1/nodes/{name}/undrain", "Nodes/Undrain"),
     route(Method::POST, "/v1/nodes/{name}/admit", "Nodes/Admit"),
+    route(Method::POST, "/v1/nodes/{name}/revoke", "Nodes/Revoke"),
+    route(Method::PUT, "/v1/nodes/{name}/binding", "Nodes/Bind"),
     route(Method::GET, "/v1/tenants", "Tenants/List"),
     route(Method::POST, "/v1/tenants", "Tenants/Apply"),
     route(Method::PUT, "/v1/tenants", "Tenants/ApplyAll"),

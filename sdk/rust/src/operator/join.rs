@@ -1,8 +1,8 @@
 //! Adds agents and servers to a cluster.
 
 use berth_proto::v1::join_client::JoinClient;
-use berth_proto::v1::{JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
-use berth_tls::{CredentialBundle, HostKey, SignedEpoch};
+use berth_proto::v1::{IssuedCertificate, JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
+use berth_tls::{CredentialBundle, HostKey, Keyring, SignedEpoch};
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::{Client, call};
@@ -18,30 +18,30 @@ pub struct JoinedServer {
     pub members: Vec<(u64, String)>,
 }
 
+/// The result of [`Client::join_node`].
+#[derive(Debug, Clone)]
+pub struct JoinedNode {
+    /// `None` if the client already has a valid certificate for the node, which it should keep using.
+    pub credentials: Option<CredentialBundle>,
+    /// The server addresses for agents.
+    pub servers: Vec<String>,
+}
+
 impl Client {
-    /// Requests a certificate for a node's agent. Also returns the server addresses for agents.
+    /// Exchanges this client's join token for a node certificate. If the client also has the node's expired
+    /// certificate, any agent join token will do.
     ///
     /// # Errors
-    /// Returns [`Error::Conflict`] if the cluster does not use TLS.
-    pub async fn join_node(
-        &self,
-        node: &str,
-        key: &HostKey,
-    ) -> Result<(CredentialBundle, Vec<String>), Error> {
+    /// Returns [`Error::Conflict`] if the cluster does not use TLS, or if another node has the name.
+    pub async fn join_node(&self, node: &str, key: &HostKey) -> Result<JoinedNode, Error> {
         let request = JoinNodeRequest { node: node.to_owned(), public_key: key.public_key().to_vec().into() };
         let reply = self.read(call!(JoinClient::join_node, request)).await?;
-        let credentials = CredentialBundle {
-            ca_certificate: reply.ca_certificate.to_vec(),
-            certificate: reply.certificate.to_vec(),
-            secrets: None,
-            signed_epoch: None,
-        };
-        Ok((credentials, reply.servers))
+        Ok(JoinedNode { credentials: reply.issued.map(bundle).transpose()?, servers: reply.servers })
     }
 
     /// Adds a server with the peer address `address` to the cluster and requests its certificate. Repeating
-    /// the call before the member becomes a voter returns the same member. A server that is already a member
-    /// can pass its ID to request only a certificate.
+    /// the call before the member becomes a voter returns the same member. A member that has no certificate yet
+    /// can pass its ID to request only that.
     ///
     /// # Errors
     /// See [`Client::add_member`].
@@ -58,21 +58,27 @@ impl Client {
         };
         let reply = self.write(IdempotencyKey::random(), call!(JoinClient::join_server, request)).await?;
         let credentials = CredentialBundle {
-            ca_certificate: reply.ca_certificate.to_vec(),
-            certificate: reply.certificate.to_vec(),
-            secrets: None,
             signed_epoch: self.config().epoch.text().as_deref().and_then(SignedEpoch::parse),
+            ..bundle(reply.issued.unwrap_or_default())?
         };
         let members = reply.members.into_iter().map(|member| (member.id, member.address)).collect();
         Ok((credentials, JoinedServer { cluster_id: reply.cluster_id, id: reply.id, members }))
     }
 
-    /// Fetches the keys that all servers share: the CA's private key and the key that encrypts secrets.
+    /// Fetches the keys that all servers share: the private keys of the CAs and the keys that encrypt secrets.
     ///
     /// # Errors
     /// Returns [`Error::Denied`] unless this client has a server certificate.
-    pub async fn server_keys(&self) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        let reply = self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?;
-        Ok((reply.ca_key.to_vec(), reply.secrets_key.to_vec()))
+    pub async fn server_keys(&self) -> Result<Keyring, Error> {
+        decode_keyring(&self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?.keyring)
     }
+}
+
+fn bundle(issued: IssuedCertificate) -> Result<CredentialBundle, Error> {
+    let (certificate, keyring) = (issued.certificate.to_vec(), decode_keyring(&issued.keyring)?);
+    Ok(CredentialBundle { certificate, keyring, signed_epoch: None })
+}
+
+fn decode_keyring(bytes: &[u8]) -> Result<Keyring, Error> {
+    Keyring::decode(bytes).map_err(|_| Error::Malformed { what: "the keyring" })
 }

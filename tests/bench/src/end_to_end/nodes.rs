@@ -34,7 +34,7 @@ pub(crate) struct Nodes {
 }
 
 /// Runs the nodes until a signal arrives. `servers` is a comma-separated list. `BERTH_TOKEN` may hold a token
-/// with the `node` role.
+/// with the `operator` role.
 pub(crate) fn run(count: &str, servers: &str) -> Result<ExitCode> {
     let count: usize = count.parse().context("COUNT must be a number")?;
     let servers: Vec<String> = servers.split(',').map(str::to_owned).collect();

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT};
@@ -75,10 +76,22 @@ impl SecureServer {
 
     /// Starts an agent with settings from environment variables.
     pub(crate) async fn node_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<Node> {
+        self.start_node(name, &["--server", &self.socket], variables).await
+    }
+
+    /// Starts an agent that connects over mTLS, with a new join token that has these options.
+    pub(crate) async fn joined_node(&self, name: &str, options: &[&str]) -> Result<Node> {
+        let output = self.local(&[&["operator", "join-token", "agent", "-o", "json"], options].concat())?;
+        check_output(&output, 0, &[])?;
+        let output: Value = serde_json::from_slice(&output.stdout)?;
+        self.start_node(name, &["--join", output["join"].as_str().context("no join token")?], &[]).await
+    }
+
+    async fn start_node(&self, name: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Node> {
         let data_dir = self.dir.join(format!("agent-{name}"));
         let cgroup = format!("berth-test-{}-secure-{name}", std::process::id());
         let mut agent = programs::command("berth");
-        agent.args(["agent", "--name", name, "--server", &self.socket, "--metrics-listen", "127.0.0.1:0"]);
+        agent.args(["agent", "--name", name, "--metrics-listen", "127.0.0.1:0"]).args(flags);
         agent.arg("--data-dir").arg(&data_dir).stdout(Stdio::null());
         agent.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         agent.env("BERTH_POLICY_HOST_NETWORK", "true").env("BERTH_POLICY_WRITABLE_PATHS", &self.dir);

@@ -1,20 +1,18 @@
 //! Access control for local users, token holders and agents.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, JobSpec};
+use berth_client::JobSpec;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
-use crate::harness::daemon::Daemon;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, cgroups, programs, specs};
+use crate::harness::{programs, specs};
 
 /// The unprivileged user ID.
 const NOBODY: u32 = 65_534;
@@ -117,51 +115,6 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         let other_server =
             secure.command(&secure.port.replace("127.0.0.1", "localhost")).arg("whoami").output()?;
         check_output(&other_server, 5, &["no token"])
-    });
-}
-
-#[test]
-fn node_token_admits_agent_and_nothing_else() {
-    with_cluster(0, async |cluster| {
-        let secure = SecureServer::start(cluster).await?;
-        let token = secure.token(&["rack", "--role", "node"])?;
-        check_output(&secure.with_token(&token, &["run", "list"])?, 5, &["viewer"])?;
-        let file = secure.dir.join("token");
-        fs::write(&file, &token)?;
-        let cgroup = format!("berth-test-{}-guarded", std::process::id());
-        let data_dir = secure.dir.join("agent");
-        let agent = || {
-            let mut command = programs::command("berth");
-            command.args([
-                "agent",
-                "--name",
-                "a",
-                "--server",
-                &secure.port,
-                "--metrics-listen",
-                "127.0.0.1:0",
-            ]);
-            command.arg("--data-dir").arg(&data_dir).arg("--token-file").arg(&file).stdout(Stdio::null());
-            command.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
-            command
-        };
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
-        check_output(&agent().output()?, 3, &["readable by other users", "chmod 600"])?;
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
-        let running = Daemon::start("the agent", &mut agent(), &secure.dir.join("agent.log"))?;
-        let client = Client::connect(Config::new([&secure.socket]))?;
-        let spec = specs::shell("hello", 1, "100m", "true")?;
-        let ended = until("a node", READY_TIMEOUT, async || {
-            client.node("a").await?;
-            let submitted = client.submit(berth_client::Submit::spec(spec.clone()).start()).await?;
-            Ok(submitted.run)
-        });
-        let result = client.wait(&ended.await?).await?;
-        drop(running);
-        attempts::kill_all(&data_dir);
-        cgroups::remove(&cgroup);
-        ensure!(result.reason.is_success(), "{}", result.reason);
-        Ok(())
     });
 }
 

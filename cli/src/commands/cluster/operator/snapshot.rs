@@ -81,7 +81,7 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
     file.as_file().sync_all().map_err(write_error)?;
     let backup = read_backup(file.path())?;
     file.persist(path).map_err(|failed| write_error(failed.error))?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(write_error)?;
+    berth_durable::sync_parent(path).map_err(write_error)?;
     session.output.info(&format!("saved and verified {}", path.display()));
     if backup.metadata.authority.is_some() {
         session.output.info(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::State;
-use berth_types::id::{ClassHandle, NodeHandle, ResourceHandle};
+use berth_types::id::{ClassHandle, NodeHandle, ResourceHandle, TenantHandle};
 use berth_types::job_spec::{Constraint, ExecutorKind};
 use berth_types::model::{Node, NodeState, Packing};
 use berth_types::resources::{CPU, MEMORY, Resources};
@@ -31,6 +31,8 @@ pub(in crate::placement) struct Hosts {
     spreading: NodeSet,
     /// The nodes on which some tenant is over its disk quota.
     over_disk_quota: BTreeSet<Slot>,
+    /// The nodes that are bound to some tenants.
+    tenant_bound: BTreeSet<Slot>,
     with_requirement: BTreeMap<Requirement, NodeSet>,
     /// The schedulable nodes that meet all requirements of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
@@ -51,6 +53,8 @@ pub(super) enum Requirement {
     Executor(ExecutorKind),
     Meets(Constraint),
     SharedDir(String),
+    /// The node admits the tenant with these names of itself and its ancestors.
+    Admits(Vec<String>),
 }
 
 impl Requirement {
@@ -59,6 +63,7 @@ impl Requirement {
             Requirement::Executor(kind) => node.facts.executors.get(kind).is_some_and(|offer| offer.ready),
             Requirement::Meets(constraint) => constraint.matches(&node.name, &node.facts.attributes),
             Requirement::SharedDir(name) => node.facts.shared.as_ref() == Some(name),
+            Requirement::Admits(path) => node.facts.admits_tenant(path.iter().map(String::as_str)),
         }
     }
 }
@@ -122,6 +127,7 @@ impl Hosts {
             self.total.saturating_sub(&before.capacity);
         }
         self.over_disk_quota.remove(&slot);
+        self.tenant_bound.remove(&slot);
         if let Some(node) = node {
             self.total.add(&node.capacity);
             for (resource, _) in node.capacity.iter() {
@@ -129,6 +135,7 @@ impl Hosts {
             }
             self.spreading.set(slot, state.packing_of(node) == Packing::Spread);
             self.over_disk_quota.extend((!node.facts.over_disk_quota.is_empty()).then_some(slot));
+            self.tenant_bound.extend((!node.facts.tenants.is_empty()).then_some(slot));
         }
         self.schedulable.set(slot, node.is_some_and(|node| node.unschedulable_reason().is_none()));
         for (requirement, nodes) in &mut self.with_requirement {
@@ -175,14 +182,24 @@ impl Hosts {
         self.over_disk_quota.iter().copied()
     }
 
+    /// Retains the nodes whose binding admits a tenant.
+    pub(super) fn retain_admitting(&mut self, nodes: &mut NodeSet, state: &State, tenant: TenantHandle) {
+        if !self.tenant_bound.is_empty() {
+            let path = state.tenant_path(tenant).map(str::to_owned).collect();
+            nodes.intersect(self.with_requirement(Requirement::Admits(path)));
+        }
+    }
+
     pub(super) fn with_requirement(&mut self, requirement: Requirement) -> &NodeSet {
         if !self.with_requirement.contains_key(&requirement) {
             let nodes = match &requirement {
                 Requirement::Meets(constraint) => self.meeting(constraint),
-                Requirement::Executor(_) | Requirement::SharedDir(_) => connected(&self.records)
-                    .filter(|(_, node)| requirement.is_met_by(node))
-                    .map(|(slot, _)| slot)
-                    .collect(),
+                Requirement::Executor(_) | Requirement::SharedDir(_) | Requirement::Admits(_) => {
+                    connected(&self.records)
+                        .filter(|(_, node)| requirement.is_met_by(node))
+                        .map(|(slot, _)| slot)
+                        .collect()
+                }
             };
             self.with_requirement.insert(requirement.clone(), nodes);
         }

@@ -146,8 +146,10 @@ impl Change<'_> {
         }
     }
 
-    /// Declares an instance's node dead, so that its tasks are rescheduled immediately.
+    /// Declares an instance's node dead, so that its tasks are rescheduled immediately, and revokes its
+    /// certificate.
     fn abandon_instance(&mut self, name: &str) {
+        self.revoke_certificate(name);
         let Some(node) = self.state.node_named(name) else { return };
         if self.state.index.attempts_on(node).next().is_none() && !self.state.has_files(node) {
             return self.delete_node(node);
@@ -198,6 +200,7 @@ impl Change<'_> {
         off.sort_unstable();
         for (_, name) in off.iter().rev().skip(retained) {
             self.state.tables.instances.remove(name);
+            self.forget_identity(name);
         }
     }
 

@@ -23,7 +23,7 @@ impl Change<'_> {
     /// this call may handle a lower index of the same array instead.
     pub(in crate::apply) fn adopt(&mut self, restore: &Restore, attempt: AttemptHandle) {
         let Some((node, recovered)) = self.state.tables.recovered.remove(&attempt) else { return };
-        if self.state.tables.nodes.get(node).is_none() {
+        if !self.may_have_run(node, &recovered) {
             return;
         }
         // Replay the attempt at its original time, because by now the run may be past its `timeout`.

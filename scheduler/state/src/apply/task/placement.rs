@@ -173,6 +173,9 @@ impl Change<'_> {
         if let Some(reason) = node.unschedulable_reason() {
             return Err(Rejection::NodeUnschedulable(reason.to_owned()));
         }
+        if !self.state.may_run_on(self.state.tenant_of_step(step), node) {
+            return Err(Rejection::DoesNotFit("the node is bound to other tenants".to_owned()));
+        }
         if !node.facts.executors.get(&class.executor).is_some_and(|executor| executor.ready) {
             return Err(Rejection::DoesNotFit(format!(
                 "the node does not have the {} executor",

@@ -1,5 +1,6 @@
 mod disconnect;
 mod failures;
+mod identity;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptReport, AttemptUpdate, Command, DrainRequest, NodeReport, Placement};

@@ -9,7 +9,14 @@ use berth_types::time::Millis;
 use crate::testing::Cluster;
 
 fn token_spec(tenant: &str, name: &str, role: Role, hash: u128) -> TokenSpec {
-    TokenSpec { tenant: tenant.into(), name: name.into(), role, hash: TokenHash(hash), lifetime: None }
+    TokenSpec {
+        tenant: tenant.into(),
+        name: name.into(),
+        role,
+        hash: TokenHash(hash),
+        lifetime: None,
+        join: Default::default(),
+    }
 }
 
 impl Cluster {

@@ -1,0 +1,76 @@
+//! Checks of certificates, CA rotations and node bindings.
+
+use berth_client::api::NodeView;
+
+use super::format_names;
+use crate::doctor::Finding;
+use crate::doctor::survey::{Server, Survey};
+use crate::output::units;
+
+/// The threshold of the alert `BerthCertificateExpiring`. Renewal starts nine days earlier.
+const EXPIRES_SOON_MS: u64 = 21 * 24 * 3_600_000;
+
+pub(super) fn check(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
+    findings.extend(survey.servers.iter().filter_map(server_expiry));
+    if survey.servers.iter().any(|server| server.metric("berth_scheduler_trusted_authorities") > 1) {
+        let remedy = "once `berth operator keys status` lists no nodes, run `berth operator keys retire-ca`";
+        findings.push(Finding::note("ca_not_retired", "a previous CA is still trusted", remedy));
+    }
+    let nodes = survey.nodes.as_deref().unwrap_or_default();
+    node_expiry(nodes, now_ms, findings);
+    findings.extend(unbound_nodes(nodes));
+}
+
+fn server_expiry(server: &Server) -> Option<Finding> {
+    let (id, now_ms) = (server.status.member_id, server.status.time_ms);
+    let expires_ms =
+        server.metric("berth_scheduler_certificate_expiry_timestamp_seconds").saturating_mul(1000);
+    (expires_ms > 0 && expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS).then(|| {
+        let text = format!(
+            "server {id} cannot renew its certificate, which expires {}",
+            units::relative(now_ms, expires_ms)
+        );
+        Finding::problem(
+            "certificate_expiring",
+            text,
+            "check its log, and that it can write to its `keys` directory",
+        )
+    })
+}
+
+fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
+    let expiries = nodes.iter().filter_map(|node| {
+        let certificate = node.certificate.as_ref().filter(|certificate| !certificate.revoked)?;
+        Some((certificate.expires_ms, &node.name))
+    });
+    let soon = expiries.filter(|(expires_ms, _)| expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS);
+    let (expired, mut expiring): (Vec<_>, Vec<_>) = soon.partition(|(expires_ms, _)| *expires_ms <= now_ms);
+    if let Some(names) = format_names("node", expired.iter().map(|(_, name)| name)) {
+        let remedy = "restart the agent with a new join token from `berth operator join-token agent`";
+        findings.push(Finding::problem(
+            "certificate_expired",
+            format!("expired certificate on {names}"),
+            remedy,
+        ));
+    }
+    expiring.sort_unstable();
+    if let Some(((first_ms, _), names)) =
+        expiring.first().zip(format_names("node", expiring.iter().map(|(_, name)| name)))
+    {
+        let text = format!(
+            "certificate not renewed on {names}; the first expires {}",
+            units::relative(now_ms, *first_ms)
+        );
+        let remedy = "start the agent, which renews it; if the agent is running, check its log";
+        findings.push(Finding::problem("certificate_expiring", text, remedy));
+    }
+}
+
+/// Binding some nodes protects little while another node can claim the same attributes and tenants.
+fn unbound_nodes(nodes: &[NodeView]) -> Option<Finding> {
+    nodes.iter().find(|node| node.binding.is_some())?;
+    let names =
+        format_names("node", nodes.iter().filter(|node| node.binding.is_none()).map(|node| &node.name))?;
+    let text = format!("{names} can claim any pool or attribute, and run the tasks of any tenant");
+    Some(Finding::note("node_unbound", text, "restrict a node with `berth node bind`"))
+}

@@ -1,0 +1,39 @@
+//! Conversions of node bindings.
+
+use berth_types::model::{DEFAULT_POOL, NodeBinding, POOL_ATTRIBUTE};
+use berth_types::name::NameKind;
+use prost::Message;
+
+use super::facts::ATTRIBUTE_KEY_MAX;
+use super::field::{check_len, check_name, check_text};
+use super::{Error, ErrorKind};
+use crate::v1;
+
+/// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
+const BINDING_BYTES_MAX: usize = 8 * 1024;
+
+/// Validates and converts a binding.
+///
+/// # Errors
+/// If a name is invalid, the binding is too large, or it sets an attribute that only the agent can know.
+pub fn from_proto(binding: v1::NodeBinding) -> Result<NodeBinding, Error> {
+    check_len(binding.encoded_len(), BINDING_BYTES_MAX, "binding")?;
+    let pool = if binding.pool.is_empty() { DEFAULT_POOL.to_owned() } else { binding.pool };
+    check_name(&pool, NameKind::Object, "binding.pool")?;
+    for tenant in &binding.tenants {
+        check_name(tenant, NameKind::Object, "binding.tenants")?;
+    }
+    for name in binding.attributes.keys() {
+        check_text(name, ATTRIBUTE_KEY_MAX, "binding.attributes")?;
+        if name.is_empty() || name == POOL_ATTRIBUTE || NodeBinding::is_agent_attribute(name) {
+            let rule = "a name cannot be empty, be `pool`, or start with `berth.` or `allows.`";
+            return Err(Error::at("binding.attributes", ErrorKind::Invalid(rule)));
+        }
+    }
+    Ok(NodeBinding { pool, attributes: binding.attributes, tenants: binding.tenants.into_iter().collect() })
+}
+
+pub fn to_proto(binding: &NodeBinding) -> v1::NodeBinding {
+    let NodeBinding { pool, attributes, tenants } = binding.clone();
+    v1::NodeBinding { pool, attributes, tenants: tenants.into_iter().collect() }
+}

@@ -1,0 +1,46 @@
+//! Hash examples for node identities and re-encrypted secrets.
+
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, IdentityChange, NodeJoin, ReencryptedValue};
+use berth_types::job_spec::upload::Bytes;
+use berth_types::model::{
+    CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity,
+};
+use berth_types::time::Timestamp;
+
+use crate::Hashes;
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    let serial = CertificateSerial { join: 1, renewals: 2 };
+    let certificate = NodeCertificate { serial, expires: Timestamp(3), authority: 4 };
+    let attributes = [("zone".into(), "a".into())].into();
+    let binding = Some(NodeBinding { pool: "p".into(), attributes, tenants: ["acme".into()].into() });
+    hashes.add(
+        "node-identity",
+        &NodeIdentity {
+            certificate: Some(certificate),
+            renewing: true,
+            revoked: true,
+            binding: binding.clone(),
+        },
+    );
+    hashes.add("certificate-claims", &CertificateClaims { serial, binding: binding.clone() });
+    hashes.add("join-terms", &JoinTerms { node: Some("n".into()), binding: binding.clone() });
+    hashes.add("bound-facts", &NodeFacts { tenants: ["acme".into()].into(), ..NodeFacts::default() });
+    hashes.add("joined", &Reply::Joined { serial });
+    let join = NodeJoin { expires: Timestamp(1), authority: 2, may_replace: true, binding: binding.clone() };
+    let changes = [
+        IdentityChange::Join(join),
+        IdentityChange::Renew,
+        IdentityChange::Confirm { certificate, binding: binding.clone() },
+        IdentityChange::Bind { binding },
+        IdentityChange::Revoke,
+    ];
+    hashes.add_all(
+        "change-identity",
+        &changes.map(|change| Command::ChangeIdentity { node: "n".into(), change }),
+    );
+    let ciphertext = Bytes(vec![1, 2]);
+    let value = ReencryptedValue { tenant: "acme".into(), name: "db".into(), replaces: 3, ciphertext };
+    hashes.add("reencrypt-secrets", &Command::ReencryptSecrets(vec![value]));
+}

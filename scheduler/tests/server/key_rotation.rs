@@ -1,0 +1,73 @@
+//! Rotation of the CA and the secrets key on a running cluster.
+
+use berth_proto::v1::keys_client::KeysClient;
+use berth_proto::v1::{self, ErrorCode};
+use berth_types::model::{JoinTerms, Role};
+
+use crate::secure_cluster::{SecureCluster, call, error_code, secret_of, until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retiring_the_ca_locks_out_only_its_certificates() {
+    let cluster = SecureCluster::three_servers().await;
+    let token = cluster.token("join", Role::Node, JoinTerms::default()).await;
+    let node = cluster.join(&token, "n1").await.unwrap();
+    let _agent = cluster.agent(&node, "n1").await;
+    let stolen = cluster.server_keys(0);
+
+    let mut keys = KeysClient::new(cluster.operator());
+    let rotated = keys.rotate_authority(v1::RotateAuthorityRequest {}).await.unwrap().into_inner();
+    for server in 0..3 {
+        assert_eq!(cluster.server_keys(server).certificate().issuer.to_string(), rotated.ca_fingerprint);
+    }
+    let retire = v1::RetireAuthoritiesRequest { force: false };
+    let rejected = keys.retire_authorities(retire).await.unwrap_err();
+    assert!(rejected.message().contains("still depend on it: n1"), "{rejected}");
+    let renewed = cluster.renew(&node).await.unwrap().expect("the certificate is from the previous CA");
+    assert!(cluster.renew(&renewed).await.unwrap().is_none());
+    call(cluster.caller(None, Some(&stolen)), "berth.v1.Join/ServerKeys").await.unwrap();
+
+    keys.retire_authorities(retire).await.unwrap();
+    let rejected = call(cluster.caller(None, Some(&stolen)), "berth.v1.Join/ServerKeys").await;
+    assert_eq!(error_code(rejected), ErrorCode::Token);
+    // The servers have reconnected, and tokens from before the rotation still work.
+    until("a write", async || cluster.join(&token, "n2").await.is_ok()).await;
+    assert!(cluster.renew(&renewed).await.unwrap().is_none());
+    let audit_log = cluster.audit_log().await;
+    assert!(["rotate ca", "retire previous ca"].iter().all(|line| audit_log.iter().any(|own| own == line)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_server_decrypts_secrets_after_a_rotation() {
+    let cluster = SecureCluster::three_servers().await;
+    let token = cluster.token("join", Role::Node, JoinTerms::default()).await;
+    let node = cluster.join(&token, "n1").await.unwrap();
+    let mut agent = cluster.agent(&node, "n1").await;
+    cluster.run_with_secret("default", 1).await;
+    let attempt = agent.assignments(1).await.0[0].attempt;
+    let ciphertext = || {
+        let view = cluster.leader().log().latest();
+        view.state.tables().secrets.iter().next().unwrap().1.ciphertext.clone()
+    };
+    let before = ciphertext();
+
+    let mut keys = KeysClient::new(cluster.operator());
+    let rotated = keys.rotate_secrets_key(v1::RotateSecretsKeyRequest {}).await.unwrap().into_inner();
+    assert_eq!(rotated.secrets_key_number, 2);
+    assert_eq!(secret_of(cluster.channel(&node), attempt).await.unwrap(), "default");
+    keys.reencrypt_secrets(v1::ReencryptSecretsRequest::default()).await.unwrap();
+    assert_ne!(ciphertext(), before);
+    for server in 0..3 {
+        assert_eq!(secret_of(cluster.channel_to(server, Some(&node)), attempt).await.unwrap(), "default");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotation_changes_nothing_while_a_server_is_down() {
+    let mut cluster = SecureCluster::three_servers().await;
+    let (before, operator) = (cluster.server_keys(cluster.leader).keyring(), cluster.operator());
+    cluster.servers.remove((cluster.leader + 1) % 3).stop().await;
+    let rejected =
+        KeysClient::new(operator).rotate_authority(v1::RotateAuthorityRequest {}).await.unwrap_err();
+    assert!(rejected.message().contains("is not responding; start it or remove it"), "{rejected}");
+    assert!(cluster.server_keys(cluster.leader).keyring() == before);
+}
