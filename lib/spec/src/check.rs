@@ -7,12 +7,14 @@ use crate::diagnostic::Diagnostic;
 use crate::fields::JobFields;
 use crate::reader::{Reader, Slot};
 
+mod expansion;
 mod graph;
 mod outputs;
 mod params;
 mod schedule;
 mod task;
 
+pub(crate) use expansion::check_expansion;
 pub(crate) use graph::Graph;
 
 /// Reports all cross-field errors. Returns the task graph, or `None` if the tasks cannot be ordered.

@@ -6,21 +6,18 @@ mod data;
 mod program;
 mod task;
 
-use berth_types::job_spec::CATCH_UP_LIMIT;
-
 use crate::reader::Spanned;
 use crate::reader::object::{Layout, Object, object};
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
-use crate::shape::duration::DurationIn;
 use crate::shape::job::{ApiVersion, Kind, NotifyList, Params, TaskList};
-use crate::shape::number::IntIn;
 use crate::shape::schedule::{AfterShape, CatchUpShape, DateTime, DeadlineShape, Expression, Interval};
 use crate::shape::template::ValueText;
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
     StaleWord, UponWord,
 };
+use crate::shape::{integer, millis};
 
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
@@ -29,12 +26,8 @@ pub(crate) use task::{
 };
 pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, TransferFields, WaitFields};
 
-const SECOND: u64 = 1000;
-const HOUR: u64 = 3600 * SECOND;
-const DAY: u64 = 24 * HOUR;
-
 /// A timeout, from 1 ms to 366 days.
-pub(crate) type Timeout = DurationIn<1, { 366 * DAY }>;
+pub(crate) type Timeout = millis!(TIMEOUT);
 
 object! {
     /// A job defines which tasks to run, when to run them, and for which tenant.
@@ -48,12 +41,12 @@ object! {
         /// Tenant that owns the job. Runs count against its quota.
         optional tenant: Name = "default", aka "namespace", aka "project", aka "owner", aka "user";
         /// Priority from 0 to 100. Within a tenant, higher priorities are scheduled first.
-        optional priority: IntIn<0, 100> = "50", aka "prio", aka "nice";
+        optional priority: integer!(PRIORITY) = "50", aka "prio", aka "nice";
         /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
         optional schedule: ScheduleFields, aka "trigger", aka "triggers", aka "when";
         /// Maximum number of runs in progress, whatever started them, including backfills and retries. Other
         /// runs wait for their turn. No job-wide limit by default.
-        optional max_active_runs: IntIn<1, 1_000_000>, aka "max_parallel", aka "max_runs", aka "parallelism";
+        optional max_active_runs: integer!(ACTIVE_RUNS), aka "max_parallel", aka "max_runs", aka "parallelism";
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
         optional notify: NotifyList, aka "notifications", aka "alerts", aka "email", aka "mailto";
@@ -165,11 +158,11 @@ object! {
         /// End of the schedule. Later times are ignored.
         optional not_after: DateTime, aka "end", aka "end_date", aka "until";
         /// Ends the schedule after this many scheduled times.
-        optional count: IntIn<1, { u32::MAX as u64 }>, aka "times", aka "limit", aka "repetitions";
+        optional count: integer!(SCHEDULED_TIMES), aka "times", aka "limit", aka "repetitions";
         /// Maximum delay added to the start of each run, so that jobs with the same schedule do not all start
         /// simultaneously. Each job gets a fixed fraction of this duration, or of the time until its next
         /// scheduled time if that is shorter.
-        optional jitter: DurationIn<0, { 7 * DAY }> = "0s", aka "splay", aka "spread", aka "random_delay",
+        optional jitter: millis!(JITTER) = "0s", aka "splay", aka "spread", aka "random_delay",
             aka "randomizeddelaysec";
         /// Action to take when a run is due while `max_active_runs` runs are in progress, not counting
         /// backfills and repairs. If that field is not set, the threshold is 1, or 8 for a job that is
@@ -208,9 +201,9 @@ object! {
         required policy: MissedWord, aka "missed", aka "mode";
         /// How late a scheduled time may be and still run. Defaults to one day for `all`, to five minutes for
         /// `skip`, and to no limit for `latest`.
-        optional window: DurationIn<1, { 366 * DAY }>, aka "max_age", aka "within";
+        optional window: millis!(TIMEOUT), aka "max_age", aka "within";
         /// Maximum number of missed times to run with `all`. The most recent ones are run. Defaults to `100`.
-        optional max: IntIn<1, { CATCH_UP_LIMIT as u64 }>, aka "limit", aka "count";
+        optional max: integer!(CATCH_UP_TIMES), aka "limit", aka "count";
     }
 }
 

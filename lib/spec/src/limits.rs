@@ -11,10 +11,3 @@ pub const NODES_MAX: u64 = 1_000_000;
 pub const EXPANDED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum number of diagnostics in a report.
 pub const DIAGNOSTICS_MAX: usize = 200;
-
-/// Maximum CPU request, in millicores.
-pub const CPU_MILLI_MAX: u64 = 100_000 * 1000;
-/// Maximum memory request, in bytes (1 PiB).
-pub const MEMORY_BYTES_MAX: u64 = 1 << 50;
-/// Maximum request for a custom resource, in thousandths.
-pub const AMOUNT_MILLI_MAX: u64 = 1_000_000_000 * 1000;

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::name::pluralize;
 
 use crate::build::implicit_tasks::merge_handlers;
 use crate::build::{self, data};
-use crate::check::check;
+use crate::check::{check, check_expansion};
 use crate::code::Code;
-use crate::diagnostic::wording::quote;
+use crate::diagnostic::wording::{escape, quote};
 use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
 use crate::injection;
@@ -56,7 +57,10 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
                 .tasks
                 .iter()
                 .flat_map(|task| [parsed.check_secret_exposure(task), parsed.check_sharding(task)]);
-            let errors: Vec<_> = checks.flatten().collect();
+            let mut errors: Vec<_> = checks.flatten().collect();
+            if errors.is_empty() {
+                errors.extend(parsed.check_rules());
+            }
             if errors.is_empty() { Ok(parsed) } else { Err(parsed.report(errors)) }
         }
         _ => {
@@ -106,6 +110,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
         return None;
     }
     let mut fields = JobFields::read(root, reader)?;
+    check_expansion(&fields, reader)?;
     merge_handlers(&mut fields);
     let graph = check(&fields, reader)?;
     if reader.has_errors() {
@@ -127,10 +132,7 @@ impl Parsed {
         let is_secret = |variable: &Variable| matches!(variable, Variable::Secret(_));
         let variable = task.env.iter().find(|(_, value)| is_in_env && value.variables().any(is_secret));
         let field = variable.map_or("name".to_owned(), |(name, _)| format!("env.{name}"));
-        // Generated precondition and postcondition tasks are not in the source, so fall back to the task they
-        // were generated for.
-        let parent_path = || self.task_path(task.name.rsplit_once('-')?.0, &field);
-        let path = self.task_path(&task.name, &field).or_else(parent_path).unwrap_or_default();
+        let path = self.source_path(task, &field);
         let message = format!("task {} would expose a secret", quote(&task.name));
         Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
     }
@@ -141,6 +143,24 @@ impl Parsed {
         let path = self.task_path(&task.name, "count").unwrap_or_default();
         let message = format!("every task of {} would run the same command", quote(&task.name));
         Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
+    }
+
+    /// Applies the rules that the server applies, so that a spec that parses breaks none of them.
+    fn check_rules(&self) -> Option<Diagnostic> {
+        let Violation { task, field, message } = self.job.validate().err()?;
+        let (path, subject) = match task.map(|position| &self.job.tasks[position]) {
+            Some(task) => (self.source_path(task, &field), format!("task {} {field}", quote(&task.name))),
+            None => (field.clone(), field),
+        };
+        let message = escape(&format!("{}: {message}", subject.trim_end()));
+        Some(self.diagnostic_at(Code::IllegalValue, &path, message))
+    }
+
+    /// Returns the path of a task's field in the source. Generated precondition and postcondition tasks are
+    /// not in the source, so they fall back to the task they were generated for.
+    fn source_path(&self, task: &TaskSpec, field: &str) -> String {
+        let parent_path = || self.task_path(task.name.rsplit_once('-')?.0, field);
+        self.task_path(&task.name, field).or_else(parent_path).unwrap_or_default()
     }
 
     /// Returns true if the top-level field is set explicitly rather than defaulted.

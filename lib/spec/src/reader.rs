@@ -14,6 +14,10 @@ use crate::syntax::tree::{Node, Scalar, ScalarKind, Value};
 /// Maximum number of diagnostics to collect. A malicious document could otherwise produce millions.
 const COLLECTED_MAX: usize = 1_000;
 
+/// Maximum length of a key in a path or of a task name in a message, in bytes. No valid key is longer, and each
+/// diagnostic holds a copy.
+const KEY_BYTES_MAX: usize = 2_048;
+
 /// A value with its source location.
 #[derive(Debug, Clone)]
 pub(crate) struct Spanned<T> {
@@ -60,6 +64,10 @@ impl<T> Slot<T> {
     pub(crate) fn value(&self) -> Option<&T> {
         self.valid().map(|at| &at.value)
     }
+}
+
+fn shorten(key: &str) -> &str {
+    &key[..key.floor_char_boundary(KEY_BYTES_MAX)]
 }
 
 /// Tracks the current path and collects diagnostics while a document is read.
@@ -130,7 +138,7 @@ impl<'s> Reader<'s> {
 
     /// Calls `read`, attributing any diagnostics to the task called `name`.
     pub(crate) fn in_task<R>(&mut self, name: Option<&str>, read: impl FnOnce(&mut Self) -> R) -> R {
-        let before = std::mem::replace(&mut self.task, name.map(ToOwned::to_owned));
+        let before = std::mem::replace(&mut self.task, name.map(|name| shorten(name).to_owned()));
         let result = read(self);
         self.task = before;
         result
@@ -144,7 +152,7 @@ impl<'s> Reader<'s> {
         }
         // List items have no field name.
         self.field_start = self.path.len() + if step.starts_with('[') { step.len() } else { 0 };
-        self.path.push_str(step);
+        self.path.push_str(shorten(step));
         let result = read(self);
         self.path.truncate(length);
         self.field_start = field_start;

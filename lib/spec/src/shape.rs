@@ -22,6 +22,28 @@ use crate::fields::StopAfterFields;
 use crate::reader::{Reader, Spanned};
 use crate::syntax::tree::Node;
 
+/// The type of an integer field, given the name of its range in `berth_types::job_spec::limits`.
+macro_rules! integer {
+    ($bounds:ident) => {
+        $crate::shape::number::IntIn<
+            { berth_types::job_spec::limits::$bounds.min },
+            { berth_types::job_spec::limits::$bounds.max },
+        >
+    };
+}
+pub(crate) use integer;
+
+/// Like `integer!`, for a duration.
+macro_rules! millis {
+    ($bounds:ident) => {
+        $crate::shape::duration::DurationIn<
+            { berth_types::job_spec::limits::$bounds.min },
+            { berth_types::job_spec::limits::$bounds.max },
+        >
+    };
+}
+pub(crate) use millis;
+
 /// The type of a spec value.
 pub(crate) trait Shape: Sized {
     /// Parses the value. If it is invalid, reports a diagnostic and returns `None`.

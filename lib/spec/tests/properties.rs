@@ -667,3 +667,31 @@ fn transfer(rng: &mut Rng) -> Transfer {
     let options = chosen.map(|(name, value)| ((*name).to_owned(), template(value))).collect();
     Transfer { from: template(from), to: template(to), options }
 }
+
+#[test]
+fn implied_tasks_and_dependencies_are_limited_before_they_are_generated() {
+    let tasks = |prefix: &str| -> String {
+        (0..1_500).map(|n| format!("- {{name: {prefix}{n}, fake: {{}}}}\n")).collect()
+    };
+    let head = "apiVersion: berth/v1\nkind: Job\nname: a\n";
+    let inputs: Vec<String> = (0..32).map(|n| format!("/{}{n}/", "x".repeat(400))).collect();
+    for (text, path) in [
+        (format!("{head}tasks:\n{}finally:\n{}", tasks("a"), tasks("b")), "finally"),
+        (format!("{head}window: day\ninputs: [{}]\ntasks:\n{}", inputs.join(","), tasks("a")), "inputs"),
+    ] {
+        let report = parse(text.as_bytes(), "job.yaml").map(drop).unwrap_err();
+        let found: Vec<_> =
+            report.diagnostics.iter().map(|found| (found.code, found.path.as_str())).collect();
+        assert_eq!(found, [(berth_spec::Code::TooLarge, path)]);
+    }
+}
+
+#[test]
+fn parser_applies_the_rules_of_the_server() {
+    let text = "apiVersion: berth/v1\nkind: Job\nname: a\nafter: [b, b]\ntasks: [{name: a, fake: {}}]\n";
+    let report = parse(text.as_bytes(), "job.yaml").map(drop).unwrap_err();
+    assert_eq!(report.diagnostics[0].message, "after.jobs: duplicate value `b`");
+    let job = parse(text.replace("b, b", "b").as_bytes(), "job.yaml").unwrap().job;
+    let defaults = berth_types::job_spec::DEFAULT_REQUESTS.map(|(name, amount)| (name.to_owned(), amount));
+    assert_eq!(job.tasks[0].resources, defaults.into());
+}

@@ -4,11 +4,13 @@ pub mod address;
 mod builtin;
 mod data;
 mod dependency;
+pub mod limits;
 mod notify;
 mod params;
 mod placement;
 mod remote;
 mod retry;
+pub mod rules;
 mod runtime;
 mod schedule;
 mod security;
@@ -18,11 +20,11 @@ pub mod upload;
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
 use crate::reason::EndReason;
-use crate::resources::NamedResources;
+use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
 
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
-pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
+pub use data::{BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
@@ -54,6 +56,8 @@ pub const COUNT_MAX: u32 = 1_000_000;
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The maximum encoded size of a spec, in bytes.
 pub const SPEC_BYTES_MAX: usize = 768 * 1024;
+/// The requests of a task that does not set them: CPU in millicores and memory in bytes.
+pub const DEFAULT_REQUESTS: [(&str, u64); 2] = [(CPU, 100), (MEMORY, 256 << 20)];
 /// The default for [`JobSpec::cleanup_timeout`].
 pub const CLEANUP_TIMEOUT: Millis = Millis::from_secs(3_600);
 

@@ -54,6 +54,20 @@ pub fn is_secret_name(text: &str) -> bool {
     text.len() <= SECRET_NAME_MAX && text.split('/').all(is_valid_segment)
 }
 
+/// The prefix of the environment variables that Berth sets. A spec cannot use it.
+pub const RESERVED_ENV_PREFIX: &str = "BERTH_";
+
+/// Returns whether `text` is a portable name for an environment variable.
+pub fn is_env_name(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Returns whether `text` is a valid key for a task's output.
+pub fn is_output_key(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
+}
+
 /// Formats a count with its noun, such as `1 task` or `2 tasks`.
 pub fn pluralize<N: std::fmt::Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })

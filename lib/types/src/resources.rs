@@ -14,6 +14,9 @@ pub const CPU: &str = "cpu";
 /// The name of the memory resource, measured in bytes.
 pub const MEMORY: &str = "memory";
 
+/// The maximum number of resource names in a node's capacity, a tenant's limit or a task's request.
+pub const RESOURCES_MAX: usize = 64;
+
 /// Amounts keyed by name, as written in specs and reported by nodes: CPU in millicores, memory in bytes.
 pub type NamedResources = BTreeMap<String, u64>;
 

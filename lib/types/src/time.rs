@@ -29,6 +29,9 @@ impl Timestamp {
     /// The latest representable time.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
+    /// The latest time that a spec or a request can name: the end of the year 9999.
+    pub const LATEST: Timestamp = Timestamp(253_402_300_799_999);
+
     /// Returns the time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Timestamp) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))

@@ -1,25 +1,19 @@
 //! Conversions of notification settings.
 
-use berth_types::job_spec::{CHANNELS_MAX, NotificationTrigger, Notify};
+use berth_types::job_spec::{NotificationTrigger, Notify, rules};
 use berth_types::name::NameKind;
 
-use super::field::{check_name, check_range, convert_each};
-use super::{Error, ErrorKind, ProtoEnum};
+use super::field::{check_name, convert_each};
+use super::{Error, ProtoEnum};
 use crate::v1;
 
-/// Validates and converts a list of channels. `field` is the error path.
+/// Validates and converts the `notify` field of a job or a tenant.
 ///
 /// # Errors
 /// If a channel or trigger is invalid or duplicated.
-pub fn from_proto(list: Vec<v1::Notify>, field: &str) -> Result<Vec<Notify>, Error> {
-    check_range(list.len() as u64, 0, CHANNELS_MAX as u64, field)?;
-    let list = convert_each(list, field, item_from_proto)?;
-    for (index, notify) in list.iter().enumerate() {
-        if list[..index].iter().any(|earlier| earlier.channel == notify.channel) {
-            let duplicate = Error::at("channel", ErrorKind::Duplicate(notify.channel.clone()));
-            return Err(duplicate.at_index(index).in_field(field));
-        }
-    }
+pub fn from_proto(list: Vec<v1::Notify>) -> Result<Vec<Notify>, Error> {
+    let list = convert_each(list, "notify", item_from_proto)?;
+    rules::check_channels(&list)?;
     Ok(list)
 }
 
@@ -40,8 +34,6 @@ pub fn check_channel(channel: &str, field: &str) -> Result<(), Error> {
 }
 
 fn item_from_proto(notify: v1::Notify) -> Result<Notify, Error> {
-    check_channel(&notify.channel, "channel")?;
-    check_range(notify.on.len() as u64, 0, NotificationTrigger::ALL.len() as u64, "on")?;
     let on = convert_each(notify.on, "on", |trigger| NotificationTrigger::from_proto(trigger, ""))?;
     Ok(Notify { channel: notify.channel, on })
 }

@@ -9,7 +9,7 @@ use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
 use prost::Message;
 
-use super::facts::resources_from_proto;
+use super::facts::capacity_from_proto;
 use super::field::{check_len, check_name, check_range, check_text, parse_keyword};
 use super::{Error, ErrorKind};
 use crate::v1;
@@ -47,7 +47,7 @@ fn scaling(scaling: v1::Scaling) -> Result<Scaling, Error> {
             ErrorKind::Invalid("must not exceed `max`; lower `min` or raise `max`"),
         ));
     }
-    let resources = resources_from_proto(scaling.shape, "shape")?;
+    let resources = capacity_from_proto(scaling.shape, "shape")?;
     if [CPU, MEMORY].iter().any(|resource| resources.get(*resource).is_none_or(|amount| *amount == 0)) {
         return Err(Error::at(
             "shape",

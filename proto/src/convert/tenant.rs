@@ -34,7 +34,7 @@ fn spec_from_proto(tenant: v1::TenantSpec, weight_min: u64) -> Result<TenantSpec
         name: tenant.name,
         weight: tenant.weight,
         limit: amounts(tenant.limit, "limit")?,
-        notify: notify::from_proto(tenant.notify, "notify")?,
+        notify: notify::from_proto(tenant.notify)?,
     })
 }
 
@@ -80,7 +80,7 @@ pub fn from_view(view: v1::TenantView) -> Result<TenantInTree, Error> {
         name: view.name,
         weight: view.weight,
         limit: view.limit,
-        notify: notify::from_proto(view.notify, "notify")?,
+        notify: notify::from_proto(view.notify)?,
     };
     Ok(TenantInTree {
         spec,

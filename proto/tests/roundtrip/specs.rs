@@ -26,7 +26,13 @@ fn task(name: &str, after: Vec<u32>) -> v1::TaskSpec {
             image: None,
             command: vec!["/bin/true".to_owned()],
         })),
-        retry: Some(v1::Retry { max_attempts: 1, factor_milli: 1000, ..v1::Retry::default() }),
+        retry: Some(v1::Retry {
+            max_attempts: 1,
+            initial_ms: 1,
+            factor_milli: 1000,
+            max_ms: 1,
+            ..v1::Retry::default()
+        }),
         on_disconnect: Some(v1::OnDisconnect {
             policy: Some(v1::on_disconnect::Policy::Replace(v1::Replace {})),
         }),
@@ -47,7 +53,7 @@ fn spec() -> v1::JobSpec {
 fn checked(change: impl FnOnce(&mut v1::JobSpec)) -> Result<JobSpec, Error> {
     let mut spec = spec();
     change(&mut spec);
-    job_spec::from_proto(spec)
+    job_spec::from_client(spec)
 }
 
 fn error_path(change: impl FnOnce(&mut v1::JobSpec)) -> String {
@@ -64,16 +70,16 @@ fn errors_include_field_path() {
     assert_eq!(error_path(|spec| spec.tasks[2].name = "split".to_owned()), "tasks[2].name");
     assert_eq!(
         error_path(|spec| spec.tasks[1].retry.as_mut().unwrap().factor_milli = 1),
-        "tasks[1].retry.factor_milli"
+        "tasks[1].retry.backoff.factor"
     );
-    assert_eq!(error_path(|spec| spec.tasks[1].timeout_ms = Some(u64::MAX)), "tasks[1].timeout_ms");
+    assert_eq!(error_path(|spec| spec.tasks[1].timeout_ms = Some(u64::MAX)), "tasks[1].timeout");
     let too_frequent = |spec: &mut v1::JobSpec| {
         let mut schedule = job_spec::schedule_to_proto(&fixtures::every(Millis(1000), Overlap::Skip));
         let when = schedule.when.as_mut().unwrap();
         when.patterns[0].pattern = Some(v1::pattern::Pattern::EveryMs(10));
         spec.schedule = Some(schedule);
     };
-    assert_eq!(error_path(too_frequent), "schedule.when.patterns[0].every_ms");
+    assert_eq!(error_path(too_frequent), "schedule.every");
 }
 
 /// Returns a spec with the given encoded size.
@@ -102,17 +108,33 @@ fn spec_size_is_limited_to_one_log_entry() {
 }
 
 #[test]
-fn short_stop_after_is_rejected_only_for_new_specs() {
-    let spec = |ms| {
-        let mut spec = spec();
-        let policy = Some(v1::on_disconnect::Policy::StopAfterMs(ms));
-        spec.tasks[1].on_disconnect = Some(v1::OnDisconnect { policy });
-        spec
-    };
-    assert!(job_spec::from_client(spec(5_000)).is_ok());
-    let error = job_spec::from_client(spec(4_999)).unwrap_err();
-    assert_eq!(error.path, "tasks[1].on_disconnect.stop_after_ms");
-    assert!(job_spec::from_proto(spec(0)).is_ok());
+fn rejects_what_the_parser_rejects() {
+    let path_in_task = |change: &dyn Fn(&mut v1::TaskSpec)| error_path(|spec| change(&mut spec.tasks[0]));
+    let env = |name: &str| vec![v1::EnvTemplate { name: name.to_owned(), value: String::new() }];
+    let stop_after = Some(v1::on_disconnect::Policy::StopAfterMs(4_999));
+    let docker = v1::DockerProgram { image: "a".into(), work_dir: "/proc/1".into(), ..Default::default() };
+    let keep_user = v1::SecurityOptions { user: Some(u32::MAX), ..Default::default() };
+    assert!(checked(|spec| spec.tasks[0].stop_grace_ms = 3_600_000).is_ok());
+    let paths = [
+        path_in_task(&|task| task.stop_grace_ms = 3_600_001),
+        path_in_task(&|task| task.on_disconnect = Some(v1::OnDisconnect { policy: stop_after })),
+        path_in_task(&|task| task.env = env("BERTH_RUN_DIR")),
+        path_in_task(&|task| task.env = env("A\nB")),
+        path_in_task(&|task| task.resources = [("memory".to_owned(), 0)].into()),
+        path_in_task(&|task| task.retry.as_mut().unwrap().max_attempts = u32::MAX),
+        path_in_task(&|task| task.program = Some(v1::task_spec::Program::Docker(docker.clone()))),
+        path_in_task(&|task| task.security = Some(keep_user.clone())),
+    ];
+    let fields = "stop_grace on_disconnect.stop_after env env resources.memory retry.max_attempts \
+                  docker.work_dir security.user";
+    assert_eq!(paths.join(" ").replace("tasks[0].", ""), fields);
+    assert_eq!(error_path(|spec| spec.kind = v1::JobKind::Service.into()), "kind");
+}
+
+#[test]
+fn task_without_requests_gets_the_defaults() {
+    let resources = checked(|_| {}).unwrap().tasks.remove(0).resources;
+    assert_eq!(resources, [("cpu".to_owned(), 100), ("memory".to_owned(), 256 << 20)].into());
 }
 
 #[test]
@@ -126,10 +148,10 @@ fn names_are_validated_by_kind() {
 
 #[test]
 fn dependencies_must_be_earlier_and_unique() {
-    assert_eq!(error_path(|spec| spec.tasks[1].after = vec![1]), "tasks[1].after[0]");
-    assert_eq!(error_path(|spec| spec.tasks[1].after = vec![2]), "tasks[1].after[0]");
+    assert_eq!(error_path(|spec| spec.tasks[1].after = vec![1]), "tasks[1].after");
+    assert_eq!(error_path(|spec| spec.tasks[1].after = vec![2]), "tasks[1].after");
     assert_eq!(error_path(|spec| spec.tasks[1].after = vec![70_000]), "tasks[1].after[0]");
-    assert_eq!(error_path(|spec| spec.tasks[2].after = vec![0, 0]), "tasks[2].after[1]");
+    assert_eq!(error_path(|spec| spec.tasks[2].after = vec![0, 0]), "tasks[2].after");
 }
 
 #[test]
@@ -137,12 +159,12 @@ fn length_of_must_refer_to_dependency() {
     let length_of =
         |task| Some(v1::task_spec::Count::LengthOf(v1::LengthOf { task, key: "parts".to_owned() }));
     assert!(checked(|spec| spec.tasks[2].count = length_of(0)).is_ok(), "a transitive dependency is allowed");
-    assert_eq!(error_path(|spec| spec.tasks[1].count = length_of(2)), "tasks[1].length_of.task");
+    assert_eq!(error_path(|spec| spec.tasks[1].count = length_of(2)), "tasks[1].count");
     let independent = |spec: &mut v1::JobSpec| {
         spec.tasks[2].after = vec![];
         spec.tasks[2].count = length_of(0);
     };
-    assert_eq!(error_path(independent), "tasks[2].length_of.task");
+    assert_eq!(error_path(independent), "tasks[2].count");
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn duration() -> impl Strategy<Value = Millis> {
 }
 
 pub(crate) fn resources() -> impl Strategy<Value = NamedResources> {
-    btree_map(prop_oneof![Just("cpu".to_owned()), Just("memory".to_owned()), name()], any::<u64>(), 0..4)
+    btree_map(prop_oneof![Just("cpu".to_owned()), Just("memory".to_owned()), name()], 0..1u64 << 40, 0..4)
 }
 
 fn template() -> impl Strategy<Value = Template> {

@@ -15,7 +15,8 @@ use berth_types::job_spec::{JobSpec, TaskSpec};
 
 /// Returns a job in the `default` tenant with short tasks of these names.
 pub(crate) fn test_job(tasks: &[&str]) -> JobSpec {
-    let task = |name: &&str| TaskSpec { resources: [("cpu".to_owned(), 100)].into(), ..test_task(name, &[]) };
+    let resources = || [("cpu".to_owned(), 100), ("memory".to_owned(), 16 << 20)].into();
+    let task = |name: &&str| TaskSpec { resources: resources(), ..test_task(name, &[]) };
     fixtures::test_job("j", tasks.iter().map(task).collect())
 }
 

@@ -3,7 +3,9 @@
 
 use berth_types::job_spec::address::{directory, overlaps};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{Condition, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait};
+use berth_types::job_spec::{
+    Condition, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait,
+};
 
 use crate::build::implicit_tasks::Conditional;
 use crate::code::Code;
@@ -24,6 +26,10 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let explicit = values(&job.outputs).chain(tasks().flat_map(|task| values(&task.outputs)));
     let inferred = tasks().filter_map(|task| windowed(&task.transfer.value()?.0.to));
     for output in explicit.map(|output| output.0.clone()).chain(inferred.map(Output::new)) {
+        if outputs.len() > DATA_ITEMS_MAX {
+            // `JobSpec::data_error` rejects the job, so stop before comparing every pair of a long list.
+            break;
+        }
         if !outputs.iter().any(|existing| address(&existing.uri) == address(&output.uri)) {
             outputs.push(output);
         }
@@ -32,6 +38,9 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let task_level =
         tasks().flat_map(|task| task_inputs(task).map(|input| (input, task.after.valid().is_some())));
     for (input, has_upstream) in job_level.chain(task_level) {
+        if inputs.len() > DATA_ITEMS_MAX {
+            break;
+        }
         // An input that an upstream task of the same job writes is not an input of the job.
         let is_internal = has_upstream
             && input.lookback == 0

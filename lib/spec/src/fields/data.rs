@@ -1,15 +1,11 @@
 //! Field definitions for inputs, outputs, windows and event triggers.
 
-use berth_types::job_spec::BACK_MAX;
-
-use super::DAY;
 use crate::reader::object::object;
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{UriText, ZoneName};
-use crate::shape::duration::DurationIn;
-use crate::shape::number::IntIn;
 use crate::shape::template::TemplateText;
 use crate::shape::text::{Flag, Name, SizeWord};
+use crate::shape::{integer, millis};
 
 object! {
     /// The time partition that one run materializes.
@@ -31,7 +27,7 @@ object! {
         /// this tenant in `readers`.
         optional from: Name, aka "tenant", aka "producer";
         /// Number of preceding time windows of this input that a run also reads.
-        optional lookback: IntIn<0, { BACK_MAX as u64 }> = "0", aka "offset";
+        optional lookback: integer!(LOOKBACK) = "0", aka "offset";
         /// Lets a run start even if this input is missing.
         optional optional: Flag = "false";
     }
@@ -60,12 +56,12 @@ object! {
         /// generated job, `NAME-files`, polls for them.
         optional files: TemplateText, aka "file", aka "watch", aka "blobs", aka "path";
         /// Poll interval for `files`. A file becomes an event once it is unchanged across two polls.
-        optional every: DurationIn<1_000, DAY> = "30s", aka "interval", aka "poll";
+        optional every: millis!(EVENT_POLL) = "30s", aka "interval", aka "poll";
         /// Debounce period. A run starts once no event has arrived for this duration.
-        optional quiet: DurationIn<0, DAY> = "0s", aka "debounce", aka "delay";
+        optional quiet: millis!(EVENT_QUIET) = "0s", aka "debounce", aka "delay";
         /// Maximum time that the oldest event waits before a run starts.
-        optional max_wait: DurationIn<0, { 7 * DAY }> = "5m", aka "timeout";
+        optional max_wait: millis!(EVENT_WAIT) = "5m", aka "timeout";
         /// Maximum number of events per run. A run starts as soon as this many are queued.
-        optional max: IntIn<1, 1_000> = "100", aka "batch", aka "batch_size", aka "count";
+        optional max: integer!(EVENT_BATCH) = "100", aka "batch", aka "batch_size", aka "count";
     }
 }

@@ -2,16 +2,14 @@
 
 use berth_types::job_spec::SecurityOptions;
 
-use super::DAY;
 use crate::reader::Slot;
 use crate::reader::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::collection::OneOrMore;
-use crate::shape::duration::DurationIn;
-use crate::shape::number::IntIn;
 use crate::shape::program::{Checksum, Command, Ports, VolumePath};
 use crate::shape::template::{AnyText, TemplateText};
 use crate::shape::text::{Flag, FreeText, Name};
+use crate::shape::{integer, millis};
 
 object! {
     /// Runs a command on the node.
@@ -52,11 +50,11 @@ object! {
     /// Simulates work, for testing.
     FakeFields, "fake" {
         /// Duration of each attempt.
-        optional runs_for: DurationIn<0, { 366 * DAY }> = "0s", aka "duration", aka "sleep";
+        optional runs_for: millis!(FAKE_DURATION) = "0s", aka "duration", aka "sleep";
         /// Number of initial attempts that fail with exit code 1.
-        optional fail_first: IntIn<0, 1_000_000> = "0";
+        optional fail_first: integer!(FAKE_FAILURES) = "0";
         /// Exit code of the attempts after the first `fail_first` attempts.
-        optional exit_code: IntIn<0, 255> = "0", aka "exit";
+        optional exit_code: integer!(FAKE_EXIT_CODE) = "0", aka "exit";
         /// Contents of the output file, as `key=value` lines.
         optional output: FreeText, aka "outputs";
     }
@@ -67,7 +65,7 @@ object! {
     /// policy.
     RightsFields, "security" {
         /// User ID to run as, instead of the ID allocated to the run. `0` is root.
-        optional user: IntIn<0, { u32::MAX as u64 - 1 }>, aka "uid", aka "run_as_user", aka "runasuser";
+        optional user: integer!(USER), aka "uid", aka "run_as_user", aka "runasuser";
         /// Linux capabilities to grant, such as `NET_BIND_SERVICE`.
         optional capabilities: OneOrMore<FreeText>, aka "cap_add", aka "caps";
         /// Host devices to expose, such as `/dev/fuse`.

@@ -2,27 +2,27 @@
 
 use berth_types::job_spec::StopOptions;
 
-use super::{DAY, DockerFields, ExecFields, FakeFields, HOUR, RightsFields, Timeout};
+use super::{DockerFields, ExecFields, FakeFields, RightsFields, Timeout};
 use crate::reader::Spanned;
 use crate::reader::object::object;
-use crate::shape::OnDisconnectShape;
 use crate::shape::amount::{Amount, Cpu, Memory};
 use crate::shape::builtin::{RemoteShape, TransferShape, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape};
-use crate::shape::duration::{DisconnectTimeout, DurationIn};
-use crate::shape::number::{Factor, IntIn};
+use crate::shape::duration::DisconnectTimeout;
+use crate::shape::number::Factor;
 use crate::shape::program::{Env, FileMap, VolumeList};
 use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
 use crate::shape::text::{
     DistinctWord, Flag, FreeText, Name, NetworkWord, StopScopeWord, StopSignalWord, TriggerWord,
 };
+use crate::shape::{OnDisconnectShape, integer, millis};
 
 /// A retry delay, from 1 ms to 7 days.
-pub(crate) type Wait = DurationIn<1, { 7 * DAY }>;
+pub(crate) type Wait = millis!(RETRY_DELAY);
 
 /// A termination grace period of up to one hour.
-pub(crate) type Grace = DurationIn<0, HOUR>;
+pub(crate) type Grace = millis!(STOP_GRACE);
 
 object! {
     /// A named step of the job. Each task has exactly one executor.
@@ -43,7 +43,7 @@ object! {
             aka "for_each", aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
         /// Maximum number of the array's tasks that run at the same time, in each run. A task that is waiting
         /// for a retry does not count. No limit by default. Requires `count`, and cannot be used with `gang`.
-        optional max_parallel: IntIn<1, 1_000_000>, aka "concurrency", aka "max_concurrency", aka "throttle",
+        optional max_parallel: integer!(ARRAY_SIZE), aka "concurrency", aka "max_concurrency", aka "throttle",
             aka "max_active_tis_per_dagrun";
         /// Runs a command on the node, in a sandbox.
         executor exec: ExecFields, aka "command", aka "cmd", aka "run", aka "script", aka "shell", aka "process";
@@ -181,7 +181,7 @@ object! {
     /// Retry policy for a task.
     RetryFields, "retry" {
         /// Maximum number of attempts, including the first. Attempts lost to a node failure do not count.
-        required max_attempts: IntIn<1, 1000>, aka "attempts", aka "max_retries", aka "retries", aka "limit",
+        required max_attempts: integer!(ATTEMPTS), aka "attempts", aka "max_retries", aka "retries", aka "limit",
             aka "max";
         /// Delay between attempts.
         optional backoff: BackoffFields = "{}", aka "delay", aka "wait", aka "interval";
@@ -204,7 +204,7 @@ object! {
         /// Maximum delay.
         optional max: Wait = "5m", aka "limit", aka "cap", aka "maximum";
         /// Maximum extra delay added to each retry, so that tasks that fail together do not retry together.
-        optional jitter: DurationIn<0, { 7 * DAY }> = "0s", aka "splay", aka "spread", aka "random";
+        optional jitter: millis!(JITTER) = "0s", aka "splay", aka "spread", aka "random";
     }
 }
 

@@ -1,17 +1,16 @@
 //! Field definitions for transfers, waits and remote jobs.
 
-use super::{HOUR, SECOND, Timeout};
+use super::Timeout;
 use crate::reader::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::builtin::{ConditionShape, Location};
 use crate::shape::collection::{OneOrMore, Pairs};
-use crate::shape::duration::DurationIn;
-use crate::shape::number::IntIn;
 use crate::shape::template::TemplateText;
 use crate::shape::text::{
     ArchiveWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord,
     ServerSideWord, VerifyWord,
 };
+use crate::shape::{integer, millis};
 
 object! {
     /// Copies a directory or a single file. Files that are already up to date at the destination are skipped.
@@ -70,7 +69,7 @@ object! {
         optional csv: CsvFields, aka "format", aka "dialect";
         /// Maximum number of invalid rows to skip. Skipped rows are written to `work/bad-rows.csv` with the
         /// reason.
-        optional bad_rows: IntIn<0, 1_000_000>, aka "max_errors", aka "quarantine", aka "max_bad";
+        optional bad_rows: integer!(BAD_ROWS), aka "max_errors", aka "quarantine", aka "max_bad";
         /// Adds columns by joining with another table or a CSV file.
         optional lookup: OneOrMore<LookupFields>, aka "lookups", aka "join", aka "enrich";
         /// Columns whose values are replaced with keyed hashes. Equal values have equal hashes. Requires
@@ -97,7 +96,7 @@ object! {
         /// `auto` lets Azure or S3 copy objects without sending them through the node. `never` streams them.
         optional server_side: ServerSideWord = "auto";
         /// Number of backup generations to retain in `to`. Unchanged files are stored only once.
-        optional generations: IntIn<1, 10_000>, aka "retention", aka "versions";
+        optional generations: integer!(GENERATIONS), aka "retention", aka "versions";
         /// Restores a backup generation: `latest`, a generation's name, or the newest one as of a point in
         /// time, such as `2026-01-31`.
         optional restore: TemplateText, aka "as_of", aka "generation";
@@ -105,7 +104,7 @@ object! {
         optional max_rate: Memory, aka "bandwidth", aka "rate", aka "bwlimit";
         /// Deletes files that exist only at the destination, provided they make up at most this percentage of
         /// the destination's files.
-        optional mirror: IntIn<0, 100>, aka "delete", aka "max_delete";
+        optional mirror: integer!(PERCENT), aka "delete", aka "max_delete";
     }
 }
 
@@ -147,7 +146,7 @@ object! {
         /// Conditions that must all hold at the same time.
         required conditions as "for": OneOrMore<ConditionShape>, aka "conditions", aka "until";
         /// Poll interval.
-        optional every: DurationIn<SECOND, HOUR> = "30s", aka "poll", aka "interval", aka "poke_interval";
+        optional every: millis!(POLL) = "30s", aka "poll", aka "interval", aka "poke_interval";
         /// Maximum time to wait. No limit by default.
         optional timeout: Timeout, aka "max", aka "limit";
         /// Action on timeout: `fail`, `run` the downstream tasks anyway, or `skip` them.
@@ -174,15 +173,15 @@ object! {
         /// credentials.
         optional connection: TemplateText, aka "store";
         /// Minimum number of files or table rows.
-        optional min_count: IntIn<1, 1_000_000_000>, aka "count", aka "files";
+        optional min_count: integer!(MIN_COUNT), aka "count", aka "files";
         /// Minimum total size of the files.
         optional min_size: Memory, aka "size", aka "bytes";
         /// Requires at least one file modified within this duration.
         optional newer_than: Timeout, aka "max_age", aka "fresh";
         /// Requires no changes for this duration, to avoid reading data that is still being written.
-        optional stable_for: DurationIn<SECOND, HOUR>, aka "settled", aka "quiet_for";
+        optional stable_for: millis!(POLL), aka "settled", aka "quiet_for";
         /// Expected HTTP status. Defaults to `200`.
-        optional status: IntIn<100, 599>, aka "code";
+        optional status: integer!(HTTP_STATUS), aka "code";
     }
 }
 
@@ -232,6 +231,6 @@ object! {
         /// Body of the `cancel` request.
         optional cancel_body: TemplateText;
         /// Poll interval.
-        optional every: DurationIn<SECOND, HOUR> = "15s", aka "interval", aka "poll_interval";
+        optional every: millis!(POLL) = "15s", aka "interval", aka "poll_interval";
     }
 }

@@ -1,12 +1,12 @@
 //! Resource quantities, parsed exactly: memory in bytes, everything else in thousandths.
 
+use berth_types::job_spec::limits::{AMOUNT_MILLI, BYTES, Bounds, CPU_MILLI};
 use berth_types::name::NameKind;
 use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{quote, with_separators};
-use crate::limits::{AMOUNT_MILLI_MAX, CPU_MILLI_MAX, MEMORY_BYTES_MAX};
 use crate::reader::Reader;
 use crate::shape::Shape;
 use crate::shape::number::{Decimal, Inexact};
@@ -41,8 +41,8 @@ pub(crate) const MEMORY_UNITS: [(&str, u64); 11] = [
 
 impl Shape for Cpu {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let range = format!("between 1m (0.001 cores) and {} cores", with_separators(CPU_MILLI_MAX / 1000));
-        read_milli(node, reader, CPU_MILLI_MAX, &range).map(Cpu)
+        let range = format!("between 1m (0.001 cores) and {} cores", with_separators(CPU_MILLI.max / 1000));
+        read_milli(node, reader, CPU_MILLI, &range).map(Cpu)
     }
 
     fn schema() -> Value {
@@ -58,8 +58,8 @@ impl Shape for Amount {
             let why = format!("resource names must have {}", NameKind::Resource.rule());
             return reader.reject(reader.invalid_value(node.span, message).why(why));
         }
-        let range = format!("between 1m (0.001) and {}", with_separators(AMOUNT_MILLI_MAX / 1000));
-        read_milli(node, reader, AMOUNT_MILLI_MAX, &range).map(Amount)
+        let range = format!("between 1m (0.001) and {}", with_separators(AMOUNT_MILLI.max / 1000));
+        read_milli(node, reader, AMOUNT_MILLI, &range).map(Amount)
     }
 
     fn schema() -> Value {
@@ -72,9 +72,9 @@ impl Shape for Memory {
         let text = reader.scalar(node, "a size with a unit, such as `512Mi`")?.text.trim();
         let field = reader.field().to_owned();
         let amount = parse_memory(text);
-        let range = format!("must be between 1 byte and {} bytes (1Pi)", with_separators(MEMORY_BYTES_MAX));
+        let range = format!("must be between 1 byte and {} bytes (1Pi)", with_separators(BYTES.max));
         let diagnostic = match amount {
-            Some(Ok(bytes @ 1..=MEMORY_BYTES_MAX)) => return Some(Memory(bytes)),
+            Some(Ok(bytes)) if BYTES.contains(bytes) => return Some(Memory(bytes)),
             Some(Err(Inexact::Fraction)) => reader
                 .invalid_value(node.span, format!("{field}: {} is not a whole number of bytes", quote(text))),
             Some(Ok(_) | Err(Inexact::TooLarge)) => {
@@ -118,11 +118,11 @@ fn milli_schema() -> Value {
 }
 
 /// Reads a quantity in thousandths. If it is invalid, reports a diagnostic and returns `None`.
-fn read_milli(node: &Node, reader: &mut Reader<'_>, max: u64, range: &str) -> Option<u64> {
+fn read_milli(node: &Node, reader: &mut Reader<'_>, bounds: Bounds, range: &str) -> Option<u64> {
     let text = reader.scalar(node, "a quantity such as `500m` or `2`")?.text.trim();
     let amount = parse_milli(text);
     if let Some(Ok(amount)) = amount
-        && (1..=max).contains(&amount)
+        && bounds.contains(amount)
     {
         return Some(amount);
     }

@@ -1,6 +1,7 @@
 //! Durations with units: `10s`, `1h30m`, `500ms`.
 
 use berth_types::job_spec::STOP_AFTER_MIN;
+use berth_types::job_spec::limits::STOP_AFTER;
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 
@@ -44,7 +45,7 @@ pub(crate) struct DisconnectTimeout(pub(crate) Millis);
 
 impl Shape for DisconnectTimeout {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        const MAX: Millis = Millis(366 * 86_400_000);
+        const MAX: Millis = Millis(STOP_AFTER.max);
         let duration = read(node, reader, Code::IllegalValue)?;
         if (STOP_AFTER_MIN..=MAX).contains(&duration) {
             return Some(DisconnectTimeout(duration));

@@ -1,5 +1,6 @@
 //! Bounded integers, factors and exact decimals.
 
+use berth_types::job_spec::limits::RETRY_FACTOR_MILLI;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::{quote, with_separators};
@@ -42,7 +43,8 @@ impl Shape for Factor {
         if scalar.kind() == ScalarKind::Number
             && let Some((Ok(number), "")) = Decimal::split(&scalar.text)
             && !number.negative
-            && let Ok(milli @ 1000..=100_000) = number.in_units(1000)
+            && let Ok(milli) = number.in_units(1000)
+            && RETRY_FACTOR_MILLI.contains(milli)
             && let Ok(milli) = u32::try_from(milli)
         {
             return Some(Factor(milli));

@@ -2,6 +2,7 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VolumeMount};
+use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
@@ -62,9 +63,6 @@ pub(crate) struct Env(pub(crate) Vec<(String, Spanned<EnvValue>)>);
 #[derive(Debug)]
 pub(crate) struct EnvValue(pub(crate) Template);
 
-/// Prefix of the environment variables that Berth sets.
-const RESERVED_PREFIX: &str = "BERTH_";
-
 impl Shape for Env {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let help = "write one `NAME: value` pair per line";
@@ -106,15 +104,13 @@ impl Shape for EnvValue {
 
 fn check_name(entry: &tree::Entry, reader: &mut Reader<'_>) {
     let name = entry.key.as_str();
-    let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    if !is_valid {
+    if !is_env_name(name) {
         let message = format!("invalid environment variable name {}", quote(name));
         let why = "names may contain letters, digits and `_`, and must not start with a digit";
         reader.report(reader.invalid_value(entry.key_span, message).why(why));
-    } else if name.starts_with(RESERVED_PREFIX) {
+    } else if name.starts_with(RESERVED_ENV_PREFIX) {
         let message =
-            format!("cannot set {}: the prefix {RESERVED_PREFIX} is reserved by Berth", quote(name));
+            format!("cannot set {}: the prefix {RESERVED_ENV_PREFIX} is reserved by Berth", quote(name));
         reader.report(reader.invalid_value(entry.key_span, message).help("choose a different name"));
     }
 }

@@ -1,5 +1,6 @@
 //! Values that determine when a job runs: schedules, catch-up policies, deadlines and upstream jobs.
 
+use berth_types::job_spec::limits::INTERVAL;
 use berth_types::job_spec::{CatchUp, Deadline, JoinPolicy, PATTERN_BYTES_MAX, UpstreamResult};
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
@@ -27,8 +28,8 @@ pub(crate) struct DateTime(pub(crate) Timestamp);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expression(pub(crate) String);
 
-const INTERVAL_MIN: Millis = Millis::from_secs(1);
-const INTERVAL_MAX: Millis = Millis::from_secs(366 * 86_400);
+const INTERVAL_MIN: Millis = Millis(INTERVAL.min);
+const INTERVAL_MAX: Millis = Millis(INTERVAL.max);
 
 impl Shape for Interval {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {

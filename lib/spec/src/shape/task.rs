@@ -12,10 +12,10 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{quote, with_separators};
 use crate::reader::{Reader, Spanned};
-use crate::shape::Shape;
 use crate::shape::collection::OneOrMore;
-use crate::shape::number::{IntIn, read_integer};
+use crate::shape::number::read_integer;
 use crate::shape::template::{self, ValueText};
+use crate::shape::{Shape, integer};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
 /// The size of a task array.
@@ -143,7 +143,7 @@ impl Shape for Causes {
 impl Shape for CauseWord {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::Number) {
-            let code = IntIn::<1, 255>::read(node, reader)?;
+            let code = <integer!(RETRY_EXIT_CODE)>::read(node, reader)?;
             return i32::try_from(code.0).ok().map(|code| CauseWord(FailureKind::Exit(code)));
         }
         super::text::one_of(node, reader, &FailureKind::NAMED.map(|cause| (cause.as_str(), cause)))
@@ -182,7 +182,7 @@ impl Shape for ConstraintText {
     }
 }
 
-type Share = IntIn<1, 1_000_000>;
+type Share = integer!(SPREAD_SHARE);
 
 /// The name of a node attribute.
 #[derive(Debug, Clone)]

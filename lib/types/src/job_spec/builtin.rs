@@ -60,12 +60,16 @@ pub(super) fn connection_of(location: &Template) -> Option<&str> {
 impl Transfer {
     /// Returns the sorted, distinct names of the connections used.
     pub fn connections(&self) -> impl Iterator<Item = &str> {
-        let lookups = self.options.iter().filter(|(name, _)| name == LOOKUP).map(|(_, location)| location);
         let mut names: Vec<&str> =
-            [&self.from, &self.to].into_iter().chain(lookups).filter_map(connection_of).collect();
+            [&self.from, &self.to].into_iter().chain(self.lookups()).filter_map(connection_of).collect();
         names.sort_unstable();
         names.dedup();
         names.into_iter()
+    }
+
+    /// Returns the locations of the lookup tables.
+    pub(super) fn lookups(&self) -> impl Iterator<Item = &Template> {
+        self.options.iter().filter(|(name, _)| name == LOOKUP).map(|(_, location)| location)
     }
 
     /// Returns the name of the secret that keys the hashes of masked columns.

@@ -17,7 +17,7 @@ use crate::time::window::{Size, format};
 /// The maximum `lookback` of an input: the number of preceding time windows that a run can read.
 pub const BACK_MAX: u32 = 366;
 /// The maximum number of inputs per job, outputs per job, and readers per output.
-const LIST_MAX: usize = 32;
+pub const DATA_ITEMS_MAX: usize = 32;
 const URI_BYTES_MAX: usize = 512;
 /// The maximum total size of a run's input or output URIs, which must fit into one environment variable.
 const ALL_URIS_BYTES_MAX: u64 = 100_000;
@@ -175,8 +175,10 @@ impl JobSpec {
             ));
         };
         let lists = data.outputs.iter().map(|output| output.readers.len());
-        if lists.chain([data.inputs.len(), data.outputs.len()]).any(|length| length > LIST_MAX) {
-            return Some(format!("`inputs`, `outputs` and `readers` are limited to {LIST_MAX} items each"));
+        if lists.chain([data.inputs.len(), data.outputs.len()]).any(|length| length > DATA_ITEMS_MAX) {
+            return Some(format!(
+                "`inputs`, `outputs` and `readers` are limited to {DATA_ITEMS_MAX} items each"
+            ));
         }
         let producers = data.inputs.iter().map(|input| &input.from).filter(|name| !name.is_empty());
         let mut tenants = producers.chain(data.outputs.iter().flat_map(|output| &output.readers));

@@ -116,10 +116,12 @@ impl Retry {
     pub fn backoff(&self, attempts: u32, salt: u128) -> Millis {
         let mut delay = self.initial.0;
         for _ in 1..attempts {
-            if delay >= self.max.0 {
+            let next = delay.saturating_mul(u64::from(self.factor_milli)) / 1000;
+            // Stop once the delay no longer grows, because a wait task can have billions of attempts.
+            if delay >= self.max.0 || next == delay {
                 break;
             }
-            delay = delay.saturating_mul(u64::from(self.factor_milli)) / 1000;
+            delay = next;
         }
         Millis(delay.min(self.max.0)) + self.jitter.jitter(salt)
     }

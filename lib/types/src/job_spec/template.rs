@@ -177,6 +177,10 @@ impl Template {
         self.0.iter().map(plain).sum()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|piece| piece.text() == Some(""))
+    }
+
     pub fn pieces(&self) -> &[Piece] {
         &self.0
     }

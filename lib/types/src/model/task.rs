@@ -299,9 +299,7 @@ impl Outputs {
             }
             let (key, value) = line
                 .split_once('=')
-                .filter(|(key, _)| {
-                    !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
-                })
+                .filter(|(key, _)| crate::name::is_output_key(key))
                 .ok_or_else(|| format!("line {number} of the output is not key=value"))?;
             outputs.0.entry(key.to_owned()).or_default().push(value.to_owned());
         }

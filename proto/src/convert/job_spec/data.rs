@@ -1,26 +1,19 @@
 //! Conversions of inputs, outputs and event triggers.
 
-use berth_types::job_spec::{BACK_MAX, Data, Events, Input, Output, Uri};
+use berth_types::job_spec::{Data, Events, Input, Output, Uri};
+use berth_types::time::Millis;
 use berth_types::time::window::Size;
 
-use super::{parse_duration, parse_template};
+use super::parse_template;
 use crate::convert::Error;
-use crate::convert::field::{check_range, check_text, convert_each, narrow, parse_keyword, required};
+use crate::convert::field::{convert_each, parse_keyword, required};
 use crate::v1;
-
-const ZONE_BYTES_MAX: usize = 64;
 
 pub(super) fn from_proto(data: v1::Data) -> Result<Data, Error> {
     let size = required(parse_keyword(&data.size, &Size::ALL, Size::as_str, "size")?, "size")?;
-    check_text(&data.timezone, if size.has_zone() { ZONE_BYTES_MAX } else { 0 }, "timezone")?;
     let inputs =
         convert_each(data.inputs, "inputs", |v1::DataInput { uri, from, lookback: back, optional }| {
-            Ok(Input {
-                uri: Uri(parse_template(&uri, "uri")?),
-                from,
-                lookback: narrow(back, BACK_MAX, "lookback")?,
-                optional,
-            })
+            Ok(Input { uri: Uri(parse_template(&uri, "uri")?), from, lookback: back, optional })
         })?;
     let outputs = convert_each(data.outputs, "outputs", |v1::DataOutput { uri, readers, shared }| {
         Ok(Output { uri: Uri(parse_template(&uri, "uri")?), readers, shared })
@@ -43,13 +36,12 @@ pub(super) fn to_proto(data: &Data) -> v1::Data {
 }
 
 pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
-    check_range(rule.max.into(), 1, 1_000, "max")?;
     Ok(Events {
         names: rule.names,
         files: (!rule.files.is_empty()).then(|| parse_template(&rule.files, "files")).transpose()?,
-        every: parse_duration(rule.every_ms, 1_000, "every_ms")?,
-        quiet: parse_duration(rule.quiet_ms, 0, "quiet_ms")?,
-        max_wait: parse_duration(rule.max_wait_ms, 0, "max_wait_ms")?,
+        every: Millis(rule.every_ms),
+        quiet: Millis(rule.quiet_ms),
+        max_wait: Millis(rule.max_wait_ms),
         max: rule.max,
     })
 }

@@ -1,27 +1,17 @@
 //! Conversions of the files staged into a task's working directory.
 
-use berth_types::job_spec::{FILES_MAX, FileContent, TaskFile};
+use berth_types::job_spec::{FileContent, TaskFile};
 
 use super::parse_template;
-use crate::convert::field::{check_len, convert_each, required};
-use crate::convert::{Error, ErrorKind};
+use crate::convert::Error;
+use crate::convert::field::{convert_each, required};
 use crate::v1;
 
 pub(super) fn from_proto(files: Vec<v1::TaskFile>) -> Result<Vec<TaskFile>, Error> {
-    check_len(files.len(), FILES_MAX, "files")?;
     convert_each(files, "files", |file| {
-        if let Some(error) = TaskFile::path_error(&file.path) {
-            return Err(Error::at("path", ErrorKind::Invalid(error)));
-        }
         let content = match required(file.content, "content")? {
             v1::task_file::Content::Text(text) => FileContent::Text(parse_template(&text, "text")?),
             v1::task_file::Content::Download(download) => {
-                if !TaskFile::is_sha256(&download.sha256) {
-                    return Err(Error::at(
-                        "download.sha256",
-                        ErrorKind::Invalid("must be 64 hexadecimal digits"),
-                    ));
-                }
                 let url = parse_template(&download.url, "download.url")?;
                 FileContent::Download { url, sha256: download.sha256, unpack: download.unpack }
             }

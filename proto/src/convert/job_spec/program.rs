@@ -2,123 +2,64 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CONDITIONS_MAX, Condition, ConditionKind, Container, FakeProgram, OPTIONS_MAX, PORTS_MAX, Port,
-    ProgramSpec, Remote, TaskSpec, Transfer, Wait,
+    Condition, ConditionKind, Container, FakeProgram, Port, ProgramSpec, Remote, TaskSpec, Transfer, Wait,
 };
-use berth_types::model::OUTPUT_BYTES_MAX;
-use berth_types::name::NameKind;
+use berth_types::time::Millis;
 
-use super::{parse_duration, parse_template};
-use crate::convert::field::{check_len, check_name, check_range, check_text, convert_each, narrow};
+use super::parse_template;
+use crate::convert::field::{convert_each, narrow};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
 
 pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec, Error> {
-    match program {
+    let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
+    Ok(match program {
         v1::task_spec::Program::Exec(exec) => {
-            if exec.command.is_empty() {
-                return Err(Error::at("exec.command", ErrorKind::Missing));
-            }
-            let command = convert_each(exec.command, "command", |text| parse_template(&text, ""))
-                .map_err(|error| error.in_field("exec"))?;
-            exec.image.iter().try_for_each(|image| check_name(image, NameKind::Object, "exec.image"))?;
-            Ok(ProgramSpec::Exec { command, image: exec.image })
+            ProgramSpec::Exec { command: templates(exec.command, "exec.command")?, image: exec.image }
         }
-        v1::task_spec::Program::Docker(docker) => {
-            if docker.image.is_empty() {
-                return Err(Error::at("docker.image", ErrorKind::Missing));
-            }
-            let image = parse_template(&docker.image, "docker.image")?;
-            let command = convert_each(docker.command, "command", |text| parse_template(&text, ""))
-                .map_err(|error| error.in_field("docker"))?;
-            Ok(ProgramSpec::Docker { image, command })
-        }
-        v1::task_spec::Program::Fake(fake) => {
-            check_text(&fake.output, OUTPUT_BYTES_MAX, "fake.output")?;
-            Ok(ProgramSpec::Fake(FakeProgram {
-                runs_for: parse_duration(fake.runs_for_ms, 0, "fake.runs_for_ms")?,
-                fail_first: fake.fail_first,
-                exit_code: fake.exit_code,
-                output: fake.output,
-            }))
-        }
-        v1::task_spec::Program::Transfer(transfer) => transfer_from_proto(transfer)
-            .map(ProgramSpec::Transfer)
-            .map_err(|error| error.in_field("transfer")),
-        v1::task_spec::Program::Wait(wait) => {
-            wait_from_proto(wait).map(ProgramSpec::Wait).map_err(|error| error.in_field("wait"))
-        }
+        v1::task_spec::Program::Docker(docker) => ProgramSpec::Docker {
+            image: parse_template(&docker.image, "docker.image")?,
+            command: templates(docker.command, "docker.command")?,
+        },
+        v1::task_spec::Program::Fake(fake) => ProgramSpec::Fake(FakeProgram {
+            runs_for: Millis(fake.runs_for_ms),
+            fail_first: fake.fail_first,
+            exit_code: fake.exit_code,
+            output: fake.output,
+        }),
+        v1::task_spec::Program::Transfer(transfer) => ProgramSpec::Transfer(Transfer {
+            from: parse_template(&transfer.from, "transfer.from")?,
+            to: parse_template(&transfer.to, "transfer.to")?,
+            options: settings_from_proto(transfer.options, "transfer.options")?,
+        }),
+        v1::task_spec::Program::Wait(wait) => ProgramSpec::Wait(Wait {
+            conditions: convert_each(wait.conditions, "wait.conditions", condition_from_proto)?,
+            every: Millis(wait.every_ms),
+            timeout: wait.timeout_ms.map(Millis),
+            runs_anyway: wait.runs_anyway,
+            skips: wait.skips,
+        }),
         v1::task_spec::Program::Remote(remote) => {
-            let settings =
-                settings_from_proto(remote.settings, "settings").map_err(|error| error.in_field("remote"))?;
-            let remote = Remote { settings };
-            match remote.validation_error() {
-                Some(problem) => Err(Error::at("remote", ErrorKind::Custom(problem))),
-                None => Ok(ProgramSpec::Remote(remote)),
-            }
+            ProgramSpec::Remote(Remote { settings: settings_from_proto(remote.settings, "remote.settings")? })
         }
-    }
-}
-
-fn wait_from_proto(wait: v1::WaitProgram) -> Result<Wait, Error> {
-    check_len(wait.conditions.len(), CONDITIONS_MAX, "conditions")?;
-    if wait.conditions.is_empty() {
-        return Err(Error::at("conditions", ErrorKind::Missing));
-    }
-    let conditions = convert_each(wait.conditions, "conditions", |condition| {
-        let kind = ConditionKind::ALL
-            .into_iter()
-            .chain([ConditionKind::New])
-            .find(|kind| kind.as_str() == condition.kind);
-        let kind = kind.ok_or_else(|| Error::at("kind", ErrorKind::Invalid("unknown condition kind")))?;
-        let subject = parse_template(&condition.subject, "subject")?;
-        if let Some(problem) = kind.subject_error(&subject) {
-            return Err(Error::at("subject", ErrorKind::Custom(problem)));
-        }
-        check_len(condition.settings.len(), CONDITIONS_MAX, "settings")?;
-        let settings = condition.settings.into_iter().map(|setting| (setting.name, setting.value));
-        Ok(Condition { kind, subject, settings: settings.collect() })
-    })?;
-    let timeout = wait.timeout_ms.map(|ms| parse_duration(ms, 1, "timeout_ms")).transpose()?;
-    Ok(Wait {
-        conditions,
-        every: parse_duration(wait.every_ms, 1000, "every_ms")?,
-        timeout,
-        runs_anyway: wait.runs_anyway,
-        skips: wait.skips,
     })
 }
 
-fn transfer_from_proto(transfer: v1::TransferProgram) -> Result<Transfer, Error> {
-    let location = |text: &str, field: &str, validate: fn(&Template) -> Option<String>| {
-        let location = parse_template(text, field)?;
-        match validate(&location) {
-            Some(problem) => Err(Error::at(field, ErrorKind::Custom(problem))),
-            None => Ok(location),
-        }
-    };
-    let transfer = Transfer {
-        from: location(&transfer.from, "from", Transfer::location_error)?,
-        to: location(&transfer.to, "to", Transfer::destination_error)?,
-        options: settings_from_proto(transfer.options, "options")?,
-    };
-    transfer.check_options().map_err(|error| Error::at("options", ErrorKind::Custom(error.message)))?;
-    Ok(transfer)
+fn condition_from_proto(condition: v1::Condition) -> Result<Condition, Error> {
+    let mut kinds = ConditionKind::ALL.into_iter().chain([ConditionKind::New]);
+    let kind = kinds.find(|kind| kind.as_str() == condition.kind);
+    Ok(Condition {
+        kind: kind.ok_or_else(|| Error::at("kind", ErrorKind::Invalid("unknown condition kind")))?,
+        subject: parse_template(&condition.subject, "subject")?,
+        settings: condition.settings.into_iter().map(|setting| (setting.name, setting.value)).collect(),
+    })
 }
 
-fn settings_from_proto(
+pub(super) fn settings_from_proto(
     settings: Vec<v1::EnvTemplate>,
-    field: &'static str,
+    field: &str,
 ) -> Result<Vec<(String, Template)>, Error> {
-    check_len(settings.len(), OPTIONS_MAX, field)?;
-    convert_each(settings, field, |setting| {
-        let is_name_char = |c: char| c.is_ascii_lowercase() || c == '_';
-        if setting.name.split('.').all(|part| !part.is_empty() && part.chars().all(is_name_char)) {
-            Ok((setting.name, parse_template(&setting.value, "value")?))
-        } else {
-            Err(Error::at("name", ErrorKind::Invalid("invalid setting name")))
-        }
-    })
+    convert_each(settings, field, |setting| Ok((setting.name, parse_template(&setting.value, "value")?)))
 }
 
 pub(super) fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvTemplate> {
@@ -128,17 +69,7 @@ pub(super) fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvT
 }
 
 pub(super) fn container_from_proto(docker: &v1::DockerProgram) -> Result<Container, Error> {
-    for (count, field) in [
-        (docker.entrypoint.len(), "entrypoint"),
-        (docker.tmpfs.len(), "tmpfs"),
-        (docker.ports.len(), "ports"),
-    ] {
-        check_len(count, PORTS_MAX, field)?;
-    }
-    let port = |number: u32, field: &str| {
-        check_range(u64::from(number), 1, u64::from(u16::MAX), field)?;
-        narrow(number, u32::from(u16::MAX), field)
-    };
+    let port = |number: u32, field: &str| narrow(number, u16::MAX.into(), field);
     Ok(Container {
         entrypoint: docker.entrypoint.clone(),
         work_dir: Some(docker.work_dir.clone()).filter(|dir| !dir.is_empty()),
@@ -146,7 +77,6 @@ pub(super) fn container_from_proto(docker: &v1::DockerProgram) -> Result<Contain
         shared_memory: docker.shared_memory_bytes,
         writable: docker.writable,
         ports: convert_each(docker.ports.clone(), "ports", |published| {
-            check_name(&published.name, NameKind::Object, "name")?;
             Ok(Port {
                 name: published.name,
                 container: port(published.container, "container")?,

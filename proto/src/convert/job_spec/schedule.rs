@@ -1,81 +1,51 @@
-//! Conversions of schedules. Pattern expressions are not parsed here: `berth-spec` validates them on the
-//! client, and the server validates them again on submission.
+//! Conversions of schedules.
 
-use berth_types::job_spec::{
-    CatchUp, Dst, Missed, Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Recurrence, Schedule,
-};
+use berth_types::job_spec::{CatchUp, Dst, Missed, Overlap, Pattern, Recurrence, Schedule};
 use berth_types::time::{Millis, Timestamp};
 
-use super::DURATION_MS_MAX;
-use crate::convert::field::{check_len, check_range, check_text, convert_each, required};
-use crate::convert::{Error, ErrorKind, ProtoEnum};
+use crate::convert::field::{convert_each, required};
+use crate::convert::{Error, ProtoEnum};
 use crate::v1;
 
-/// The latest timestamp allowed in a spec: the end of the year 9999.
-const TIMESTAMP_MS_MAX: u64 = 253_402_300_799_999;
-const ZONE_BYTES_MAX: usize = 100;
-
-/// Converts a schedule and checks its limits.
+/// Converts a schedule without checking its patterns or limits.
 ///
 /// # Errors
-/// Returns the first error, with its field path.
+/// Returns the first field that is missing or has an unknown value.
 pub fn from_proto(schedule: v1::Schedule) -> Result<Schedule, Error> {
-    let when = when(required(schedule.when, "when")?).map_err(|error| error.in_field("when"))?;
-    let overlap = Overlap::from_proto(schedule.overlap, "overlap")?;
+    let catch_up = required(schedule.catch_up, "catch_up")?;
     Ok(Schedule {
-        when,
-        overlap,
-        catch_up: catch_up(required(schedule.catch_up, "catch_up")?)
-            .map_err(|error| error.in_field("catch_up"))?,
-        jitter: Millis(check_range(schedule.jitter_ms, 0, DURATION_MS_MAX, "jitter_ms")?),
+        when: when(required(schedule.when, "when")?).map_err(|error| error.in_field("when"))?,
+        overlap: Overlap::from_proto(schedule.overlap, "overlap")?,
+        catch_up: CatchUp {
+            missed: Missed::from_proto(catch_up.missed, "catch_up.missed")?,
+            window: catch_up.window_ms.map(Millis),
+            max: catch_up.max,
+        },
+        jitter: Millis(schedule.jitter_ms),
         count: schedule.count,
     })
 }
 
 fn when(when: v1::When) -> Result<Recurrence, Error> {
-    check_len(when.patterns.len(), PATTERNS_MAX, "patterns")?;
-    check_len(when.except.len(), PATTERNS_MAX, "except")?;
-    if when.patterns.is_empty() {
-        return Err(Error::at("patterns", ErrorKind::Missing));
-    }
-    check_text(&when.timezone, ZONE_BYTES_MAX, "timezone")?;
-    let timestamp = |timestamp: Option<u64>, field| {
-        timestamp.map(|at| check_range(at, 0, TIMESTAMP_MS_MAX, field).map(Timestamp)).transpose()
-    };
     Ok(Recurrence {
         patterns: convert_each(when.patterns, "patterns", pattern)?,
         except: convert_each(when.except, "except", pattern)?,
         timezone: when.timezone,
         dst: Dst::from_proto(when.dst, "dst")?,
-        not_before: timestamp(when.not_before_ms, "not_before_ms")?,
-        not_after: timestamp(when.not_after_ms, "not_after_ms")?,
+        not_before: when.not_before_ms.map(Timestamp),
+        not_after: when.not_after_ms.map(Timestamp),
     })
 }
 
 fn pattern(pattern: v1::Pattern) -> Result<Pattern, Error> {
     use v1::pattern::Pattern as Wire;
-    let checked =
-        |expression: String, field| check_text(&expression, PATTERN_BYTES_MAX, field).map(|()| expression);
     Ok(match required(pattern.pattern, "pattern")? {
-        Wire::EveryMs(interval) => {
-            Pattern::Every(Millis(check_range(interval, 1000, DURATION_MS_MAX, "every_ms")?))
-        }
-        Wire::AtMs(at) => Pattern::At(Timestamp(check_range(at, 0, TIMESTAMP_MS_MAX, "at_ms")?)),
-        Wire::Cron(expression) => Pattern::Cron(checked(expression, "cron")?),
-        Wire::Quartz(expression) => Pattern::Quartz(checked(expression, "quartz")?),
-        Wire::Iso(expression) => Pattern::Iso(checked(expression, "iso")?),
-        Wire::Calendar(expression) => Pattern::Calendar(checked(expression, "calendar")?),
-    })
-}
-
-fn catch_up(catch_up: v1::CatchUp) -> Result<CatchUp, Error> {
-    Ok(CatchUp {
-        missed: Missed::from_proto(catch_up.missed, "missed")?,
-        window: catch_up
-            .window_ms
-            .map(|duration| check_range(duration, 0, DURATION_MS_MAX, "window_ms").map(Millis))
-            .transpose()?,
-        max: catch_up.max,
+        Wire::EveryMs(interval) => Pattern::Every(Millis(interval)),
+        Wire::AtMs(at) => Pattern::At(Timestamp(at)),
+        Wire::Cron(expression) => Pattern::Cron(expression),
+        Wire::Quartz(expression) => Pattern::Quartz(expression),
+        Wire::Iso(expression) => Pattern::Iso(expression),
+        Wire::Calendar(expression) => Pattern::Calendar(expression),
     })
 }
 

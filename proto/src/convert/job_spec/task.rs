@@ -1,35 +1,18 @@
-use std::collections::BTreeSet;
+//! Conversions of tasks.
 
-use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Constraint, Container, Count, FailureKind,
-    Network, OnDisconnect, PlacementOptions, Retry, RuntimeOptions, SHARES_MAX, SecurityOptions, Spread,
-    StopOptions, StopScope, StopSignal, TASKS_MAX, TaskFile, TaskRole, TaskSpec, Trigger, VOLUMES_MAX,
+    Constraint, Container, Count, FailureKind, Network, OnDisconnect, PlacementOptions, Retry,
+    RuntimeOptions, SecurityOptions, Spread, StopOptions, StopScope, StopSignal, TaskRole, TaskSpec, Trigger,
     VolumeMount,
 };
-use berth_types::name::NameKind;
-use berth_types::resources::MEMORY;
 use berth_types::time::Millis;
 
-use super::{file, parse_duration, parse_template, program};
-use crate::convert::facts::resources_from_proto;
-use crate::convert::field::{
-    check_len, check_name, check_range, check_text, convert_each, narrow, parse_keyword, required,
-};
+use super::{file, program};
+use crate::convert::field::{convert_each, narrow, parse_keyword, required};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
 
-/// Maximum length of an environment variable name, in bytes.
-const ENV_NAME_MAX: usize = 256;
-
-pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Error> {
-    check_name(&task.name, NameKind::Object, "name")?;
-    let after = convert_each(task.after, "after", |dependency| check_precedes(dependency, index, ""))?;
-    let mut seen = BTreeSet::new();
-    if let Some(at) = after.iter().position(|dependency| !seen.insert(*dependency)) {
-        return Err(Error::new(ErrorKind::Duplicate(after[at].to_string())).at_index(at).in_field("after"));
-    }
-    let resources = resources_from_proto(task.resources, "resources")?;
+pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
     let program = required(task.program, "program")?;
     let container = match &program {
         v1::task_spec::Program::Docker(docker) => {
@@ -41,23 +24,20 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
         | v1::task_spec::Program::Wait(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),
     };
-    if let Some(max) = task.memory_max_bytes {
-        check_range(max, resources.get(MEMORY).copied().unwrap_or(1), u64::MAX, "memory_max_bytes")?;
-    }
-    let task = TaskSpec {
+    Ok(TaskSpec {
         name: task.name,
-        after,
+        after: convert_each(task.after, "after", |position| narrow(position, u16::MAX.into(), ""))?,
         trigger: parse_keyword(&task.when, &Trigger::ALL, Trigger::as_str, "when")?.unwrap_or_default(),
         role: parse_keyword(&task.role, &TaskRole::ALL, TaskRole::as_str, "role")?.unwrap_or_default(),
-        count: count_from_proto(required(task.count, "count")?, index)?,
+        count: count_from_proto(required(task.count, "count")?)?,
         program: program::from_proto(program)?,
-        resources,
+        resources: task.resources,
         memory_max: task.memory_max_bytes,
-        env: env_from_proto(task.env)?,
+        env: program::settings_from_proto(task.env, "env")?,
         retry: retry_from_proto(required(task.retry, "retry")?).map_err(|error| error.in_field("retry"))?,
         runtime: RuntimeOptions {
-            timeout: task.timeout_ms.map(|duration| parse_duration(duration, 1, "timeout_ms")).transpose()?,
-            stop_grace: parse_duration(task.stop_grace_ms, 0, "stop_grace_ms")?,
+            timeout: task.timeout_ms.map(Millis),
+            stop_grace: Millis(task.stop_grace_ms),
             network: parse_keyword(&task.network, &Network::ALL, Network::as_str, "network")?,
             stop: StopOptions {
                 signal: parse_keyword(
@@ -77,7 +57,7 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
             .transpose()
             .map_err(|error| error.in_field("on_disconnect"))?,
         constraints: constraints_from_proto(task.constraints)?,
-        volumes: volumes_from_proto(task.volumes)?,
+        volumes: task.volumes.into_iter().map(volume_from_proto).collect(),
         container,
         files: file::from_proto(task.files)?,
         one_per_node: task.one_per_node,
@@ -85,44 +65,11 @@ pub(super) fn from_proto(task: v1::TaskSpec, index: u16) -> Result<TaskSpec, Err
         disk_max: task.disk_max_bytes,
         security: security_from_proto(task.security.unwrap_or_default()),
         placement: PlacementOptions {
-            gang: task
-                .gang_timeout_ms
-                .map(|duration| parse_duration(duration, 1, "gang_timeout_ms"))
-                .transpose()?,
+            gang: task.gang_timeout_ms.map(Millis),
             spread: task.spread.map(spread_from_proto).transpose()?,
             max_parallel: task.max_parallel,
         },
-    };
-    if let Some(limit) = task.placement.max_parallel {
-        check_range(limit.into(), 1, COUNT_MAX.into(), "max_parallel")?;
-        let (is_array, is_gang) = (task.count != Count::Single, task.placement.gang.is_some());
-        if let Some(error) = PlacementOptions::max_parallel_error(is_array, is_gang) {
-            return Err(Error::at("max_parallel", ErrorKind::Invalid(error)));
-        }
-    }
-    let kind = task.executor();
-    let errors = [
-        ("files", TaskFile::list_error(&task.files, kind)),
-        ("security", task.security.validation_error_for(kind)),
-        ("stop_signal", task.runtime.stop.validation_error_for(kind)),
-        ("env", task.secret_error().map(str::to_owned)),
-        ("count", task.shard_error().map(str::to_owned)),
-    ];
-    match errors.into_iter().find_map(|(field, error)| Some((field, error?))) {
-        Some((field, error)) => Err(Error::at(field, ErrorKind::Custom(error))),
-        None => Ok(task),
-    }
-}
-
-/// Checks that the tasks are sorted by role, and that a handler waits for another task.
-pub(super) fn check_role(task: &TaskSpec, previous: Option<&TaskSpec>) -> Result<(), Error> {
-    if previous.is_some_and(|previous| previous.role > task.role) {
-        Err(Error::at("role", ErrorKind::Invalid("must follow the order `tasks`, `on_failure`, `finally`")))
-    } else if task.role != TaskRole::Main && task.after.is_empty() {
-        Err(Error::at("after", ErrorKind::Invalid("must not be empty for an `on_failure` or `finally` task")))
-    } else {
-        Ok(())
-    }
+    })
 }
 
 /// Returns the keyword for a value, or an empty string for the default.
@@ -177,11 +124,6 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
 }
 
 fn spread_from_proto(spread: v1::Spread) -> Result<Spread, Error> {
-    check_len(spread.shares.len(), SHARES_MAX, "spread.shares")?;
-    for (value, share) in &spread.shares {
-        check_text(value, CONSTRAINT_BYTES_MAX, "spread.shares")?;
-        check_range((*share).into(), 1, u32::MAX.into(), "spread.shares")?;
-    }
     let invalid = || Error::at("spread.over", ErrorKind::Invalid("invalid attribute name"));
     Ok(Spread { over: Spread::attribute(&spread.over).ok_or_else(invalid)?, shares: spread.shares })
 }
@@ -196,19 +138,9 @@ fn security_to_proto(security: &SecurityOptions) -> v1::SecurityOptions {
     v1::SecurityOptions { user, capabilities, devices, disable_seccomp, privileged }
 }
 
-fn volumes_from_proto(volumes: Vec<v1::VolumeUse>) -> Result<Vec<VolumeMount>, Error> {
-    check_len(volumes.len(), VOLUMES_MAX, "volumes")?;
-    let volumes = convert_each(volumes, "volumes", |volume| {
-        check_name(&volume.name, NameKind::Object, "name")?;
-        match VolumeMount::path_error(&volume.path) {
-            Some(error) => Err(Error::at("path", ErrorKind::Invalid(error))),
-            None => Ok(VolumeMount { name: volume.name, path: volume.path, read_only: volume.read_only }),
-        }
-    })?;
-    match VolumeMount::list_error(&volumes) {
-        Some(error) => Err(Error::at("volumes", ErrorKind::Custom(error))),
-        None => Ok(volumes),
-    }
+fn volume_from_proto(volume: v1::VolumeUse) -> VolumeMount {
+    let v1::VolumeUse { name, path, read_only } = volume;
+    VolumeMount { name, path, read_only }
 }
 
 fn volume_to_proto(volume: &VolumeMount) -> v1::VolumeUse {
@@ -217,84 +149,35 @@ fn volume_to_proto(volume: &VolumeMount) -> v1::VolumeUse {
 }
 
 fn constraints_from_proto(constraints: Vec<String>) -> Result<Vec<Constraint>, Error> {
-    check_len(constraints.len(), CONSTRAINTS_MAX, "constraints")?;
     convert_each(constraints, "constraints", |constraint| {
-        check_text(&constraint, CONSTRAINT_BYTES_MAX, "")?;
         Constraint::parse(&constraint).map_err(|error| Error::at("", ErrorKind::Custom(error)))
     })
 }
 
-/// Checks that `dependency` is the index of a task that precedes the task at `index`.
-fn check_precedes(dependency: u32, index: u16, field: &str) -> Result<u16, Error> {
-    let dependency: u16 = narrow(dependency, u32::try_from(TASKS_MAX).unwrap_or(u32::MAX), field)?;
-    if dependency < index {
-        Ok(dependency)
-    } else {
-        Err(Error::at(field, ErrorKind::Invalid("must refer to an earlier task")))
-    }
-}
-
-fn count_from_proto(count: v1::task_spec::Count, index: u16) -> Result<Count, Error> {
+fn count_from_proto(count: v1::task_spec::Count) -> Result<Count, Error> {
     Ok(match count {
         v1::task_spec::Count::Single(v1::Single {}) => Count::Single,
-        v1::task_spec::Count::Fixed(count) => {
-            check_range(u64::from(count), 1, u64::from(COUNT_MAX), "fixed")?;
-            Count::Fixed(count)
-        }
-        v1::task_spec::Count::Each(v1::Values { values }) => {
-            if values.is_empty() || values.iter().any(|value| value.is_empty() || value.contains('\0')) {
-                return Err(Error::at(
-                    "each.values",
-                    ErrorKind::Invalid("must contain at least one value, and values must not be empty"),
-                ));
-            }
-            Count::Each(values)
-        }
-        v1::task_spec::Count::LengthOf(of) => {
-            let task = check_precedes(of.task, index, "length_of.task")?;
-            let is_key_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-            if of.key.is_empty() || !of.key.chars().all(is_key_char) {
-                return Err(Error::at("length_of.key", ErrorKind::Invalid("invalid output key")));
-            }
-            Count::LengthOf { task, key: of.key }
+        v1::task_spec::Count::Fixed(count) => Count::Fixed(count),
+        v1::task_spec::Count::Each(v1::Values { values }) => Count::Each(values),
+        v1::task_spec::Count::LengthOf(v1::LengthOf { task, key }) => {
+            Count::LengthOf { task: narrow(task, u16::MAX.into(), "length_of.task")?, key }
         }
     })
 }
 
-fn env_from_proto(env: Vec<v1::EnvTemplate>) -> Result<Vec<(String, Template)>, Error> {
-    let pairs = convert_each(env, "env", |variable| {
-        check_text(&variable.name, ENV_NAME_MAX, "name")?;
-        if variable.name.is_empty() || variable.name.contains(['=', '\0']) {
-            return Err(Error::at("name", ErrorKind::Invalid("invalid environment variable name")));
-        }
-        let value = parse_template(&variable.value, "value")?;
-        Ok((variable.name, value))
-    })?;
-    let mut seen = BTreeSet::new();
-    match pairs.iter().enumerate().find(|(_, (name, _))| !seen.insert(name)) {
-        Some((at, (name, _))) => {
-            Err(Error::at("name", ErrorKind::Duplicate(name.clone())).at_index(at).in_field("env"))
-        }
-        None => Ok(pairs),
-    }
-}
-
 fn retry_from_proto(retry: v1::Retry) -> Result<Retry, Error> {
-    check_range(u64::from(retry.max_attempts), 1, u64::from(u32::MAX), "max_attempts")?;
-    check_range(u64::from(retry.factor_milli), 1000, u64::from(u32::MAX), "factor_milli")?;
     Ok(Retry {
         max_attempts: retry.max_attempts,
-        initial: parse_duration(retry.initial_ms, 0, "initial_ms")?,
+        initial: Millis(retry.initial_ms),
         factor_milli: retry.factor_milli,
-        max: parse_duration(retry.max_ms, 0, "max_ms")?,
-        jitter: parse_duration(retry.jitter_ms, 0, "jitter_ms")?,
+        max: Millis(retry.max_ms),
+        jitter: Millis(retry.jitter_ms),
         on: causes_from_proto(retry.on, "on")?,
         not_on: causes_from_proto(retry.not_on, "not_on")?,
     })
 }
 
 fn causes_from_proto(causes: Vec<String>, field: &str) -> Result<Vec<FailureKind>, Error> {
-    check_len(causes.len(), CAUSES_MAX, field)?;
     convert_each(causes, field, |text| {
         let by_name = || FailureKind::NAMED.into_iter().find(|cause| cause.as_str() == text);
         let cause = text.parse().map(FailureKind::Exit).ok().or_else(by_name);
@@ -306,9 +189,7 @@ fn disconnect_from_proto(policy: v1::OnDisconnect) -> Result<OnDisconnect, Error
     match required(policy.policy, "policy")? {
         v1::on_disconnect::Policy::Replace(v1::Replace {}) => Ok(OnDisconnect::Replace),
         v1::on_disconnect::Policy::KeepRunning(v1::KeepRunning {}) => Ok(OnDisconnect::KeepRunning),
-        v1::on_disconnect::Policy::StopAfterMs(duration) => {
-            parse_duration(duration, 0, "stop_after_ms").map(OnDisconnect::StopAfter)
-        }
+        v1::on_disconnect::Policy::StopAfterMs(duration) => Ok(OnDisconnect::StopAfter(Millis(duration))),
     }
 }
 

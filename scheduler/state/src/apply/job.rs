@@ -11,7 +11,7 @@ use berth_types::command::Submit;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
-use berth_types::job_spec::{self, JobSpec, Schedule, TEXT_BYTES_MAX, Values};
+use berth_types::job_spec::{self, JobSpec, Schedule, Values};
 use berth_types::model::{Job, PastSchedule, RunCause, Stopping, Timer};
 use berth_types::time::Timestamp;
 
@@ -47,7 +47,6 @@ impl Change<'_> {
                     "the tenant or job name in the spec does not match the request".into(),
                 ));
             }
-            check_argument_lengths(spec)?;
             self.check_fits_limit(tenant, spec)?;
             self.check_name_limits(spec)?;
             self.check_after(tenant, spec)?;
@@ -298,18 +297,4 @@ impl Change<'_> {
         }
         Ok(())
     }
-}
-
-/// Rejects arguments and environment variables that are too long to start a process with.
-fn check_argument_lengths(spec: &JobSpec) -> Result<(), Rejection> {
-    for task in &spec.tasks {
-        if task.templates().any(|template| template.plain_len() > TEXT_BYTES_MAX) {
-            let message = format!(
-                "an argument or environment variable of task `{}` is longer than {TEXT_BYTES_MAX} bytes",
-                task.name
-            );
-            return Err(Rejection::Invalid(message));
-        }
-    }
-    Ok(())
 }

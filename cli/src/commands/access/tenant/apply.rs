@@ -155,7 +155,7 @@ impl Settings {
         }
         if !self.notify.is_empty() || self.no_notify {
             let channels = self.notify.into_iter().map(|channel| Notify { channel, on: Vec::new() });
-            spec.notify = notify::from_proto(channels.collect(), "notify").map_err(usage_error)?;
+            spec.notify = notify::from_proto(channels.collect()).map_err(usage_error)?;
         }
         self.limit.extend(self.no_limit.into_iter().map(|name| (name, None)));
         set("limit", &mut spec.limit, &self.limit)?;

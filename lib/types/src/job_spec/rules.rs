@@ -1,0 +1,239 @@
+//! The rules that every job spec must satisfy, however it was written (`docs/adr/0075`).
+//!
+//! The server applies them to each spec that it receives, and the parser to each spec that it builds. The parser
+//! reports many of them earlier, with the line and a suggestion, but a rule that is missing here is not enforced.
+//! Rules that need the cluster's state or the time zone database are in the server's admission checks.
+
+mod graph;
+mod program;
+mod task;
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+
+use super::limits::{self, Bounds};
+use super::template::{Template, Variable};
+use super::upload::is_name_of;
+use super::{
+    AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, NotificationTrigger, Notify,
+    PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, Pattern, Schedule, TASKS_MAX,
+    UpstreamJobs,
+};
+use crate::name::{NAME_MAX, NameKind};
+use crate::time::Millis;
+
+/// The maximum length of a time zone name, in bytes.
+const ZONE_BYTES_MAX: usize = 64;
+
+/// A rule that a spec breaks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub struct Violation {
+    /// The position in [`JobSpec::tasks`] of the task at fault, if any.
+    pub task: Option<usize>,
+    /// The field as written in a spec, relative to the task if there is one. Empty for the whole task.
+    pub field: String,
+    pub message: String,
+}
+
+type Checked = Result<(), Violation>;
+
+impl Violation {
+    fn new(field: impl Display, message: impl Display) -> Violation {
+        Violation { task: None, field: field.to_string(), message: message.to_string() }
+    }
+
+    /// Returns the field's path from the top of the spec, such as `tasks[1].retry.max_attempts`.
+    pub fn path(&self) -> String {
+        match self.task {
+            Some(task) if self.field.is_empty() => format!("tasks[{task}]"),
+            Some(task) => format!("tasks[{task}].{}", self.field),
+            None => self.field.clone(),
+        }
+    }
+}
+
+impl Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path(), self.message)
+    }
+}
+
+impl JobSpec {
+    /// Checks the spec against every rule.
+    ///
+    /// # Errors
+    /// Returns the first violation.
+    pub fn validate(&self) -> Result<(), Violation> {
+        // Has no `..`, so that a new field does not compile until someone has decided on its rules.
+        let JobSpec {
+            kind,
+            tenant,
+            name,
+            priority,
+            schedule,
+            tasks,
+            params,
+            after,
+            timeout,
+            queue_timeout,
+            cleanup_timeout,
+            data,
+            events,
+            notify,
+            deadline,
+            upload,
+            max_active_runs,
+        } = self;
+        ensure("kind", *kind == JobKind::Job, "only `Job` is supported")?;
+        valid_name("tenant", tenant, NameKind::Object)?;
+        valid_name("name", name, NameKind::Object)?;
+        in_range("priority", Some(*priority), limits::PRIORITY)?;
+        in_range("max_active_runs", *max_active_runs, limits::ACTIVE_RUNS)?;
+        duration("timeout", *timeout, limits::TIMEOUT)?;
+        duration("queue_timeout", *queue_timeout, limits::TIMEOUT)?;
+        duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT)?;
+        duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT)?;
+        let is_own_upload = upload.as_ref().is_none_or(|upload| is_name_of(tenant, upload));
+        ensure("upload", is_own_upload, "not a valid upload name for this tenant")?;
+        schedule.iter().try_for_each(check_schedule)?;
+        after.iter().try_for_each(check_upstream_jobs)?;
+        notify.iter().try_for_each(|channels| check_channels(channels))?;
+        check_params(params, schedule.is_some() || after.is_some())?;
+
+        ensure("tasks", !tasks.is_empty(), "must not be empty")?;
+        at_most("tasks", tasks.len(), TASKS_MAX)?;
+        for (position, task) in tasks.iter().enumerate() {
+            task::check(task, params).map_err(|violation| Violation { task: Some(position), ..violation })?;
+        }
+        graph::check(tasks)?;
+
+        data.iter().try_for_each(check_data)?;
+        events.iter().try_for_each(check_events)?;
+        no_error("outputs", self.data_error())?;
+        no_error("events", self.events_error())
+    }
+}
+
+/// Checks the notification rules of a job or a tenant.
+///
+/// # Errors
+/// Returns the first violation.
+pub fn check_channels(channels: &[Notify]) -> Result<(), Violation> {
+    at_most("notify", channels.len(), CHANNELS_MAX)?;
+    for (index, Notify { channel, on }) in channels.iter().enumerate() {
+        valid_name(format_args!("notify[{index}].channel"), channel, NameKind::Object)?;
+        at_most(format_args!("notify[{index}].on"), on.len(), NotificationTrigger::ALL.len())?;
+    }
+    distinct("notify", channels.iter().map(|notify| &notify.channel))
+}
+
+fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {
+    ensure("schedule", !when.patterns.is_empty(), "does not specify any times")?;
+    for (field, patterns) in [("schedule", &when.patterns), ("schedule.except", &when.except)] {
+        at_most(field, patterns.len(), PATTERNS_MAX)?;
+        patterns.iter().try_for_each(|pattern| check_pattern(field, pattern))?;
+    }
+    at_most("schedule.timezone", when.timezone.len(), ZONE_BYTES_MAX)?;
+    in_range("schedule.not_before", when.not_before.map(|at| at.0), limits::TIME)?;
+    in_range("schedule.not_after", when.not_after.map(|at| at.0), limits::TIME)?;
+    in_range("schedule.count", *count, limits::SCHEDULED_TIMES)?;
+    duration("schedule.jitter", *jitter, limits::JITTER)?;
+    duration("schedule.catch_up.window", catch_up.window, limits::TIMEOUT)?;
+    in_range("schedule.catch_up.max", catch_up.max, limits::CATCH_UP_TIMES)
+}
+
+fn check_pattern(list: &str, pattern: &Pattern) -> Checked {
+    let field = format!("{list}.{}", pattern.keyword());
+    match pattern {
+        Pattern::Every(interval) => duration(field, *interval, limits::INTERVAL),
+        Pattern::At(time) => in_range(field, Some(time.0), limits::TIME),
+        Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) | Pattern::Calendar(text) => {
+            at_most(field, text.len(), PATTERN_BYTES_MAX)
+        }
+    }
+}
+
+fn check_upstream_jobs(UpstreamJobs { jobs, join, on: _, allow_gaps }: &UpstreamJobs) -> Checked {
+    ensure("after.jobs", !jobs.is_empty(), "must not be empty")?;
+    at_most("after.jobs", jobs.len(), AFTER_MAX)?;
+    jobs.iter().try_for_each(|job| valid_name("after.jobs", job, NameKind::Object))?;
+    distinct("after.jobs", jobs)?;
+    ensure("after.allow_gaps", !allow_gaps || *join == JoinPolicy::Window, "requires `join: window`")
+}
+
+fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
+    at_most("params", params.len(), PARAMS_MAX)?;
+    for Param { name, kind, default, description } in params {
+        valid_name("params", name, NameKind::Object)?;
+        at_most(format_args!("params.{name}.description"), description.len(), PARAM_BYTES_MAX)?;
+        let field = format!("params.{name}.default");
+        let Some(default) = default else {
+            ensure(field, !starts_automatically, "is required because the job starts automatically")?;
+            continue;
+        };
+        let text = default.to_string();
+        at_most(&field, text.len(), PARAM_BYTES_MAX)?;
+        no_nul(&field, default)?;
+        let is_unavailable = |used: &&Variable| matches!(used, Variable::Param(_) | Variable::Output { .. });
+        no_error(
+            &field,
+            default.variables().find(is_unavailable).map(|used| format!("cannot use `{used}`")),
+        )?;
+        let has_type = default.variables().next().is_some() || kind.accepts(&text);
+        ensure(&field, has_type, format_args!("is not a valid value of type `{}`", kind.as_str()))?;
+    }
+    distinct("params", params.iter().map(|param| &param.name))
+}
+
+fn check_data(data: &Data) -> Checked {
+    at_most("window.timezone", data.timezone.len(), if data.size.has_zone() { ZONE_BYTES_MAX } else { 0 })?;
+    data.inputs
+        .iter()
+        .try_for_each(|input| in_range("inputs.lookback", Some(input.lookback), limits::LOOKBACK))
+}
+
+fn check_events(Events { names: _, files, every, quiet, max_wait, max }: &Events) -> Checked {
+    files.iter().try_for_each(|files| no_nul("events.files", files))?;
+    duration("events.every", *every, limits::EVENT_POLL)?;
+    duration("events.quiet", *quiet, limits::EVENT_QUIET)?;
+    duration("events.max_wait", *max_wait, limits::EVENT_WAIT)?;
+    in_range("events.max", Some(*max), limits::EVENT_BATCH)
+}
+
+fn ensure(field: impl Display, holds: bool, message: impl Display) -> Checked {
+    no_error(field, (!holds).then_some(message))
+}
+
+fn no_error(field: impl Display, error: Option<impl Display>) -> Checked {
+    error.map_or(Ok(()), |message| Err(Violation::new(field, message)))
+}
+
+/// Checks a number, if it is set.
+fn in_range(field: impl Display, value: Option<impl Into<u64>>, bounds: Bounds) -> Checked {
+    no_error(field, value.and_then(|value| bounds.error_for(value.into())))
+}
+
+/// Checks a duration, if it is set.
+fn duration(field: impl Display, value: impl Into<Option<Millis>>, bounds: Bounds) -> Checked {
+    in_range(field, value.into().map(|value| value.0), bounds)
+}
+
+/// Checks the length of a list, or of a string in bytes.
+fn at_most(field: impl Display, len: usize, max: usize) -> Checked {
+    ensure(field, len <= max, format_args!("length {len} exceeds the limit of {max}"))
+}
+
+fn valid_name(field: impl Display, text: &str, kind: NameKind) -> Checked {
+    let shown = &text[..text.floor_char_boundary(NAME_MAX + 1)];
+    ensure(field, kind.is_valid(text), format_args!("invalid name `{shown}`: expected {}", kind.rule()))
+}
+
+fn distinct<T: Ord + Copy + Display>(field: impl Display, values: impl IntoIterator<Item = T>) -> Checked {
+    let mut seen = BTreeSet::new();
+    let duplicate = values.into_iter().find(|value| !seen.insert(*value));
+    no_error(field, duplicate.map(|value| format!("duplicate value `{value}`")))
+}
+
+fn no_nul(field: impl Display, template: &Template) -> Checked {
+    ensure(field, !template.to_string().contains('\0'), "contains a NUL byte")
+}

@@ -1,0 +1,131 @@
+//! Rules for the executor-specific parts of a task.
+
+use std::fmt::Display;
+
+use super::{Checked, Violation, at_most, distinct, duration, ensure, in_range, no_error, valid_name};
+use crate::job_spec::limits::{self, Bounds};
+use crate::job_spec::{
+    CONDITIONS_MAX, Condition, ConditionKind, Container, FakeProgram, OPTIONS_MAX, PORTS_MAX, Port,
+    ProgramSpec, Remote, Transfer, VolumeMount, Wait,
+};
+use crate::model::OUTPUT_BYTES_MAX;
+use crate::name::NameKind;
+
+/// The numeric options of a transfer.
+const TRANSFER_NUMBERS: [(&str, Bounds); 8] = [
+    ("min_size", limits::BYTES),
+    ("max_size", limits::BYTES),
+    ("max_rate", limits::BYTES),
+    ("newer_than", limits::TIMEOUT),
+    ("older_than", limits::TIMEOUT),
+    ("bad_rows", limits::BAD_ROWS),
+    ("generations", limits::GENERATIONS),
+    ("mirror", limits::PERCENT),
+];
+
+/// The settings of a condition.
+const CONDITION_SETTINGS: [(&str, Bounds); 5] = [
+    ("min_count", limits::MIN_COUNT),
+    ("min_size", limits::BYTES),
+    ("newer_than", limits::TIMEOUT),
+    ("stable_for", limits::POLL),
+    ("status", limits::HTTP_STATUS),
+];
+
+pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
+    match program {
+        ProgramSpec::Exec { command, image } => {
+            ensure("exec.command", !command.is_empty(), "must not be empty")?;
+            image.iter().try_for_each(|image| valid_name("exec.image", image, NameKind::Object))
+        }
+        ProgramSpec::Docker { image, command: _ } => {
+            ensure("docker.image", !image.is_empty(), "must not be empty")?;
+            check_container(container)
+        }
+        ProgramSpec::Fake(FakeProgram { runs_for, fail_first, exit_code, output }) => {
+            duration("fake.runs_for", *runs_for, limits::FAKE_DURATION)?;
+            in_range("fake.fail_first", Some(*fail_first), limits::FAKE_FAILURES)?;
+            in_range("fake.exit_code", Some(exit_code.cast_unsigned()), limits::FAKE_EXIT_CODE)?;
+            at_most("fake.output", output.len(), OUTPUT_BYTES_MAX)
+        }
+        ProgramSpec::Transfer(transfer) => check_transfer(transfer),
+        ProgramSpec::Wait(wait) => check_wait(wait),
+        ProgramSpec::Remote(remote) => check_remote(remote),
+    }
+}
+
+fn check_container(container: &Container) -> Checked {
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable: _, ports } = container;
+    let mount_path = |field, path: &String| no_error(field, VolumeMount::path_error(path));
+    at_most("docker.entrypoint", entrypoint.len(), PORTS_MAX)?;
+    ensure("docker.entrypoint", entrypoint.iter().all(|text| !text.contains('\0')), "contains a NUL byte")?;
+    work_dir.iter().try_for_each(|path| mount_path("docker.work_dir", path))?;
+    at_most("docker.tmpfs", tmpfs.len(), PORTS_MAX)?;
+    tmpfs.iter().try_for_each(|path| mount_path("docker.tmpfs", path))?;
+    in_range("docker.shared_memory", *shared_memory, limits::BYTES)?;
+    at_most("docker.ports", ports.len(), PORTS_MAX)?;
+    for Port { name, container, node, udp: _ } in ports {
+        valid_name("docker.ports", name, NameKind::Object)?;
+        in_range("docker.ports", Some(*container), limits::PORT)?;
+        in_range("docker.ports", *node, limits::PORT)?;
+    }
+    distinct("docker.ports", ports.iter().map(|port| &port.name))
+}
+
+fn check_transfer(transfer: &Transfer) -> Checked {
+    no_error("transfer.from", Transfer::location_error(&transfer.from))?;
+    no_error("transfer.to", Transfer::destination_error(&transfer.to))?;
+    at_most("transfer", transfer.options.len(), OPTIONS_MAX)?;
+    for (name, value) in &transfer.options {
+        if let Some(bounds) = bounds_of(name, &TRANSFER_NUMBERS) {
+            number(format_args!("transfer.{name}"), &value.to_string(), bounds)?;
+        }
+    }
+    no_error("transfer.lookup", transfer.lookups().find_map(Transfer::location_error))?;
+    no_error("transfer", transfer.check_options().err().map(|error| error.message))
+}
+
+fn check_wait(Wait { conditions, every, timeout, runs_anyway, skips }: &Wait) -> Checked {
+    ensure("wait", !conditions.is_empty(), "has no conditions")?;
+    at_most("wait", conditions.len(), CONDITIONS_MAX)?;
+    conditions.iter().try_for_each(check_condition)?;
+    duration("wait.every", *every, limits::POLL)?;
+    duration("wait.timeout", *timeout, limits::TIMEOUT)?;
+    ensure("wait.on_timeout", !(*runs_anyway && *skips), "cannot be both `run` and `skip`")
+}
+
+fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked {
+    // Only the state machine creates such a condition, for a job's file poller.
+    ensure("wait", *kind != ConditionKind::New, "cannot wait for new files; use `events.files` instead")?;
+    no_error("wait", kind.subject_error(subject).map(|error| format!("`{}` {error}", kind.as_str())))?;
+    for (name, value) in settings {
+        let applies = (name == "status") == (*kind == ConditionKind::Http);
+        let bounds = bounds_of(name, &CONDITION_SETTINGS).filter(|_| applies).ok_or_else(|| {
+            Violation::new("wait", format_args!("`{name}` does not apply to `{}`", kind.as_str()))
+        })?;
+        number(format_args!("wait.{name}"), value, bounds)?;
+    }
+    distinct("wait", settings.iter().map(|(name, _)| name))
+}
+
+fn check_remote(remote: &Remote) -> Checked {
+    distinct("remote", remote.settings.iter().map(|(name, _)| name))?;
+    no_error("remote", remote.validation_error())?;
+    remote.settings.iter().try_for_each(|(name, value)| match name.as_str() {
+        "every" => number("remote.every", &value.to_string(), limits::POLL),
+        "idempotent" => ensure("remote.idempotent", value.to_string() == "true", "must be `true` or absent"),
+        _ => ensure(format_args!("remote.{name}"), !value.is_empty(), "must not be empty"),
+    })
+}
+
+fn bounds_of(name: &str, table: &[(&str, Bounds)]) -> Option<Bounds> {
+    table.iter().find(|(known, _)| *known == name).map(|(_, bounds)| *bounds)
+}
+
+/// Checks a number that is stored as text.
+fn number(field: impl Display, text: &str, bounds: Bounds) -> Checked {
+    match text.parse::<u64>() {
+        Ok(value) => in_range(field, Some(value), bounds),
+        Err(_) => Err(Violation::new(field, "must be a whole number")),
+    }
+}

@@ -1,0 +1,200 @@
+//! Rules for a single task.
+
+use super::{Checked, at_most, distinct, duration, ensure, in_range, no_error, no_nul, program, valid_name};
+use crate::job_spec::template::{Template, Variable};
+use crate::job_spec::{
+    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Count, FILES_MAX, FailureKind, FileContent, GANG_MAX,
+    OnDisconnect, Param, PlacementOptions, Retry, RuntimeOptions, SHARES_MAX, Spread, TEXT_BYTES_MAX,
+    TaskFile, TaskSpec, VolumeMount, limits,
+};
+use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key};
+use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
+
+/// The maximum length of an environment variable name, in bytes.
+const ENV_NAME_MAX: usize = 256;
+
+pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
+    // Has no `..`, so that a new field does not compile until someone has decided on its rules.
+    let TaskSpec {
+        name,
+        // See `graph`.
+        after: _,
+        trigger: _,
+        role: _,
+        count,
+        program,
+        resources: _,
+        memory_max: _,
+        cpu_max,
+        disk_max,
+        env,
+        retry,
+        runtime,
+        on_disconnect,
+        constraints,
+        volumes,
+        container,
+        files,
+        one_per_node: _,
+        security,
+        placement,
+    } = task;
+    let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
+    let kind = task.executor();
+    valid_name("name", name, NameKind::Object)?;
+    check_templates(task, params)?;
+    check_count(count)?;
+    program::check(program, container)?;
+    check_resources(task)?;
+    in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
+    in_range("resources.disk_max", *disk_max, limits::BYTES)?;
+    check_env(env)?;
+    // A wait task's default policy has more attempts than a spec can ask for.
+    if *retry != program.default_retry() {
+        check_retry(retry)?;
+    }
+    duration("timeout", *timeout, limits::TIMEOUT)?;
+    duration("stop_grace", *stop_grace, limits::STOP_GRACE)?;
+    no_error("stop_signal", stop.validation_error_for(kind))?;
+    let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
+    duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;
+    at_most("constraints", constraints.len(), CONSTRAINTS_MAX)?;
+    for constraint in constraints {
+        let len = constraint.values.iter().chain([&constraint.attribute]).map(String::len).sum();
+        at_most("constraints", len, CONSTRAINT_BYTES_MAX)?;
+    }
+    check_volumes(volumes)?;
+    check_files(files)?;
+    no_error("files", TaskFile::list_error(files, kind))?;
+    in_range("security.user", security.user, limits::USER)?;
+    no_error("security", security.validation_error_for(kind))?;
+    check_placement(placement, count)?;
+    no_error("env", task.secret_error())?;
+    no_error("count", task.shard_error())
+}
+
+fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
+    let has_values = matches!(task.count, Count::LengthOf { .. } | Count::Each(_));
+    for template in task.templates() {
+        let too_long = format_args!("has an argument, variable or file of more than {TEXT_BYTES_MAX} bytes");
+        ensure("", template.plain_len() <= TEXT_BYTES_MAX, too_long)?;
+        no_nul("", template)?;
+        for variable in template.variables() {
+            let is_defined = match variable {
+                Variable::Param(name) => params.iter().any(|param| param.name == *name),
+                Variable::TaskValue => has_values,
+                _ => true,
+            };
+            ensure("", is_defined, format_args!("uses the undefined variable `{variable}`"))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_count(count: &Count) -> Checked {
+    in_range("count", fixed_size(count), limits::ARRAY_SIZE)?;
+    match count {
+        Count::Single | Count::Fixed(_) => Ok(()),
+        Count::Each(values) => {
+            let are_valid = values.iter().all(|value| !value.is_empty() && !value.contains('\0'));
+            ensure("count", are_valid, "values must not be empty or contain a NUL byte")
+        }
+        Count::LengthOf { key, .. } => ensure("count", is_output_key(key), "invalid output key"),
+    }
+}
+
+/// Returns the size of an array, if the spec determines it.
+fn fixed_size(count: &Count) -> Option<u64> {
+    match count {
+        Count::Fixed(size) => Some(u64::from(*size)),
+        Count::Each(values) => Some(values.len() as u64),
+        Count::Single | Count::LengthOf { .. } => None,
+    }
+}
+
+fn check_resources(task: &TaskSpec) -> Checked {
+    at_most("resources", task.resources.len(), RESOURCES_MAX)?;
+    for (name, amount) in &task.resources {
+        valid_name("resources", name, NameKind::Resource)?;
+        let bounds = match name.as_str() {
+            CPU => limits::CPU_MILLI,
+            MEMORY => limits::BYTES,
+            _ => limits::AMOUNT_MILLI,
+        };
+        in_range(format_args!("resources.{name}"), Some(*amount), bounds)?;
+    }
+    // Without these requests, a task would neither be limited nor count against its tenant's quota.
+    for name in [CPU, MEMORY] {
+        ensure(format_args!("resources.{name}"), task.resources.contains_key(name), "missing")?;
+    }
+    in_range("resources.memory_max", task.memory_max, limits::BYTES)?;
+    let covers_request = task.memory_max.is_none_or(|max| Some(&max) >= task.resources.get(MEMORY));
+    ensure("resources.memory_max", covers_request, "must not be less than `memory`")
+}
+
+fn check_env(env: &[(String, Template)]) -> Checked {
+    for (name, _) in env {
+        at_most("env", name.len(), ENV_NAME_MAX)?;
+        ensure("env", is_env_name(name), format_args!("invalid environment variable name `{name}`"))?;
+        let reserved = format_args!("cannot set `{name}`: the prefix {RESERVED_ENV_PREFIX} is reserved");
+        ensure("env", !name.starts_with(RESERVED_ENV_PREFIX), reserved)?;
+    }
+    distinct("env", env.iter().map(|(name, _)| name))
+}
+
+fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not_on }: &Retry) -> Checked {
+    in_range("retry.max_attempts", Some(*max_attempts), limits::ATTEMPTS)?;
+    duration("retry.backoff.initial", *initial, limits::RETRY_DELAY)?;
+    in_range("retry.backoff.factor", Some(*factor_milli), limits::RETRY_FACTOR_MILLI)?;
+    duration("retry.backoff.max", *max, limits::RETRY_DELAY)?;
+    duration("retry.backoff.jitter", *jitter, limits::JITTER)?;
+    ensure("retry.backoff.initial", initial <= max, "must not be longer than `max`")?;
+    for (field, causes) in [("retry.on", on), ("retry.not_on", not_on)] {
+        at_most(field, causes.len(), CAUSES_MAX)?;
+        for cause in causes {
+            if let FailureKind::Exit(code) = cause {
+                in_range(field, Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_volumes(volumes: &[VolumeMount]) -> Checked {
+    for VolumeMount { name, path, read_only: _ } in volumes {
+        valid_name("volumes", name, NameKind::Object)?;
+        no_error("volumes", VolumeMount::path_error(path).map(|error| format!("a mount path {error}")))?;
+    }
+    no_error("volumes", VolumeMount::list_error(volumes))
+}
+
+fn check_files(files: &[TaskFile]) -> Checked {
+    at_most("files", files.len(), FILES_MAX)?;
+    for TaskFile { path, executable: _, content } in files {
+        no_error("files", TaskFile::path_error(path).map(|error| format!("a path {error}")))?;
+        if let FileContent::Download { url, sha256, unpack: _ } = content {
+            ensure("files", !url.is_empty(), "a URL is empty")?;
+            ensure("files", TaskFile::is_sha256(sha256), "a checksum must be 64 hexadecimal digits")?;
+        }
+    }
+    Ok(())
+}
+
+fn check_placement(
+    PlacementOptions { gang, spread, max_parallel }: &PlacementOptions,
+    count: &Count,
+) -> Checked {
+    duration("gang_timeout", *gang, limits::TIMEOUT)?;
+    let fits_gang = gang.is_none() || fixed_size(count).is_none_or(|size| size <= u64::from(GANG_MAX));
+    ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;
+    in_range("max_parallel", *max_parallel, limits::ARRAY_SIZE)?;
+    let misuse = || PlacementOptions::max_parallel_error(*count != Count::Single, gang.is_some());
+    no_error("max_parallel", max_parallel.and_then(|_| misuse()))?;
+    let Some(Spread { over, shares }) = spread else { return Ok(()) };
+    ensure("spread.over", Spread::attribute(over).is_some(), "invalid attribute name")?;
+    at_most("spread.shares", shares.len(), SHARES_MAX)?;
+    shares.iter().try_for_each(|(value, share)| {
+        at_most("spread.shares", value.len(), CONSTRAINT_BYTES_MAX)?;
+        in_range("spread.shares", Some(*share), limits::SPREAD_SHARE)
+    })
+}
