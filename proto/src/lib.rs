@@ -62,5 +62,6 @@ pub use berth::peer::v1 as peer;
 pub use berth::v1;
 
 pub mod bearer;
+pub mod codec;
 pub mod convert;
 pub mod labels;

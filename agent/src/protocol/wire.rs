@@ -140,7 +140,7 @@ pub fn to_leader(message: &FromAgent) -> wire::FromAgent {
             reports: reports.iter().map(report::to_proto).collect(),
         }),
         FromAgent::FactsChanged(changed) => {
-            Message::FactsChanged(wire::FactsChanged { facts: Some(facts::to_proto(changed)) })
+            Message::FactsChanged(wire::FactsChanged { facts: Some(facts::to_proto_bounded(changed)) })
         }
     };
     wire::FromAgent { message: Some(message) }
@@ -154,7 +154,7 @@ fn hello(hello: &Hello) -> wire::Hello {
         journal: hello.journal.0.to_be_bytes().to_vec().into(),
         epoch: hello.fence.epoch.0,
         incarnation: hello.incarnation.to_be_bytes().to_vec().into(),
-        facts: Some(facts::to_proto(&hello.facts)),
+        facts: Some(facts::to_proto_bounded(&hello.facts)),
         protocol: PROTOCOL,
         term: hello.fence.term,
         cluster_epoch: hello.fence.cluster_epoch,

@@ -9,6 +9,7 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::bearer::Bearer;
+use berth_proto::convert::assignment::MESSAGE_BYTES_MAX;
 use berth_proto::convert::status;
 use berth_proto::v1::ErrorCode;
 use berth_tls::{Connector, Dialer, FIRST_EPOCH};
@@ -45,8 +46,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a server has rejected the credentials. It is short, because only that server's clock may be
 /// wrong.
 const REJECTED_RETRY: Millis = Millis::from_secs(1);
-/// Maximum size of an incoming message. Must be large enough for one part of the node's desired state.
-const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// The driver's handle to a connection. Dropping it closes the connection.
 #[derive(Debug)]
@@ -115,7 +114,7 @@ async fn run_session(
     if !context.handle.input(Input::Connected(context.session)).await {
         return;
     }
-    let mut client = AgentsClient::new(server.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut client = AgentsClient::new(server.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut incoming = match client.session(ReceiverStream::new(queue)).await {
         Ok(response) => {
             restore::save_signed_epoch(&context, response.metadata());
@@ -176,6 +175,14 @@ async fn run_session(
                 }
             },
             Ok(None) => return tracing::debug!(address, "the server closed the session"),
+            // A reconnect would get the same message again, so this is not routine.
+            Err(status) if status.code() == Code::OutOfRange => {
+                return tracing::warn!(
+                    address,
+                    reason = status.message(),
+                    "oversized message from the server"
+                );
+            }
             Err(status) => {
                 return tracing::debug!(address, code = ?status.code(), reason = status.message(), "session stream failed");
             }

@@ -24,6 +24,8 @@ pub struct Attempt {
     pub state: State,
     /// True once this agent process has asked the executor to stop the attempt.
     pub stopping: bool,
+    /// True once it has asked for that without a grace period.
+    pub killing: bool,
     /// True if the server does not track the attempt. When it exits, the agent forgets it without reporting a
     /// result.
     pub abandoned: bool,

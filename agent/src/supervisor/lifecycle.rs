@@ -77,6 +77,7 @@ impl Supervisor {
                 journaled: true,
                 state: State::default(),
                 stopping: false,
+                killing: false,
                 abandoned: false,
                 end: None,
             };
@@ -142,6 +143,7 @@ impl Supervisor {
             journaled: false,
             state: State::default(),
             stopping: false,
+            killing: false,
             abandoned: false,
             end: Some(end),
         };
@@ -161,6 +163,7 @@ impl Supervisor {
         let attempt = self.attempts.update(handle, |attempt| {
             attempt.state = state;
             attempt.stopping = true;
+            attempt.killing |= grace == Millis(0);
         });
         if let Some(kind) = attempt.and_then(Attempt::kind) {
             out.push(Output::Effect(Effect::Stop { kind, attempt: handle, grace }));

@@ -77,7 +77,8 @@ fn release(attempt: AttemptHandle, tracked: &Attempt) -> Option<Action> {
 fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
     match &assignment.intent {
         Intent::Start(_) => None,
-        Intent::Stop { .. } if attempt.stopping => None,
+        // A stop without a grace period cuts short the grace period of an earlier one.
+        Intent::Stop { grace, .. } if attempt.killing || (attempt.stopping && *grace > Millis(0)) => None,
         Intent::Stop { grace, reason } => {
             let cause = match reason {
                 EndReason::Cancelled(_) => StopCause::Cancelled,

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use berth_proto::convert::report;
 use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::encoding::stored;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
 
@@ -15,7 +16,7 @@ const BATCH_MAX: usize = 1_000;
 /// No more reports are added to a batch once it reaches this size. Even if the last report has the maximum
 /// size, the batch fits in a 1 MiB Raft log entry.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
-/// Maximum encoded size of a report in bytes, excluding its reason text and output.
+/// The most by which a report's protobuf encoding exceeds its encoding in the log, in bytes.
 const REPORT_OVERHEAD: usize = 128;
 /// The node counts as busy when this many attempts are still starting. A busy node does not need new
 /// assignments yet, so it delays reports to send them in larger batches.
@@ -149,10 +150,7 @@ impl Reports {
 
 /// Returns an upper bound on a report's size, both in a message and in the Raft log.
 fn max_encoded_size(report: &AttemptReport) -> usize {
-    match &report.update {
-        AttemptUpdate::Started { .. } => REPORT_OVERHEAD,
-        AttemptUpdate::Ended { reason, output, .. } => REPORT_OVERHEAD + reason.text().len() + output.len(),
-    }
+    REPORT_OVERHEAD + stored::write(report, u32::MAX).len()
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ impl<D: Disk> Recovery<D> {
             journaled: true,
             state,
             stopping: false,
+            killing: false,
             abandoned: false,
             end: entry.end,
         };

@@ -15,6 +15,11 @@ pub use crate::model::Labels;
 /// The directory, relative to the working directory, that holds the spec of a transfer.
 pub const TRANSFER_DIR: &str = ".transfer";
 
+/// The maximum encoded size of a [`Launch`], in bytes.
+pub const LAUNCH_BYTES_MAX: usize = 1 << 20;
+/// The maximum total size of the secret values in a [`Launch`], in bytes, counting every use.
+pub const SECRET_BYTES_MAX: usize = 1 << 20;
+
 /// The desired state of one attempt on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {

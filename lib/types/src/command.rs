@@ -62,6 +62,10 @@ pub enum Command {
         /// Cancels the `finally` tasks too, even if the run is already being cancelled.
         skip_finally: bool,
     },
+    /// Cancels a run without its `finally` tasks, and kills its attempts without a grace period.
+    KillRun {
+        run: RunId,
+    },
     /// Adds a node, or records that its agent has restarted.
     RegisterNode(Registration),
     /// Marks a node as lost because its lease expired. Rejected if the node's epoch has changed.
@@ -245,6 +249,7 @@ canonical!(enum Command {
     23: DeleteTenant { 1: name },
     24: Reserve(changes),
     25: SetIntervals(intervals),
+    27: KillRun { 1: run },
     30: RecordDeliveries(deliveries),
     31: RetryNotifications(notifications),
     32: TestChannel { 1: channel, 2: tenant },
@@ -417,9 +422,11 @@ canonical!(Registration { 1: name, 2: journal, 3: facts });
 pub struct DrainRequest {
     /// How long running attempts may continue. Zero stops them immediately, and `None` lets them finish.
     pub stop_after: Option<Millis>,
+    /// Whether to kill the attempts at that time, instead of giving them their grace period.
+    pub force: bool,
 }
 
-canonical!(DrainRequest { 1: stop_after });
+canonical!(DrainRequest { 1: stop_after, 2: force });
 
 /// The assignment of one task to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

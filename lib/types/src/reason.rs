@@ -10,6 +10,9 @@ use crate::time::Timestamp;
 
 pub use detail::Detail;
 
+/// The maximum length of the text of an end reason, in bytes. Longer text is truncated.
+pub const REASON_TEXT_MAX: usize = 1024;
+
 /// The result of an attempt, task or run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EndReason {

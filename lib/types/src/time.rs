@@ -29,8 +29,8 @@ impl Timestamp {
     /// The latest representable time.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// The latest time that a spec or a request can name: the end of the year 9999.
-    pub const LATEST: Timestamp = Timestamp(253_402_300_799_999);
+    /// The latest time that a spec or a request can name: late in the year 9999, where the calendar ends.
+    pub const LATEST: Timestamp = Timestamp(253_402_207_200_000);
 
     /// Returns the time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Timestamp) -> Millis {

@@ -12,6 +12,10 @@ use crate::agent;
 /// Maximum length of an assignment name (`run.task.index.attempt`), in bytes.
 pub const ASSIGNMENT_NAME_MAX: usize = 128;
 
+/// Maximum size of a message to an agent. The leader's messages are far smaller, because it splits the desired
+/// state and bounds each launch spec.
+pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
 /// Validates and converts an assignment.
 ///
 /// # Errors

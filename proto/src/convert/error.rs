@@ -1,6 +1,7 @@
 use std::fmt;
 
 use berth_types::code::Code;
+use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::{SPEC_BYTES_MAX, template};
 
 /// A validation error and the field that caused it.
@@ -35,8 +36,6 @@ pub enum ErrorKind {
     Duplicate(String),
     #[error(transparent)]
     Template(template::Error),
-    #[error("`{0}` cannot be used here")]
-    VariableNotAllowed(String),
     /// Any other error, with a static message.
     #[error("{0}")]
     Invalid(&'static str),
@@ -84,6 +83,12 @@ impl Error {
     /// Prepends a list index to the path.
     pub(crate) fn at_index(self, index: usize) -> Error {
         self.in_field(&format!("[{index}]"))
+    }
+}
+
+impl From<Violation> for Error {
+    fn from(violation: Violation) -> Error {
+        Error { path: violation.path(), kind: ErrorKind::Custom(violation.message) }
     }
 }
 

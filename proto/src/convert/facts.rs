@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts};
 use berth_types::name::{NAME_MAX, NameKind};
-use berth_types::resources::NamedResources;
+use berth_types::resources::{NamedResources, RESOURCES_MAX};
 use prost::Message;
 
-use super::field::{check_len, check_name, check_text};
+use super::field::{check_len, check_name, check_range, check_text};
 use super::{Error, ErrorKind, ProtoEnum};
 use crate::v1;
 
-/// Maximum number of resource names in a node's capacity, a tenant's limit or a task's request.
-pub const RESOURCES_MAX: usize = 64;
 /// Maximum number of attributes per node.
 pub const ATTRIBUTES_MAX: usize = 256;
 /// Maximum encoded size of a node's facts, which snapshots store in a single record.
@@ -22,6 +20,10 @@ pub const FACTS_BYTES_MAX: usize = 64 * 1024;
 pub const ATTRIBUTE_KEY_MAX: usize = 128;
 /// Maximum length of an attribute value, executor detail or path, in bytes.
 pub const FACT_TEXT_MAX: usize = 4096;
+
+/// Maximum amount of one resource on a node or in a pool's shape: 256 TiB of memory. The total of the largest
+/// cluster then fits in 64 bits.
+pub const CAPACITY_MAX: u64 = 1 << 48;
 
 /// Validates and converts node facts.
 ///
@@ -58,7 +60,7 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         }
     }
     Ok(NodeFacts {
-        capacity: resources_from_proto(facts.capacity, "capacity")?,
+        capacity: capacity_from_proto(facts.capacity, "capacity")?,
         attributes: facts.attributes,
         executors,
         run_dirs: facts.run_dirs,
@@ -88,6 +90,39 @@ pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {
         unhealthy: facts.unhealthy.clone(),
         over_disk_quota: facts.over_disk_quota.clone(),
     }
+}
+
+/// Like [`to_proto`], but shortens what changes at run time until the servers accept it. Otherwise a long error
+/// message, or many tenants over their disk quota, would keep the node from registering.
+pub fn to_proto_bounded(facts: &NodeFacts) -> v1::NodeFacts {
+    let mut message = to_proto(facts);
+    let details = message.executors.iter_mut().map(|status| &mut status.detail);
+    for text in details.chain(&mut message.unhealthy).chain(message.over_disk_quota.values_mut()) {
+        text.truncate(text.floor_char_boundary(FACT_TEXT_MAX));
+    }
+    if message.encoded_len() > FACTS_BYTES_MAX {
+        message.over_disk_quota.values_mut().for_each(String::clear);
+    }
+    // The node still rejects the attempts of the tenants that are left out.
+    let mut excess = message.encoded_len().saturating_sub(FACTS_BYTES_MAX);
+    while excess > 0
+        && let Some((tenant, _)) = message.over_disk_quota.pop_last()
+    {
+        excess = excess.saturating_sub(tenant.len());
+    }
+    message
+}
+
+/// Validates the capacity of a node or of a pool's instances.
+pub(super) fn capacity_from_proto(
+    amounts: BTreeMap<String, u64>,
+    field: &str,
+) -> Result<NamedResources, Error> {
+    let amounts = resources_from_proto(amounts, field)?;
+    for (name, amount) in &amounts {
+        check_range(*amount, 0, CAPACITY_MAX, &format!("{field}.{name}"))?;
+    }
+    Ok(amounts)
 }
 
 /// Validates the resource names and their count.

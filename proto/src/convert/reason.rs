@@ -6,6 +6,9 @@ use super::{Error, ErrorKind, ProtoEnum};
 use crate::v1;
 use crate::v1::end_reason::Kind;
 
+/// Maximum number of upstream tasks in a wait reason. A response has one reason for each task of a job.
+const DEPENDENCIES_LISTED_MAX: usize = 20;
+
 /// Validates and converts an end reason.
 ///
 /// # Errors
@@ -88,10 +91,12 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
     let message =
         |kind: Kind, text: String| v1::WaitReason { kind: kind.into(), text, ..v1::WaitReason::default() };
     match wait {
-        WaitReason::Dependency { steps } => v1::WaitReason {
-            tasks: steps.clone(),
-            ..message(Kind::Dependency, format!("waiting for {}", steps.join(", ")))
-        },
+        WaitReason::Dependency { steps } => {
+            let (listed, others) = steps.split_at(steps.len().min(DEPENDENCIES_LISTED_MAX));
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            let text = format!("waiting for {}{more}", listed.join(", "));
+            v1::WaitReason { tasks: listed.to_vec(), ..message(Kind::Dependency, text) }
+        }
         WaitReason::Window { what: detail } => message(Kind::Window, detail.clone()),
         WaitReason::Quota { what: detail } => message(Kind::Quota, detail.clone()),
         WaitReason::MaxParallel { .. } => message(Kind::MaxParallel, wait.to_string()),

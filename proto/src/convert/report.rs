@@ -5,6 +5,7 @@ use berth_types::id::AttemptHandle;
 use berth_types::job_spec::PORTS_MAX;
 use berth_types::model::{OUTPUT_BYTES_MAX, PublishedPort, Usage};
 use berth_types::name::NameKind;
+pub use berth_types::reason::REASON_TEXT_MAX;
 use berth_types::time::Timestamp;
 use prost::bytes::Bytes;
 
@@ -13,8 +14,6 @@ use super::{Error, progress, reason};
 use crate::agent;
 use crate::agent::attempt_report::Update;
 
-/// Maximum length of a reason's text, in bytes. Longer text is truncated.
-pub const REASON_TEXT_MAX: usize = 1024;
 /// Maximum size of a message from an agent. The largest real message, a batch of reports, is far smaller.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
@@ -65,12 +64,15 @@ pub fn update_from_proto(update: Option<Update>) -> Result<AttemptUpdate, Error>
     }
 }
 
-/// Truncates the text and the task output to fit in a report. Otherwise the agent would resend an oversized
+/// Truncates the ports, the text and the task output to fit in a report. Otherwise the agent would resend an oversized
 /// report forever. The output is cut to one byte over the limit, so that the server can tell that it was too
 /// large and say so in the task's result.
 pub fn bounded(update: AttemptUpdate) -> AttemptUpdate {
     match update {
-        AttemptUpdate::Started { .. } => update,
+        AttemptUpdate::Started { at, mut ports } => {
+            ports.truncate(PORTS_MAX);
+            AttemptUpdate::Started { at, ports }
+        }
         AttemptUpdate::Ended {
             reason,
             started,

@@ -13,6 +13,10 @@ pub const RETRY_NO_LEADER_MS: u64 = 500;
 /// Suggested retry delay when a queue is full.
 pub const RETRY_OVERLOADED_MS: u64 = 200;
 
+// A status travels in HTTP/2 trailers, which gRPC clients limit to 8 KiB after percent and base64 encoding.
+const TEXT_BYTES_MAX: usize = 1_000;
+const DETAIL_BYTES_MAX: usize = 3_500;
+
 /// Creates an `ErrorDetail`, deriving the user-facing code and the retry delay from `error`.
 pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
     let leaderless = matches!(error, ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm);
@@ -30,8 +34,22 @@ pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
     }
 }
 
+/// Converts the details to a status, shortening them if they quote a large part of the request.
 pub fn to_status(detail: &ErrorDetail) -> Status {
+    let mut detail = detail.clone();
+    shorten(&mut detail.message);
+    for FieldViolation { path, message, help, .. } in &mut detail.violations {
+        [path, message, help].into_iter().for_each(shorten);
+    }
+    while detail.encoded_len() > DETAIL_BYTES_MAX && detail.violations.pop().is_some() {}
     Status::with_details(codes(detail.error()).1, detail.message.clone(), detail.encode_to_vec().into())
+}
+
+fn shorten(text: &mut String) {
+    if text.len() > TEXT_BYTES_MAX {
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        text.push_str("...");
+    }
 }
 
 /// Decodes the details of a status. Returns `None` if the status did not come from Berth's API.

@@ -1,4 +1,4 @@
-use berth_proto::convert::{ErrorKind, assignment, facts, job_spec, reason, report};
+use berth_proto::convert::{Error, ErrorKind, assignment, facts, job_spec, reason, report, status};
 use berth_proto::{agent, v1};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use prost::Message;
 proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
-        let _ = v1::JobSpec::decode(&*bytes).map(job_spec::from_proto);
+        let _ = v1::JobSpec::decode(&*bytes).map(job_spec::from_client);
         let _ = v1::NodeFacts::decode(&*bytes).map(facts::from_proto);
         let _ = agent::AttemptReport::decode(&*bytes).map(report::from_proto);
         let _ = agent::Assignment::decode(&*bytes).map(assignment::from_proto);
@@ -45,4 +45,29 @@ fn rejects_path_traversal_in_assignment_name() {
         };
         assert_eq!(assignment::from_proto(assignment).unwrap_err().path, "name", "{name:?}");
     }
+}
+
+#[test]
+fn rejects_capacity_that_could_overflow_the_cluster_total() {
+    let with =
+        |amount| v1::NodeFacts { capacity: [("memory".to_owned(), amount)].into(), ..Default::default() };
+    assert!(facts::from_proto(with(facts::CAPACITY_MAX)).is_ok());
+    assert_eq!(facts::from_proto(with(u64::MAX)).unwrap_err().path, "capacity.memory");
+}
+
+#[test]
+fn agent_shortens_facts_until_the_server_accepts_them() {
+    let mut large = berth_types::fixtures::test_node("n1").facts;
+    large.unhealthy = Some("x".repeat(100_000));
+    large.over_disk_quota = (0..20_000).map(|number| (format!("tenant-{number}"), "y".repeat(99))).collect();
+    assert!(facts::from_proto(facts::to_proto(&large)).is_err());
+    assert!(facts::from_proto(facts::to_proto_bounded(&large)).unwrap().unhealthy.is_some());
+}
+
+#[test]
+fn error_that_quotes_the_request_fits_in_the_trailers() {
+    let invalid = Error::at(&"p".repeat(100_000), ErrorKind::Custom("\u{e4}".repeat(100_000)));
+    let sent = status::to_status(&status::from_invalid(&invalid));
+    assert!(3 * sent.message().len() + sent.details().len() * 4 / 3 < 8_000);
+    assert_eq!(status::from_status(&sent).unwrap().violations.len(), 1);
 }

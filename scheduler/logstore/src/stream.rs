@@ -72,7 +72,7 @@ impl Stream {
         spans.flat_map(|span| self.fragments(span)).filter_map(move |mut fragment| {
             let seen = length_before(&fragment, next);
             fragment.text.drain(..seen);
-            fragment.offset += seen as u64;
+            fragment.offset = fragment.offset.saturating_add(seen as u64);
             next = next.max(fragment.end());
             (!fragment.text.is_empty()).then_some(fragment)
         })
@@ -95,7 +95,9 @@ impl Stream {
     pub fn tail_lines(&self, lines: usize) -> u64 {
         let Some(skipped) = lines.checked_sub(1) else { return self.end() };
         let line_starts = |fragment: Fragment| -> Vec<u64> {
-            memchr::memrchr_iter(b'\n', &fragment.text).map(|at| fragment.offset + at as u64 + 1).collect()
+            memchr::memrchr_iter(b'\n', &fragment.text)
+                .map(|at| fragment.offset.saturating_add(at as u64 + 1))
+                .collect()
         };
         self.before(self.end().saturating_sub(1)).flat_map(line_starts).nth(skipped).unwrap_or(0)
     }

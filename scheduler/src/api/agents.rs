@@ -112,6 +112,7 @@ impl Agents for Api {
         tasks.spawn("agent-session", OnFailure::Log, receive.instrument(span.clone()));
         let log = log.clone();
         let sent = ReceiverStream::new(connection.messages)
+            .flat_map(|batch| futures_util::stream::iter(batch.messages))
             .inspect(move |message| log_assignments(&span, &log, message));
         Ok(Response::new(Box::pin(sent.map(Ok))))
     }

@@ -46,6 +46,9 @@ impl Jobs for Api {
         if request.force && !request.start {
             return Err(invalid("force", "requires `start`"));
         }
+        if request.as_of_ms.is_some_and(|time| Timestamp(time) > Timestamp::LATEST) {
+            return Err(invalid("as_of_ms", "must not be later than the year 9999"));
+        }
         let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
             Some(spec) => {
                 facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?

@@ -45,7 +45,8 @@ impl Nodes for Api {
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let drain_request = DrainRequest { stop_after: request.stop_after_ms.map(Millis) };
+        let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
+        let drain_request = DrainRequest { stop_after, force: request.force };
         let command = Command::DrainNode { node: request.name, drain: Some(drain_request) };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::DrainNodeReply { index }))

@@ -1,8 +1,12 @@
 //! Pagination of lists. A page token holds the key of the next item, so any member can continue the list.
 
+use prost::Message;
+
 const SIZE_MAX: usize = 1_000;
 /// Default page size.
 const SIZE_DEFAULT: usize = 100;
+/// A page ends before the item that would take it over this size, in bytes. gRPC clients accept 4 MiB by default.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 
 /// Applies the default and the maximum to a requested page size.
 pub(super) fn size(requested: u32) -> usize {
@@ -12,16 +16,36 @@ pub(super) fn size(requested: u32) -> usize {
     }
 }
 
-/// Renders the first `size` items. Also returns the next page token, which is empty on the last page.
-pub(super) fn paginate<T, R>(
+/// Renders the first `size` items, or fewer if they are large, but at least one. Also returns the next page token,
+/// which is empty on the last page.
+pub(super) fn paginate<T, R: Message>(
     items: impl Iterator<Item = T>,
     size: usize,
     render: impl Fn(&T) -> R,
     token: impl Fn(&T) -> String,
 ) -> (Vec<R>, String) {
-    let mut items = items;
-    let page = items.by_ref().take(size).map(|item| render(&item)).collect();
-    (page, items.next().as_ref().map(token).unwrap_or_default())
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for item in items {
+        if page.len() == size {
+            return (page, token(&item));
+        }
+        let rendered = render(&item);
+        bytes += rendered.encoded_len();
+        if bytes > PAGE_BYTES_MAX && !page.is_empty() {
+            return (page, token(&item));
+        }
+        page.push(rendered);
+    }
+    (page, String::new())
+}
+
+/// Like [`paginate`], for a list that has no further pages.
+pub(super) fn first_page<T, R: Message>(
+    items: impl Iterator<Item = T>,
+    size: usize,
+    render: impl Fn(&T) -> R,
+) -> Vec<R> {
+    paginate(items, size, render, |_| String::new()).0
 }
 
 #[cfg(test)]
@@ -43,6 +67,13 @@ mod tests {
             }
         }
         assert_eq!(seen, all);
+    }
+
+    #[test]
+    fn page_of_large_items_ends_early() {
+        let page = |bytes: usize| paginate(0..1_000, 1_000, |_| "x".repeat(bytes), u32::to_string);
+        assert_eq!((page(700_000).0.len(), page(700_000).1), (4, "4".to_owned()));
+        assert_eq!(page(PAGE_BYTES_MAX + 1).0.len(), 1, "a page is never empty");
     }
 
     #[test]

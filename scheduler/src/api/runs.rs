@@ -96,7 +96,11 @@ impl Runs for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, admitted.scope(), key)?;
-        let command = Command::CancelRun { run, skip_finally: request.skip_finally };
+        let command = if request.force {
+            Command::KillRun { run }
+        } else {
+            Command::CancelRun { run, skip_finally: request.skip_finally }
+        };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::CancelRunReply { run: run.to_string(), index }))
     }

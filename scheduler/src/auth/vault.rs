@@ -3,6 +3,7 @@
 
 mod values;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::{fmt, iter};
@@ -10,6 +11,7 @@ use std::{fmt, iter};
 use berth_logstore::text;
 use berth_state::State;
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
+use berth_types::assignment::SECRET_BYTES_MAX;
 use berth_types::id::RunHandle;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::time::Timestamp;
@@ -81,7 +83,8 @@ impl Vault {
     /// Decrypts a tenant's secrets and returns `(name, value)` pairs.
     ///
     /// # Errors
-    /// Returns a message that names the first missing secret.
+    /// Returns a message if a secret is missing, or if the values exceed [`SECRET_BYTES_MAX`] in total. A name
+    /// counts each time that it occurs, because the node copies its value for each use.
     pub(crate) fn values(
         &self,
         state: &State,
@@ -93,13 +96,29 @@ impl Vault {
             let secret = state.tables().secrets.get(&(handle?, name.to_owned()))?;
             self.decrypt(tenant, name, &secret.ciphertext)
         };
-        let pair = |name: &str| {
+        let required = |name: &str| {
             let missing = || {
                 format!("tenant `{tenant}` has no secret `{name}`; run `berth secret set {name}` to add it")
             };
-            value(name).map(|value| (name.to_owned(), value)).ok_or_else(missing)
+            value(name).ok_or_else(missing)
         };
-        names.map(|name| pair(&name)).collect()
+        let (mut values, mut bytes) = (BTreeMap::new(), 0);
+        for name in names {
+            bytes += match values.entry(name) {
+                Entry::Occupied(known) => String::len(known.get()),
+                Entry::Vacant(new) => {
+                    let value = required(new.key())?;
+                    new.insert(value).len()
+                }
+            };
+            if bytes > SECRET_BYTES_MAX {
+                return Err(format!(
+                    "the task's secrets exceed {SECRET_BYTES_MAX} bytes in total, counting every use; use \
+                     fewer or smaller secrets"
+                ));
+            }
+        }
+        Ok(values.into_iter().collect())
     }
 }
 
@@ -235,7 +254,11 @@ impl Mask {
 
 #[cfg(test)]
 mod tests {
+    use berth_types::command::Command;
+    use berth_types::id::EntryId;
+
     use super::*;
+    use crate::raft_log::Request;
 
     #[test]
     fn ciphertext_is_bound_to_name_and_deterministic_per_request() {
@@ -267,6 +290,21 @@ mod tests {
         }
         assert_eq!(stolen.decrypt("acme", "db", &new), None);
         assert_eq!(vault.reencrypt("acme", "db", &new), None);
+    }
+
+    #[test]
+    fn every_use_of_a_secret_counts_toward_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let vault = Vault::new(&Credentials::bootstrap(dir.path(), 1).unwrap()).unwrap();
+        let ciphertext = vault.encrypt("default", "a", &"x".repeat(64 << 10), &[1]);
+        let command =
+            Command::SetSecret { tenant: "default".into(), name: "a".into(), ciphertext, store: None };
+        let mut state = State::new();
+        let envelope = Request::from_leader(command).into_envelope(&state, 1, Timestamp(1));
+        berth_state::apply::apply(&mut state, EntryId { term: 1, index: 1 }, envelope);
+        let values = |uses| vault.values(&state, "default", iter::repeat_n("a".to_owned(), uses));
+        assert_eq!(values(16).unwrap().len(), 1);
+        assert!(values(17).unwrap_err().contains("counting every use"));
     }
 
     #[test]

@@ -3,14 +3,18 @@
 use berth_proto::agent;
 use berth_proto::convert;
 use berth_state::{State, assignment};
+use berth_types::assignment::LAUNCH_BYTES_MAX;
 use berth_types::encoding::level;
 use berth_types::id::AttemptHandle;
 use berth_types::model::{Attempt, AttemptState};
 use prost::Message as _;
 
-/// Soft limit on the total size of the assignments in one message. Agents accept messages 16 times as large,
-/// so even a single assignment that is several times this limit still fits.
+/// A message is full at this size. It exceeds the size only if it holds a single assignment.
 const MESSAGE_BYTES: usize = 1 << 20;
+/// The most that the encoding adds to one item of a list, in bytes.
+const ITEM_OVERHEAD: usize = 16;
+
+const _: () = assert!(MESSAGE_BYTES + 2 * LAUNCH_BYTES_MAX <= convert::assignment::MESSAGE_BYTES_MAX);
 
 /// Splits an agent's full desired state, or a delta, into messages within the size limit.
 #[derive(Debug)]
@@ -18,7 +22,7 @@ pub(super) struct DesiredStateBuilder {
     empty: agent::DesiredState,
     done: Vec<agent::DesiredState>,
     last: agent::DesiredState,
-    /// The size of the assignments in `last`.
+    /// The size of the items in `last`.
     bytes: usize,
 }
 
@@ -29,26 +33,32 @@ impl DesiredStateBuilder {
 
     pub(super) fn extend(&mut self, assignments: impl IntoIterator<Item = agent::Assignment>) {
         for item in assignments {
-            let bytes = item.encoded_len();
-            if self.bytes > 0 && self.bytes + bytes > MESSAGE_BYTES {
-                let full = std::mem::replace(&mut self.last, self.empty.clone());
-                self.done.push(agent::DesiredState { more: true, ..full });
-                self.bytes = 0;
-            }
-            self.bytes += bytes;
-            self.last.set.push(item);
+            self.make_room(item.encoded_len()).set.push(item);
         }
     }
 
-    /// Tells the agent to forget an attempt. This never starts a new message, because the attempt IDs from
-    /// one batch of events always fit in a single message.
+    /// Tells the agent to forget an attempt.
     pub(super) fn forget(&mut self, attempt: AttemptHandle) {
-        self.last.forget.push(attempt.0);
+        self.make_room(0).forget.push(attempt.0);
     }
 
-    /// Sets the volumes that the node must retain.
+    /// Adds volumes that the node must retain.
     pub(super) fn retain_volumes(&mut self, volumes: Vec<String>) {
-        self.last.volumes = volumes;
+        for volume in volumes {
+            self.make_room(volume.len()).volumes.push(volume);
+        }
+    }
+
+    /// Returns the message to which an item of this size is to be added.
+    fn make_room(&mut self, bytes: usize) -> &mut agent::DesiredState {
+        let bytes = bytes + ITEM_OVERHEAD;
+        if self.bytes > 0 && self.bytes + bytes > MESSAGE_BYTES {
+            let full = std::mem::replace(&mut self.last, self.empty.clone());
+            self.done.push(agent::DesiredState { more: true, ..full });
+            self.bytes = 0;
+        }
+        self.bytes += bytes;
+        &mut self.last
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -67,15 +77,12 @@ pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<age
     if let AttemptState::Ended { .. } = attempt.state {
         return None;
     }
-    match assignment::resolve(state, handle, berth_calendar::day_in) {
-        Ok(resolved) => Some(convert::assignment::to_proto(&resolved, level_for(state, attempt))),
-        Err(cause) => {
-            // This should not happen, because placement resolves the assignment with the same function, and
-            // fails the attempt if it cannot.
-            tracing::error!(attempt.id = handle.0, cause = %cause, "cannot build the assignment for an attempt");
-            None
-        }
-    }
+    // Placement has built this assignment before, but its inputs can change, such as the node's run directory.
+    let resolved = assignment::resolve(state, handle, berth_calendar::day_in).unwrap_or_else(|cause| {
+        tracing::warn!(attempt.id = handle.0, %cause, "cannot build the assignment; failing the attempt");
+        assignment::failure(state, handle, &cause)
+    });
+    Some(convert::assignment::to_proto(&resolved, level_for(state, attempt)))
 }
 
 /// Returns the feature level at which to encode an assignment. Fields unknown to the agent are omitted unless
@@ -117,6 +124,16 @@ mod tests {
         let mut parts = DesiredStateBuilder::new(agent::DesiredState::default());
         parts.extend([test_assignment(1, 10), test_assignment(2, 2 << 20), test_assignment(3, 10)]);
         assert_eq!(parts.finish().iter().map(|part| part.set.len()).collect::<Vec<_>>(), [1, 1, 1]);
+    }
+
+    #[test]
+    fn volumes_and_forgotten_attempts_are_split_too() {
+        let mut parts = DesiredStateBuilder::new(agent::DesiredState::default());
+        parts.retain_volumes(vec!["v".repeat(140); 20_000]);
+        (0..200_000).for_each(|attempt| parts.forget(AttemptHandle(u64::MAX - attempt)));
+        let parts = parts.finish();
+        assert!(parts.iter().all(|part| part.encoded_len() <= MESSAGE_BYTES));
+        assert_eq!(parts.iter().map(|part| part.volumes.len() + part.forget.len()).sum::<usize>(), 220_000);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_state::State;
 use berth_types::command::Command;
 use berth_types::id::{NodeEpoch, NodeHandle};
+use berth_types::model::MaintenanceWindow;
 use berth_types::time::{Millis, Timestamp};
 
 use super::Now;
@@ -44,7 +45,7 @@ impl Disconnections {
         let mut disconnections =
             Disconnections { nodes: BTreeMap::new(), in_maintenance: BTreeMap::new(), settled: false };
         for node in &state.index().disconnected {
-            disconnections.refresh(state, *node, Millis(now.0 + lease.0));
+            disconnections.refresh(state, *node, now + lease);
         }
         disconnections
     }
@@ -85,21 +86,22 @@ impl Disconnections {
         announced: Millis,
         now: Millis,
     ) {
-        self.in_maintenance.insert(node, Millis(now.0 + reported.0.max(announced.0)));
+        // No window is longer, and a larger claim would keep the node's attempts from ever being rescheduled.
+        self.in_maintenance.insert(node, now + reported.min(MaintenanceWindow::LENGTH_MAX).max(announced));
     }
 
     /// Records that the welcome message told an agent about a maintenance window with `announced` time
     /// remaining. The message may be lost, so this only updates agents that have already sent a heartbeat.
     pub(super) fn on_welcome(&mut self, node: NodeHandle, announced: Millis, now: Millis) {
         if let Some(until) = self.in_maintenance.get_mut(&node) {
-            *until = Millis(until.0.max(now.0 + announced.0));
+            *until = (*until).max(now + announced);
         }
     }
 
     /// Shortens every disconnection by `gap`, the time for which the leader itself was stalled.
     pub(super) fn extend(&mut self, gap: Millis) {
         for disconnection in self.nodes.values_mut() {
-            disconnection.since = Millis(disconnection.since.0 + gap.0);
+            disconnection.since = disconnection.since + gap;
         }
     }
 
@@ -122,7 +124,7 @@ impl Disconnections {
             if in_maintenance {
                 // Restart the disconnection timer one millisecond from now, so that even attempts with a zero
                 // timeout are not abandoned during maintenance.
-                disconnection.since = disconnection.since.max(Millis(now.monotonic.0 + 1));
+                disconnection.since = disconnection.since.max(now.monotonic + Millis(1));
             }
         }
         let due = self.nodes.iter().find_map(|(node, disconnection)| {

@@ -31,7 +31,7 @@ impl Leader {
                 self.on_reported(connection, report.epoch, &applied.reply);
             }
             (Purpose::Reports(connection, report), Err(NotApplied::Busy { retry_after })) => {
-                let until = Millis(now.monotonic.0 + retry_after.0);
+                let until = now.monotonic + retry_after;
                 if self.sessions.contains_key(&connection) {
                     self.delay(connection, *report, until);
                 }

@@ -30,10 +30,10 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Config, ConnectionId, Input, Leader, NotApplied, Now, Output, ProposalId};
 use crate::raft_log::{Log, Request};
-use connections::ConnectionEvent;
+use connections::{ConnectionEvent, Outbox};
 use failures::FailureCounters;
 
-pub use connections::{Connection, Connections, MessageSender};
+pub use connections::{Batch, Connection, Connections, MessageSender};
 
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of additional agent events to handle before polling other inputs.
@@ -49,7 +49,7 @@ pub struct Runner {
     events: mpsc::Receiver<ConnectionEvent>,
     /// Agent connection events received after this member was elected but before its [`Leader`] was created.
     early: Vec<ConnectionEvent>,
-    agents: BTreeMap<ConnectionId, mpsc::Sender<agent::ToAgent>>,
+    agents: BTreeMap<ConnectionId, Outbox>,
     /// The client addresses of all servers.
     servers: watch::Receiver<Vec<String>>,
     started: Instant,
@@ -238,9 +238,8 @@ impl Runner {
         if leader.was_stalled(now) {
             now = self.confirm_leadership(leader.term()).await?;
         }
-        for output in leader.handle(input, now) {
-            self.perform(leader.term(), output, proposals);
-        }
+        let outputs = leader.handle(input, now);
+        self.perform(leader.term(), outputs, proposals);
         Ok(())
     }
 
@@ -250,7 +249,7 @@ impl Runner {
                 self.agents.insert(id, sender);
                 Input::Opened(id)
             }
-            ConnectionEvent::Message(id, message) => Input::Message(id, message),
+            ConnectionEvent::Message(id, message, _room) => Input::Message(id, message),
             ConnectionEvent::Closed(id) => {
                 self.agents.remove(&id);
                 Input::Closed(id)
@@ -258,27 +257,35 @@ impl Runner {
         }
     }
 
-    fn perform(&mut self, term: u64, output: Output, proposals: &mut Proposals) {
-        match output {
-            Output::Propose(ticket, command, proposer) => {
-                proposals.push(self.propose(term, ticket, proposer.request(*command)));
-            }
-            Output::Send(id, message) => {
-                let Some(agent) = self.agents.get(&id) else { return };
-                let Err(error) = agent.try_send(*message) else { return };
-                // A closed connection is routine and is not logged.
-                if matches!(error, mpsc::error::TrySendError::Full(_)) {
-                    tracing::warn!(
-                        connection = id.0,
-                        "closing the connection to an agent that is not reading"
-                    );
+    fn perform(&mut self, term: u64, outputs: Vec<Output>, proposals: &mut Proposals) {
+        let mut batches: BTreeMap<ConnectionId, Vec<agent::ToAgent>> = BTreeMap::new();
+        for output in outputs {
+            match output {
+                Output::Propose(ticket, command, proposer) => {
+                    proposals.push(self.propose(term, ticket, proposer.request(*command)));
                 }
-                self.agents.remove(&id);
-            }
-            Output::Close(id) => {
-                self.agents.remove(&id);
+                Output::Send(id, message) => batches.entry(id).or_default().push(*message),
+                Output::Close(id) => {
+                    if let Some(batch) = batches.remove(&id) {
+                        self.send(id, batch);
+                    }
+                    self.agents.remove(&id);
+                }
             }
         }
+        batches.into_iter().for_each(|(id, batch)| self.send(id, batch));
+    }
+
+    fn send(&mut self, id: ConnectionId, batch: Vec<agent::ToAgent>) {
+        let Some(agent) = self.agents.get(&id) else { return };
+        if agent.push(batch) {
+            return;
+        }
+        // A closed connection is routine and is not logged.
+        if !agent.is_closed() {
+            tracing::warn!(connection = id.0, "closing the connection to an agent that is not reading");
+        }
+        self.agents.remove(&id);
     }
 
     fn propose(&self, term: u64, ticket: ProposalId, request: Request) -> BoxFuture<'static, Outcome> {

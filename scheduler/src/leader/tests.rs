@@ -159,6 +159,18 @@ fn hello_gets_welcome_and_full_state() {
 }
 
 #[test]
+fn heartbeat_with_extreme_values_is_acknowledged() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    cluster.advance(1_000);
+    let applied = Some(agent::Generation { term: u64::MAX, index: u64::MAX });
+    let heartbeat =
+        agent::Heartbeat { boot_ms: u64::MAX, applied, time_ms: u64::MAX, maintenance_ms: u64::MAX };
+    cluster.send(1, from_agent::Message::Heartbeat(heartbeat));
+    assert!(matches!(cluster.sent.last().unwrap().1.message, Some(to_agent::Message::HeartbeatAck(_))));
+}
+
+#[test]
 fn reconnect_keeps_epoch_and_closes_old_session() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
@@ -702,7 +714,7 @@ fn maintenance_causes_no_delay_if_agent_saw_its_end_or_missed_its_start() {
 fn rejects_removed_node_until_admitted() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
-    let drain = Some(berth_types::command::DrainRequest { stop_after: None });
+    let drain = Some(berth_types::command::DrainRequest { stop_after: None, force: false });
     cluster.apply_now(Command::DrainNode { node: "n1".into(), drain });
     cluster.apply_now(Command::RemoveNode { node: "n1".into(), dead: false });
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));

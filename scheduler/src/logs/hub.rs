@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_proto::agent::{self, LogFrame, LogRequest, log_request};
-use tokio::sync::mpsc;
+use prost::Message as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Maximum number of frames buffered per read. Their total size is bounded by flow control.
+/// Maximum number of frames buffered per read.
 const FRAMES_MAX: usize = 1_024;
 /// The flow control window of a read, in bytes.
 pub const CREDIT: u64 = 512 * 1024;
+/// Maximum size of the frames buffered per read. A node that obeys flow control stays far below it.
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests queued per node.
 const REQUESTS_MAX: usize = 256;
 
@@ -26,8 +29,24 @@ pub struct LogHub {
 struct Link {
     number: u64,
     requests: mpsc::Sender<LogRequest>,
-    readers: Arc<Mutex<BTreeMap<u64, mpsc::Sender<LogFrame>>>>,
+    readers: Arc<Mutex<BTreeMap<u64, FrameQueue>>>,
     next_id: Arc<AtomicU64>,
+}
+
+/// The frames that wait for one reader. Each holds as many permits of `room` as it has bytes.
+#[derive(Debug, Clone)]
+struct FrameQueue {
+    frames: mpsc::Sender<(LogFrame, OwnedSemaphorePermit)>,
+    room: Arc<Semaphore>,
+}
+
+impl FrameQueue {
+    /// Returns `false` if the queue is full or closed.
+    fn push(&self, frame: LogFrame) -> bool {
+        let bytes = u32::try_from(frame.encoded_len()).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.room).try_acquire_many_owned(bytes);
+        permit.is_ok_and(|permit| self.frames.try_send((frame, permit)).is_ok())
+    }
 }
 
 /// The server's end of a node's stream.
@@ -43,7 +62,7 @@ pub struct NodeLink {
 pub struct LogReader {
     id: u64,
     link: Link,
-    frames: mpsc::Receiver<LogFrame>,
+    frames: mpsc::Receiver<(LogFrame, OwnedSemaphorePermit)>,
 }
 
 impl LogHub {
@@ -62,7 +81,8 @@ impl LogHub {
         let link = lock(&self.links).get(node).cloned()?;
         let id = link.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        lock(&link.readers).insert(id, sender);
+        lock(&link.readers)
+            .insert(id, FrameQueue { frames: sender, room: Arc::new(Semaphore::new(BUFFERED_BYTES_MAX)) });
         let reader = LogReader { id, link, frames };
         open.credit_bytes = CREDIT;
         let request = LogRequest { id, message: Some(log_request::Message::Open(open)) };
@@ -84,7 +104,7 @@ impl NodeLink {
         let id = frame.id;
         let reader = lock(&self.link.readers).get(&id).cloned();
         // Drop a reader that is too slow. It can resume from its last offset.
-        if reader.is_none_or(|reader| reader.try_send(frame).is_err()) {
+        if reader.is_none_or(|reader| !reader.push(frame)) {
             lock(&self.link.readers).remove(&id);
             let cancel = LogRequest { id, message: Some(log_request::Message::Cancel(agent::LogCancel {})) };
             let _ = self.link.requests.try_send(cancel);
@@ -106,7 +126,7 @@ impl Drop for NodeLink {
 impl LogReader {
     /// The next frame; `None` if the node's stream has ended.
     pub async fn next(&mut self) -> Option<LogFrame> {
-        self.frames.recv().await
+        self.frames.recv().await.map(|(frame, _)| frame)
     }
 
     /// Grants the node this many more bytes of credit.

@@ -11,11 +11,11 @@ use berth_daemon::metrics::{Component, Counter};
 use berth_logstore::chunk::{FRAGMENT_BYTES_MAX, Fragment, Kind, Source, Weight};
 use berth_logstore::segment::RetentionGroup;
 use berth_proto::agent::{LogBatch, LogBatchReceipt, LogPart, LogParts, PartReceipt};
+use berth_proto::codec;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_state::State;
 use berth_types::time::Timestamp;
 use futures_util::future::join_all;
-use prost::Message;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
@@ -115,8 +115,8 @@ impl Intake {
         buckets: &mut Buckets,
         now: Timestamp,
     ) -> Option<(BTreeMap<String, TenantParts>, Vec<PartReceipt>)> {
-        let LogParts { parts } =
-            LogParts::decode(&zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?[..]).ok()?;
+        let encoded = zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?;
+        let LogParts { parts } = codec::decode(encoded.into()).ok()?;
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let (mut shares, mut masks, mut throttled_tenants) =
             (BTreeMap::<String, TenantParts>::new(), BTreeMap::new(), BTreeSet::new());

@@ -48,6 +48,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::PauseJob { tenant, job, pause: Some(PauseRequest { note, .. }) } => {
             as_work_event(audit_event(tenant, "pause job", job, quoted_note(note)))
         }
+        Command::KillRun { run } => run_event(state, "cancel run", *run, Some("force".to_owned())),
         Command::CancelRun { run, skip_finally } => {
             run_event(state, "cancel run", *run, skip_finally.then(|| "skip finally".to_owned()))
         }
@@ -76,7 +77,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let tenant = &state.tenant(batch.tenant).name;
             as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
         }
-        Command::DrainNode { node, drain: Some(_) } => cluster_event("drain node", node),
+        Command::DrainNode { node, drain: Some(drain) } => {
+            audit_event("", "drain node", node, drain.force.then(|| "force".to_owned()))
+        }
         Command::DrainNode { node, drain: None } => cluster_event("undrain node", node),
         Command::RemoveNode { node, dead: false } => cluster_event("remove node", node),
         Command::RemoveNode { node, dead: true } => cluster_event("declare node dead", node),

@@ -63,6 +63,7 @@ impl DiskSpace {
             | Command::MarkTask(_) => self < DiskSpace::Scarce,
             Command::StopJob { .. }
             | Command::CancelRun { .. }
+            | Command::KillRun { .. }
             | Command::RegisterNode(_)
             | Command::MarkNodeLost { .. }
             | Command::DrainNode { .. }

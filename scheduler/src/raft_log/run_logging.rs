@@ -20,7 +20,7 @@ pub(crate) fn is_enabled() -> bool {
 /// The run that a command targets, if it names exactly one.
 pub(crate) fn run_of_command(command: &Command) -> Option<RunId> {
     match command {
-        Command::CancelRun { run, .. } => Some(*run),
+        Command::CancelRun { run, .. } | Command::KillRun { run } => Some(*run),
         Command::RetryRun(retry) => Some(retry.run),
         Command::MarkTask(mark) => Some(mark.run),
         _ => None,

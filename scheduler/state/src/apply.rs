@@ -121,6 +121,7 @@ impl Change<'_> {
             Command::Submit(submit) => self.submit(submit),
             Command::StopJob { tenant, job } => self.stop_job(&tenant, &job),
             Command::CancelRun { run, skip_finally } => self.cancel_run_with_id(run, skip_finally),
+            Command::KillRun { run } => self.kill_run(run),
             Command::RegisterNode(registration) => self.register_node(registration),
             Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
             Command::DrainNode { node, drain } => self.drain_node(&node, drain),

@@ -1,30 +1,29 @@
 //! Builds the assignment for an attempt from the state: renders templates and collects the environment, files and limits.
 
+mod budget;
 mod transfer;
 mod context;
 mod syntax;
 #[cfg(test)]
 mod tests;
 
-use berth_types::assignment::{Assignment, Intent};
+use berth_types::assignment::{Assignment, Intent, LAUNCH_BYTES_MAX};
 use berth_types::id::AttemptHandle;
 use berth_types::model::AttemptState;
-use berth_types::time::Timestamp;
+use berth_types::reason::{EndReason, REASON_TEXT_MAX};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::{State, outputs};
 use context::LaunchContext;
 
 /// Maximum number of processes and threads per attempt.
 pub const PIDS_MAX: u64 = 512;
-/// Maximum length in bytes of an argument or environment variable after task outputs have been substituted
-/// into it. Linux rejects longer ones.
+/// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
+/// arguments and variables.
 pub const TEXT_BYTES_MAX: usize = 128 * 1024;
-/// Maximum total size in bytes of an assignment's strings that have task outputs substituted into them.
-pub const ASSIGNMENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The reason an assignment cannot be built. The attempt then fails with `EndReason::StartFailed` and this
-/// message. Building cannot fail for a live attempt that uses no outputs, parameters or uploads, unless
-/// `berth-transfer` runs it.
+/// message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("the attempt has already finished")]
@@ -46,12 +45,20 @@ pub enum Error {
     Unsafe { variable: String, problem: &'static str },
     #[error("secret `{name}` can be used only in `env` and in the text of a file")]
     MisplacedSecret { name: String },
-    #[error("an argument or variable exceeds {TEXT_BYTES_MAX} bytes after substituting outputs")]
+    #[error(
+        "an argument, variable or file exceeds {TEXT_BYTES_MAX} bytes after substitution; pass large values \
+         in `${{run.dir}}`"
+    )]
     TextTooLong,
     #[error(
-        "arguments and variables exceed {ASSIGNMENT_BYTES_MAX} bytes in total after substituting outputs"
+        "the command, environment and files exceed {max} bytes after substitution; they may take 1/128 of \
+         `resources.memory`, up to {LAUNCH_BYTES_MAX} bytes"
     )]
-    TooLong,
+    TooLarge { max: usize },
+    #[error(
+        "the task's variables take too long to substitute; use fewer, or pass the values in `${{run.dir}}`"
+    )]
+    TooMuchWork,
 }
 
 /// Formats the calendar date of a timestamp in the named time zone. An empty name means UTC.
@@ -72,13 +79,41 @@ pub fn resolve(
     format_date: DateFormatter,
 ) -> Result<Assignment, Error> {
     let attempt = state.attempt(handle);
-    let mut context = LaunchContext::new(state, attempt, format_date);
+    let context = LaunchContext::new(state, attempt, format_date);
     let intent = match &attempt.state {
         AttemptState::Starting | AttemptState::Running => Intent::Start(Box::new(context.launch()?)),
         AttemptState::Stopping(reason) => {
-            Intent::Stop { grace: context.spec.runtime.stop_grace, reason: reason.clone() }
+            let grace = if state.is_killed(handle) { Millis(0) } else { context.spec.runtime.stop_grace };
+            Intent::Stop { grace, reason: reason.clone() }
         }
         AttemptState::Ended { .. } => return Err(Error::Over),
     };
     Ok(Assignment { attempt: handle, name: context.name(), intent })
+}
+
+/// Returns the assignment that ends an attempt for which [`resolve`] has failed. The node reports `cause` as the
+/// attempt's result.
+pub fn failure(state: &State, handle: AttemptHandle, cause: &Error) -> Assignment {
+    let context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
+    let intent = Intent::Stop { grace: context.spec.runtime.stop_grace, reason: cause.end_reason() };
+    Assignment { attempt: handle, name: context.name(), intent }
+}
+
+/// The outcome of building a launch spec only to see whether that is possible.
+pub(crate) struct Trial {
+    pub(crate) error: Option<Error>,
+    /// The work done, in bytes copied and records visited.
+    pub(crate) work: usize,
+}
+
+pub(crate) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
+    let context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
+    Trial { error: context.launch().err(), work: context.budget.spent() }
+}
+
+impl Error {
+    pub(crate) fn end_reason(&self) -> EndReason {
+        // The message can quote a key of any length, and each task of an array stores a copy.
+        EndReason::StartFailed(self.to_string().into()).truncate_text(REASON_TEXT_MAX)
+    }
 }

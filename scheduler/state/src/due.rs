@@ -68,6 +68,7 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
         Timer::Fire(job) => Some(job),
         Timer::Retry(_)
         | Timer::Cancel(_)
+        | Timer::Kill(_)
         | Timer::Evacuate(_)
         | Timer::DrainDeadline(_)
         | Timer::StopJob(_)

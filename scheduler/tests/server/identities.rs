@@ -88,7 +88,7 @@ async fn removed_node_loses_its_streams_and_every_method() {
     let keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
     let mut agent = cluster.agent(&keys, "n1").await;
     let mut logs = cluster.log_stream(&keys, "n1").await.unwrap();
-    let drain = Some(DrainRequest { stop_after: None });
+    let drain = Some(DrainRequest { stop_after: None, force: false });
     cluster.execute(Command::DrainNode { node: "n1".into(), drain }).await;
     cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }).await;
     wait_until_closed(&mut agent.inbound).await;

@@ -2,6 +2,7 @@
 //! reports results.
 
 mod access;
+mod bounds;
 mod rejections;
 
 use std::sync::Arc;

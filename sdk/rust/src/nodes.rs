@@ -41,9 +41,28 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the node does not exist.
     pub async fn drain(&self, name: &str, stop_after: Option<Duration>) -> Result<(), Error> {
+        self.send_drain(name, stop_after, DrainNodeRequest::default()).await
+    }
+
+    /// Like [`Client::drain`], but kills the tasks that are still running after `kill_after`, without their
+    /// grace period.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the node does not exist.
+    pub async fn force_drain(&self, name: &str, kill_after: Duration) -> Result<(), Error> {
+        self.send_drain(name, Some(kill_after), DrainNodeRequest { force: true, ..Default::default() }).await
+    }
+
+    async fn send_drain(
+        &self,
+        name: &str,
+        after: Option<Duration>,
+        options: DrainNodeRequest,
+    ) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let stop_after_ms = stop_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        let request = DrainNodeRequest { name: name.to_owned(), stop_after_ms, idempotency_key: key.wire() };
+        let stop_after_ms = after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let request =
+            DrainNodeRequest { name: name.to_owned(), stop_after_ms, idempotency_key: key.wire(), ..options };
         self.write(key, call!(NodesClient::drain, request)).await.map(drop)
     }
 

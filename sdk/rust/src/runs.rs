@@ -66,6 +66,8 @@ pub struct Retry {
 pub struct Cancel {
     /// Do not run the `finally` tasks, and stop them if they have started.
     pub skip_finally: bool,
+    /// Kill the running tasks without their grace period. Implies `skip_finally`.
+    pub force: bool,
 }
 
 impl Client {
@@ -148,11 +150,11 @@ impl Client {
     pub async fn cancel_with_key(
         &self,
         run: impl Into<RunRef>,
-        Cancel { skip_finally }: Cancel,
+        Cancel { skip_finally, force }: Cancel,
         key: IdempotencyKey,
     ) -> Result<String, Error> {
         let RunRef { run, tenant } = run.into();
-        let request = CancelRunRequest { run, tenant, skip_finally, idempotency_key: key.wire() };
+        let request = CancelRunRequest { run, tenant, skip_finally, force, idempotency_key: key.wire() };
         Ok(self.write(key, call!(RunsClient::cancel, request)).await?.run)
     }
 

@@ -193,7 +193,7 @@ impl Client {
             }
             83..=87 => {
                 let stop_after = self.random.pick(&[None, Some(Millis(0)), Some(Millis(1_000))]);
-                Command::DrainNode { node, drain: Some(DrainRequest { stop_after }) }
+                Command::DrainNode { node, drain: Some(DrainRequest { stop_after, force: false }) }
             }
             88..=94 => Command::DrainNode { node, drain: None },
             95 => Command::RemoveNode { node, dead: false },

@@ -21,7 +21,8 @@ use crate::journal::traces;
 
 /// File in the data directory that stores the signed cluster epoch.
 const EPOCH_FILE: &str = "epoch";
-/// Target size of one message of recovered attempts, in bytes. Small enough to fit in one Raft log entry.
+/// Target size of one message of recovered attempts, in bytes. A larger attempt gets a message of its own. It
+/// fits in one Raft log entry too, because its parameters take at most half of a launch spec.
 const PART_BYTES: usize = 128 * 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -68,14 +69,17 @@ async fn try_to_send(
     };
     let (recovered, volumes) = spawn_blocking(read).await??;
     let (mut part, mut bytes) = (template.clone(), 0);
-    for (index, attempt) in recovered.iter().enumerate() {
+    for attempt in &recovered {
         let attempt = stored::write(attempt, wanted.feature_level);
-        bytes += attempt.len();
-        part.attempts.push(attempt.into());
-        if bytes >= PART_BYTES || index + 1 == recovered.len() {
+        if bytes > 0 && bytes + attempt.len() > PART_BYTES {
             servers.recover_attempts(std::mem::replace(&mut part, template.clone())).await?;
             bytes = 0;
         }
+        bytes += attempt.len();
+        part.attempts.push(attempt.into());
+    }
+    if bytes > 0 {
+        servers.recover_attempts(part).await?;
     }
     servers.recover_attempts(RecoverAttemptsRequest { last: true, volumes, ..template }).await?;
     tracing::info!(

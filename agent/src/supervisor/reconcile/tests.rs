@@ -17,6 +17,7 @@ fn running(number: u64) -> Attempt {
         journaled: true,
         state: State::default(),
         stopping: false,
+        killing: false,
         abandoned: false,
         end: None,
     }
@@ -63,6 +64,21 @@ fn actions(desired: Desired) -> Vec<Action> {
 
 fn stop_action(attempt: u64) -> Action {
     Action::Stop { attempt: AttemptHandle(attempt), grace: Millis(500), cause: StopCause::Requested }
+}
+
+#[test]
+fn stop_without_grace_period_reaches_a_stopping_attempt_once() {
+    let kill = || {
+        delta(vec![Assignment {
+            intent: Intent::Stop { grace: Millis(0), reason: EndReason::Preempted },
+            ..stop(2)
+        }])
+    };
+    let action = Action::Stop { attempt: AttemptHandle(2), grace: Millis(0), cause: StopCause::Requested };
+    assert_eq!(actions(kill()), [action]);
+    let mut attempts = observed();
+    attempts.update(AttemptHandle(2), |attempt| attempt.killing = true);
+    assert_eq!(reconcile(&attempts, |_| false, kill()), []);
 }
 
 #[test]

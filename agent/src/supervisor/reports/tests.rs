@@ -209,3 +209,17 @@ fn largest_batch_fits_in_message_and_log_entry() {
         assert!(entry <= ENTRY_BYTES_MAX, "{entry} with {} reports of {output} bytes of output", batch.len());
     }
 }
+
+#[test]
+fn batch_of_start_reports_with_many_ports_fits_in_log_entry() {
+    let mut reports = Reports::default();
+    reports.on_welcome(0);
+    let ports = vec![berth_types::model::PublishedPort { name: "p".repeat(63), port: u16::MAX }; 40];
+    for attempt in 0..1_000 {
+        let at = Timestamp::MAX;
+        reports.push(AttemptHandle(attempt), AttemptUpdate::Started { at, ports: ports.clone() });
+    }
+    let batch = reports.next_batch(NOW).unwrap();
+    assert!(encoded(&batch).1 <= ENTRY_BYTES_MAX);
+    assert!(report::from_proto(report::to_proto(&batch[0])).is_ok());
+}

@@ -49,6 +49,9 @@ pub(crate) enum Node {
         /// Stop tasks that are still running after this long, and reschedule them on other nodes
         #[arg(long, value_name = "DURATION")]
         deadline: Option<DurationArg>,
+        /// Kill tasks without waiting for their `stop_grace`: at the deadline, or immediately if there is none
+        #[arg(long)]
+        force: bool,
         /// Wait until the node has no running tasks
         #[arg(long)]
         wait: bool,
@@ -122,8 +125,13 @@ impl Node {
                 warn_about_volumes(session, &client, &name).await;
                 print_status(session, &client.node(&name).await?)
             }
-            Node::Drain { name, deadline, wait, wait_timeout } => {
-                client.drain(&name, deadline.map(DurationArg::get)).await?;
+            Node::Drain { name, deadline, force, wait, wait_timeout } => {
+                let deadline = deadline.map(DurationArg::get);
+                if force {
+                    client.force_drain(&name, deadline.unwrap_or_default()).await?;
+                } else {
+                    client.drain(&name, deadline).await?;
+                }
                 warn_about_volumes(session, &client, &name).await;
                 if wait {
                     return Box::pin(wait_until_drained(session, &client, &name, wait_timeout)).await;

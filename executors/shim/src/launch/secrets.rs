@@ -17,6 +17,9 @@ use crate::record::format::{Error, Fields, Record};
 
 /// Secret values shorter than this many bytes are not masked.
 const MASK_MIN_LEN: usize = 4;
+/// Maximum length of a string with its secrets substituted, in bytes. The servers refuse to send secrets that
+/// would expand to half of this.
+const SUBSTITUTED_MAX_LEN: usize = 2 << 20;
 const VALUES: &str = "values";
 const FILES: &str = "files";
 
@@ -60,6 +63,11 @@ impl SecretValues {
                     &self.0.iter().find(|(key, _)| key == name).ok_or_else(missing)?.1
                 }
             });
+            if text.len() > SUBSTITUTED_MAX_LEN {
+                return Err(io::Error::other(format!(
+                    "a variable or file exceeds {SUBSTITUTED_MAX_LEN} bytes after substituting secrets"
+                )));
+            }
         }
         Ok(text)
     }
@@ -174,6 +182,13 @@ mod tests {
         assert!(!format!("{values:?}").contains('a'));
         let values = SecretValues(vec![("a".into(), "pass\nwords".into()), ("b".into(), "password".into())]);
         assert_eq!(values.mask("password, words and pas"), "****, **** and pas");
+    }
+
+    #[test]
+    fn substitution_stops_at_the_limit() {
+        let values = SecretValues(vec![("a".into(), "x".repeat(64 << 10))]);
+        let error = values.substitute(&vec![Part::Secret("a".into()); 60_000]).unwrap_err();
+        assert!(error.to_string().contains("after substituting secrets"), "{error}");
     }
 
     #[test]

@@ -163,7 +163,8 @@ fn check_upstream_jobs(UpstreamJobs { jobs, join, on: _, allow_gaps }: &Upstream
 
 fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
     at_most("params", params.len(), PARAMS_MAX)?;
-    for Param { name, kind, default, description } in params {
+    for param in params {
+        let Param { name, kind, default, description } = param;
         valid_name("params", name, NameKind::Object)?;
         at_most(format_args!("params.{name}.description"), description.len(), PARAM_BYTES_MAX)?;
         let field = format!("params.{name}.default");
@@ -172,6 +173,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
             continue;
         };
         let text = default.to_string();
+        ensure(&field, !text.is_empty() || *param == Events::param(), "must not be empty")?;
         at_most(&field, text.len(), PARAM_BYTES_MAX)?;
         no_nul(&field, default)?;
         let is_unavailable = |used: &&Variable| matches!(used, Variable::Param(_) | Variable::Output { .. });

@@ -63,6 +63,10 @@ pub struct MaintenanceWindow {
 
 canonical!(MaintenanceWindow { 1: until, 2: announced, 3: started });
 
+impl MaintenanceWindow {
+    pub const LENGTH_MAX: Millis = Millis::from_secs(30 * 86_400);
+}
+
 /// The default disconnect timeout of a new cluster, in seconds. It is long enough to reboot a single server,
 /// and short enough that overnight work can still finish on another node.
 pub const STOP_AFTER_S: u32 = 600;

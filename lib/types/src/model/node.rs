@@ -189,9 +189,11 @@ pub struct Drain {
     pub since: Timestamp,
     /// When the remaining attempts are stopped and rescheduled. `None` lets them finish.
     pub deadline: Option<Timestamp>,
+    /// Whether the attempts are killed at the deadline, without their grace period.
+    pub force: bool,
 }
 
-canonical!(Drain { 1: by, 2: since, 3: deadline });
+canonical!(Drain { 1: by, 2: since, 3: deadline, 4: force });
 
 impl Node {
     /// Returns the reason the node accepts no new tasks, or `None` if it is schedulable.

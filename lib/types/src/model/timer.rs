@@ -54,6 +54,8 @@ pub enum Timer {
     CompactArray { step: StepHandle, from: u32 },
     /// Compacts finished runs that are past their retention. At most one such timer exists.
     ExpireDetails,
+    /// Continues killing the attempts of a run when there were too many for one log entry.
+    Kill(RunHandle),
 }
 
 canonical!(enum Timer {
@@ -73,6 +75,7 @@ canonical!(enum Timer {
     21: Timeout(run),
     22: QueueTimeout(run),
     23: GangTimeout { 1: step, 2: attempts, 3: retried },
+    27: Kill(run),
     30: Deadline(run),
     31: Missing { 1: job, 2: logical_date },
     40: WorkItems,

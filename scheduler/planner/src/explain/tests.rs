@@ -112,7 +112,10 @@ fn p6_groups_nodes_by_blocker() {
     occupy(&mut cluster, "n4", 3600);
     add_docker(&mut cluster, "n5", false);
     cluster.node("n6");
-    cluster.execute(Command::DrainNode { node: "n6".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n6".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
         @"placement: 6 nodes: 1 lost, 1 draining, 1 lacks docker, 1 cannot use docker now (connection timed out), 2 have at most 400m cpu free (500m requested)"
@@ -192,8 +195,10 @@ fn volume_pins_tasks_until_deleted() {
     assert_eq!(cluster.place(cluster.task(second, 0, 0), other), None);
 
     let name = cluster.state.node(home).name.clone();
-    cluster
-        .execute(Command::DrainNode { node: name.clone(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: name.clone(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     assert_eq!(
         wait_reason(&cluster, second, 0),
         format!("placement: its volume `data` is on node {name}, which is draining")

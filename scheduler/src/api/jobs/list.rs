@@ -30,7 +30,10 @@ pub(in crate::api) fn list(
     let size = pagination::size(request.page_size);
     let view = |job: &JobHandle| render::job(state, *job, request.runs.clamp(1, RUNS_MAX) as usize, false);
     if request.firing_next {
-        return (firing_next(state, jobs, size).iter().map(view).collect(), String::new());
+        return (
+            pagination::first_page(firing_next(state, jobs, size).into_iter(), size, view),
+            String::new(),
+        );
     }
     pagination::paginate(jobs, size, view, |handle| {
         let job = state.job(*handle);

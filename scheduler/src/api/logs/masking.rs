@@ -39,7 +39,7 @@ impl MaskedStream {
         let locator = self.next.locator.clone();
         let piece = Some(log_chunk::Piece::Data(data.into()));
         let written_ms = self.next.written_ms;
-        let chunk = v1::LogChunk { locator, offset: offset + skip as u64, piece, written_ms };
+        let chunk = v1::LogChunk { locator, offset: offset.saturating_add(skip as u64), piece, written_ms };
         matches!(&chunk.piece, Some(log_chunk::Piece::Data(data)) if !data.is_empty()).then_some(chunk)
     }
 }
@@ -55,26 +55,31 @@ pub(super) fn mask_secrets(
         let mut out = Vec::new();
         match chunks.next().await? {
             Ok(v1::LogChunk { locator, offset, piece: Some(log_chunk::Piece::Data(data)), written_ms }) => {
-                let stream = locator.as_ref().map_or(0, |locator| locator.stream);
+                // The node chooses the stream number and the offset, so neither can be relied on.
+                let stream = locator.as_ref().map_or(0, |locator| locator.stream().into());
                 let masked = streams.entry(stream).or_insert_with(|| MaskedStream {
                     mask: mask.clone(),
                     begin: match begin {
                         StartPosition::At(begin) => begin,
                         StartPosition::After(_) if offset == 0 => 0,
-                        StartPosition::After(skip) => offset + skip,
+                        StartPosition::After(skip) => offset.saturating_add(skip),
                     },
                     next: v1::LogChunk::default(),
                 });
                 let (before, output) = masked.mask.push(&data);
-                masked.next =
-                    v1::LogChunk { locator, offset: offset + data.len() as u64, piece: None, written_ms };
-                out.extend(masked.chunk(offset - before as u64, output).map(Ok));
+                masked.next = v1::LogChunk {
+                    locator,
+                    offset: offset.saturating_add(data.len() as u64),
+                    piece: None,
+                    written_ms,
+                };
+                out.extend(masked.chunk(offset.saturating_sub(before as u64), output).map(Ok));
             }
             // After a gap, error or end, buffered bytes cannot complete a secret, so flush them.
             other => {
                 for masked in streams.values_mut() {
                     let rest = masked.mask.flush();
-                    let offset = masked.next.offset - rest.len() as u64;
+                    let offset = masked.next.offset.saturating_sub(rest.len() as u64);
                     out.extend(masked.chunk(offset, rest).map(Ok));
                     masked.mask = mask.clone();
                 }

@@ -9,6 +9,7 @@ use berth_types::model::{OutcomeKind, RunState};
 use berth_types::time::Timestamp;
 
 use super::found_run;
+use crate::api::pagination;
 use crate::api::runs::list::{self, Cursor, RunFilter};
 use crate::auth::Scope;
 
@@ -71,8 +72,8 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
         since: Timestamp(0),
         until: Timestamp::MAX,
     };
-    let runs = list::runs(state, &filter, Cursor::START).take(limit);
-    runs.map(|(found, _)| found_run(state, found)).collect()
+    let runs = list::runs(state, &filter, Cursor::START);
+    pagination::first_page(runs, limit, |(found, _)| found_run(state, *found))
 }
 
 /// Returns the latest `limit` schedule outcomes, newest first.

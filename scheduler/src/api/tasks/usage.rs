@@ -49,7 +49,9 @@ pub(super) async fn collect(
             None => disconnected_nodes.push(node),
             Some(measured) => {
                 for Measurement { attempt, usage, progress } in measured {
-                    if let Some(task) = tasks.get_mut(&AttemptHandle(attempt)) {
+                    if let Some(task) =
+                        tasks.get_mut(&AttemptHandle(attempt)).filter(|task| task.node == node)
+                    {
                         (task.usage, task.progress) = (usage, progress);
                     }
                 }
@@ -115,9 +117,12 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
 /// Returns the usage and progress of attempts on a node, or `None` if the node does not respond.
 async fn measure(broker: &ExecBroker, node: &str, attempts: Vec<u64>) -> Option<Vec<Measurement>> {
     let all = async {
+        let requested = attempts.len();
         let mut inspection = broker.open(node, Purpose::Measure(Measure { attempts })).await?;
         let mut measured = Vec::new();
-        while let Some(NodeMessage::Measurement(one)) = inspection.next().await {
+        while measured.len() < requested
+            && let Some(NodeMessage::Measurement(one)) = inspection.next().await
+        {
             measured.push(one);
         }
         Some(measured)

@@ -10,18 +10,24 @@ use aho_corasick::nfa::noncontiguous::NFA;
 
 /// Minimum length of a masked value. Shorter values would match harmless text everywhere.
 const MASKED_BYTES_MIN: usize = 4;
+/// Maximum total size of the values in an automaton, which takes dozens of times as much memory.
+const VALUES_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct SecretMatcher {
     sorted: Vec<Vec<u8>>,
-    /// The automaton that matches the values, or `None` if there are no values.
+    /// The automaton that matches the values, or `None` if there are none or too many.
     automaton: Option<NFA>,
 }
 
 impl SecretMatcher {
     pub(super) fn new(values: impl Iterator<Item = String>) -> SecretMatcher {
-        let mut lines = BTreeSet::new();
+        let (mut lines, mut bytes) = (BTreeSet::new(), 0);
         for value in values {
+            bytes += value.len();
+            if bytes > VALUES_BYTES_MAX {
+                return SecretMatcher { sorted: vec![value.into_bytes()], automaton: None };
+            }
             // Match each line of a value separately, with and without surrounding whitespace, because
             // programs print multi-line values line by line and shells strip whitespace.
             lines.extend(
@@ -84,6 +90,12 @@ impl SecretMatcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn masks_everything_if_the_values_are_too_large() {
+        let matcher = SecretMatcher::new(std::iter::repeat("x".repeat(64 << 10)));
+        assert_eq!(matcher.find(b"any text").pop(), Some(0..8));
+    }
 
     #[test]
     fn finds_exactly_the_secret_bytes_in_all_short_texts() {

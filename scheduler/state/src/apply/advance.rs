@@ -43,6 +43,7 @@ impl Change<'_> {
                 }
             }
             Timer::Cancel(run) | Timer::Timeout(run) => self.sweep_run(run, timer),
+            Timer::Kill(run) => self.kill_attempts_of(run),
             Timer::Evacuate(node) => self.evacuate(node),
             Timer::DrainDeadline(node) => {
                 // Check the current deadline, because this timer may be left over from an earlier drain.

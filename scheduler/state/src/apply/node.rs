@@ -132,6 +132,7 @@ impl Change<'_> {
             by: self.actor.clone(),
             since: self.now,
             deadline: request.stop_after.map(|duration| self.now + duration),
+            force: request.force,
         });
         let deadline = drain.as_ref().and_then(|drain| drain.deadline);
         let before = self
@@ -157,12 +158,18 @@ impl Change<'_> {
     /// handles the remaining attempts.
     pub(super) fn stop_attempts_on(&mut self, handle: NodeHandle) {
         let attempts: Vec<AttemptHandle> = self.state.index.attempts_on(handle).collect();
+        let force = self.state.node(handle).drain.as_ref().is_some_and(|drain| drain.force);
         for attempt in attempts {
-            if self.may_stop(attempt) {
-                if !self.try_spend() {
-                    self.arm(self.now, Timer::DrainDeadline(handle));
-                    return;
-                }
+            let is_pending = if force { !self.state.is_killed(attempt) } else { self.may_stop(attempt) };
+            if !is_pending {
+                continue;
+            }
+            if !self.try_spend() {
+                return self.arm(self.now, Timer::DrainDeadline(handle));
+            }
+            if force {
+                self.kill_attempt(attempt, EndReason::Preempted);
+            } else {
                 self.stop_attempt(attempt, EndReason::Preempted);
             }
         }

@@ -4,6 +4,7 @@
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 
 mod admit;
+mod kill;
 mod outcome;
 mod retry;
 mod step;

@@ -243,6 +243,7 @@ impl Change<'_> {
     fn close_attempt(&mut self, handle: AttemptHandle, result: AttemptResult<'_>) -> (TaskHandle, EndReason) {
         let attempt = self.state.attempt(handle).clone();
         self.state.tables.published.remove(&handle);
+        self.state.tables.killed.remove(&handle);
         let (started, at) = (result.started, result.at);
         let reason = self.effective_reason(&attempt, result);
         let tenant = tenant_of(&self.state.tables, attempt.task);

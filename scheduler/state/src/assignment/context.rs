@@ -3,15 +3,20 @@
 mod values;
 
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
+use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{FileContent, ProgramSpec, TaskFile, TaskRole, TaskSpec};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
 
+use super::budget::Budget;
 use super::syntax::Syntax;
-use super::{ASSIGNMENT_BYTES_MAX, DateFormatter, Error, PIDS_MAX, TEXT_BYTES_MAX};
+use super::{DateFormatter, Error, PIDS_MAX, TEXT_BYTES_MAX};
 use crate::State;
+
+/// The work of looking up one variable, in the units of [`Budget::add_work`].
+const PIECE_WORK: usize = 16;
 
 /// The records that supply an attempt's template variables.
 pub(super) struct LaunchContext<'a> {
@@ -25,8 +30,7 @@ pub(super) struct LaunchContext<'a> {
     pub(super) tenant: &'a str,
     pub(super) job: &'a str,
     format_date: DateFormatter,
-    /// Total size in bytes of the strings rendered so far that contain task outputs.
-    bytes: usize,
+    pub(super) budget: Budget,
 }
 
 impl<'a> LaunchContext<'a> {
@@ -50,7 +54,7 @@ impl<'a> LaunchContext<'a> {
             tenant: &state.tenant(job.tenant).name,
             job: &job.name,
             format_date,
-            bytes: 0,
+            budget: Budget::new(state.task_spec(step), step),
         }
     }
 
@@ -59,8 +63,9 @@ impl<'a> LaunchContext<'a> {
         format!("{}.{}.{}.{}", &run[..10], self.spec.name, self.task.index, self.attempt.number)
     }
 
-    pub(super) fn launch(&mut self) -> Result<Launch, Error> {
+    pub(super) fn launch(&self) -> Result<Launch, Error> {
         let spec = self.spec;
+        self.charge_in_advance()?;
         let mut launch = Launch {
             program: self.program()?,
             env: Vec::new(),
@@ -95,7 +100,17 @@ impl<'a> LaunchContext<'a> {
             origin: Some(self.origin()),
         };
         self.add_env(&mut launch)?;
+        self.budget.reach_bytes(stored::write(&launch, u32::MAX).len())?;
         Ok(launch)
+    }
+
+    /// Charges for walking the templates, and for the values of any size that are copied without rendering.
+    fn charge_in_advance(&self) -> Result<(), Error> {
+        let pieces: usize = self.spec.templates().map(|template| template.pieces().len()).sum();
+        self.budget.add_work(pieces * PIECE_WORK)?;
+        let params = self.run.params.iter().flat_map(|params| params.values());
+        let copied = params.chain(&self.spec.container.entrypoint).chain(&self.spec.security.devices);
+        self.budget.add_bytes(copied.map(String::len).sum())
     }
 
     fn origin(&self) -> RunOrigin {
@@ -135,7 +150,7 @@ impl<'a> LaunchContext<'a> {
         named.map(|(name, amount)| (name.clone(), *amount)).collect()
     }
 
-    fn files(&mut self) -> Result<Vec<LaunchFile>, Error> {
+    fn files(&self) -> Result<Vec<LaunchFile>, Error> {
         let files = &self.spec.files;
         let file = |file: &TaskFile| -> Result<LaunchFile, Error> {
             let source = match &file.content {
@@ -170,7 +185,7 @@ impl<'a> LaunchContext<'a> {
         format!("{}/{}", self.node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name())
     }
 
-    fn program(&mut self) -> Result<Program, Error> {
+    fn program(&self) -> Result<Program, Error> {
         match &self.spec.program {
             ProgramSpec::Exec { command, image } => {
                 Ok(Program::Exec { command: self.render_all(command)?, image: image.clone() })
@@ -187,7 +202,7 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
-    fn add_env(&mut self, launch: &mut Launch) -> Result<(), Error> {
+    fn add_env(&self, launch: &mut Launch) -> Result<(), Error> {
         let mut env: Vec<(String, String)> = [
             ("BERTH_TENANT", self.tenant.to_owned()),
             ("BERTH_JOB", self.job.to_owned()),
@@ -210,6 +225,7 @@ impl<'a> LaunchContext<'a> {
         if let Some(&TargetWindow { window, revision, .. }) = self.run.target.as_deref() {
             let reads = self.state.revision(window.dataset, revision).reads.iter();
             let read: Vec<String> = reads.flat_map(|read| self.state.uris_read(window, read)).collect();
+            self.budget.add_bytes(read.iter().map(String::len).sum())?;
             env.push(("BERTH_WINDOW_START".to_owned(), self.value(&Variable::WindowStart)?));
             env.push(("BERTH_WINDOW_END".to_owned(), self.value(&Variable::WindowEnd)?));
             env.push(("BERTH_READS".to_owned(), read.join("\n")));
@@ -222,7 +238,9 @@ impl<'a> LaunchContext<'a> {
             env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()));
         }
         for param in &self.state.spec(self.run.spec).params {
-            env.push((param.env_name(), self.default_if_running(self.param(&param.name))?));
+            let value = self.default_if_running(self.param(&param.name))?;
+            self.budget.add_bytes(value.len())?;
+            env.push((param.env_name(), value));
         }
         let standard = env.len();
         for (name, template) in &self.spec.env {
@@ -251,16 +269,16 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
-    fn render_all(&mut self, templates: &[Template]) -> Result<Vec<String>, Error> {
+    fn render_all(&self, templates: &[Template]) -> Result<Vec<String>, Error> {
         templates.iter().map(|template| self.render(template)).collect()
     }
 
-    pub(super) fn render(&mut self, template: &Template) -> Result<String, Error> {
+    pub(super) fn render(&self, template: &Template) -> Result<String, Error> {
         self.render_as(template, Syntax::Plain)
     }
 
     /// Renders a template that must not contain secrets.
-    pub(super) fn render_as(&mut self, template: &Template, syntax: Syntax) -> Result<String, Error> {
+    pub(super) fn render_as(&self, template: &Template, syntax: Syntax) -> Result<String, Error> {
         let text = |part| match part {
             Part::Text(text) => Ok(text),
             Part::Secret(name) => Err(Error::MisplacedSecret { name }),
@@ -268,7 +286,7 @@ impl<'a> LaunchContext<'a> {
         self.render_parts(template, syntax)?.into_iter().map(text).collect()
     }
 
-    pub(super) fn render_file(&mut self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
+    pub(super) fn render_file(&self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
         if has_secret(template) {
             self.render_parts(template, syntax).map(FileSource::SecretText)
         } else {
@@ -277,37 +295,33 @@ impl<'a> LaunchContext<'a> {
     }
 
     /// Substitutes every variable except secrets, whose values only the node receives.
-    fn render_parts(&mut self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
-        let has_outputs = template
-            .variables()
-            .any(|variable| matches!(variable, Variable::Output { .. } | Variable::TaskValue));
+    fn render_parts(&self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
         // `text` is everything except the secrets, and `parts` holds a copy of it up to `copied`.
         let (mut text, mut parts, mut copied) = (String::new(), Vec::new(), 0);
         for piece in template.pieces() {
+            let before = text.len();
             match piece {
                 Piece::Text(literal) => text.push_str(literal),
                 Piece::Variable(Variable::Secret(name)) => {
                     parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name.clone())]);
                     copied = text.len();
+                    self.budget.add_bytes(name.len())?;
                 }
                 Piece::Variable(variable) => {
                     let mut value = self.value(variable);
-                    if variable.is_data() {
+                    if variable.is_data() && syntax != Syntax::Plain {
+                        // Escaping scans the text so far, several bytes at a time.
+                        self.budget.add_work(text.len() / 4)?;
                         let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
                         value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
                     }
                     text.push_str(&self.default_if_running(value)?);
                 }
             }
-            if has_outputs && text.len() > TEXT_BYTES_MAX {
+            if text.len() > TEXT_BYTES_MAX {
                 return Err(Error::TextTooLong);
             }
-        }
-        if has_outputs {
-            self.bytes += text.len();
-        }
-        if self.bytes > ASSIGNMENT_BYTES_MAX {
-            return Err(Error::TooLong);
+            self.budget.add_bytes(text.len() - before)?;
         }
         parts.push(Part::Text(text.split_off(copied)));
         Ok(parts)

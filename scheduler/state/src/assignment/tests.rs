@@ -1,8 +1,8 @@
 use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
-use berth_types::command::reply::Reply;
-use berth_types::command::{AttemptUpdate, Command, Registration, RetryRun};
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{AttemptUpdate, Command, DrainRequest, Placement, Registration, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_task};
-use berth_types::id::{RunHandle, TaskHandle};
+use berth_types::id::{RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
@@ -317,8 +317,105 @@ fn rejects_oversized_argument() {
     }
     assert_eq!(
         scenario.failure(1, 0),
-        "start_failed(an argument or variable exceeds 131072 bytes after substituting outputs)"
+        "start_failed(an argument, variable or file exceeds 131072 bytes after substitution; pass large values \
+         in `${run.dir}`)"
     );
+}
+
+/// Returns a job whose task has this environment, and a parameter `p` with this default.
+fn job_with_param(default: &str, env: &[String]) -> JobSpec {
+    let env = env.iter().enumerate().map(|(n, text)| (format!("X{n}"), Template::parse(text).unwrap()));
+    let default = Some(Template::parse(default).unwrap());
+    let param = Param { name: "p".into(), kind: ParamKind::Text, default, description: String::new() };
+    let task = TaskSpec { env: env.collect(), ..test_task("a", &[]) };
+    JobSpec { params: vec![param], ..test_job("big", vec![task]) }
+}
+
+/// Places the job's task. Returns why it failed, and the work that building its launch spec takes.
+fn failure_and_work(job: JobSpec) -> (String, usize) {
+    let mut scenario = Scenario::of_job(job);
+    let failure = scenario.failure(0, 0);
+    let state = &scenario.cluster.state;
+    (failure, try_launch(state, state.task(scenario.task(0, 0)).latest).work)
+}
+
+#[test]
+fn expansion_stops_at_the_budget() {
+    let (value, uses) = ("x".repeat(16_000), |count| "${params.p}".repeat(count));
+    let cases = [
+        (job_with_param(&value, &[uses(70_000)]), "an argument, variable or file exceeds"),
+        (job_with_param(&value, &[uses(1_200)]), "an argument, variable or file exceeds"),
+        (job_with_param(&value, &vec![uses(8); 5_000]), "exceed 1048576 bytes"),
+        (job_with_param(&"${run.dir}".repeat(1_600), &vec![uses(1); 5_000]), "exceed 1048576 bytes"),
+        (job_with_param("x", &vec!["${run.dir}".repeat(2_000); 30]), "exceed 1048576 bytes"),
+    ];
+    for (job, expected) in cases {
+        let (failure, work) = failure_and_work(job);
+        assert!(failure.starts_with("start_failed") && failure.contains(expected), "{failure}");
+        assert!(work < 4 << 20, "{failure}: {work}");
+    }
+}
+
+#[test]
+fn launch_spec_is_limited_by_the_memory_request() {
+    let with_memory = |bytes: u64| {
+        let mut job = job_with_param(&"x".repeat(16_000), &["${params.p}".repeat(4)]);
+        job.tasks[0].resources.insert("memory".into(), bytes);
+        job
+    };
+    assert!(Scenario::of_job(with_memory(16 << 20)).assignment(0, 0).is_ok());
+    assert!(failure_and_work(with_memory(1)).0.contains("exceed 16384 bytes"));
+}
+
+#[test]
+fn one_entry_builds_a_bounded_amount_of_launch_specs_per_tenant() {
+    let mut job = job_with_param(&"x".repeat(16_000), &vec!["${params.p}".repeat(8); 7]);
+    (job.tasks[0].count, job.tasks[0].resources) = (Count::Fixed(1_000), [("cpu".into(), 1)].into());
+    let mut scenario = Scenario::of_job(job);
+    let node = scenario.cluster.state.node_named("n1").unwrap();
+    let epoch = scenario.cluster.state.node(node).epoch;
+    let placements =
+        (0..1_000).map(|index| Placement { task: scenario.task(0, index), node, epoch }).collect();
+    let Reply::Placed { rejected } = scenario.cluster.execute(Command::Place(placements)) else { panic!() };
+    assert_eq!((rejected.len(), &rejected[0].1), (990, &Rejection::NotReady));
+    assert!(scenario.assignment(0, 10).is_ok(), "the next entry continues");
+}
+
+/// Starts three attempts with a grace period of 10 s, and applies the commands in entries of two transitions each.
+fn graces_after(commands: impl Fn(RunId) -> Vec<Command>) -> Vec<Option<Millis>> {
+    let mut scenario = Scenario::of(vec![TaskSpec { count: Count::Fixed(3), ..test_task("a", &[]) }]);
+    let attempts = [0, 1, 2].map(|index| scenario.start(0, index));
+    let cluster = &mut scenario.cluster;
+    cluster.state.limits.transitions = 2;
+    for command in commands(cluster.state.run(scenario.run).id) {
+        assert_eq!(cluster.execute(command), Reply::Done);
+        cluster.sleep(Millis(1_000));
+        cluster.advance_all();
+    }
+    let graces =
+        attempts.map(|attempt| match resolve(&cluster.state, attempt, date_in_utc).unwrap().intent {
+            Intent::Stop { grace, .. } => Some(grace),
+            Intent::Start(_) => None,
+        });
+    attempts.into_iter().for_each(|attempt| cluster.end(attempt, EndReason::FailedSignal(9)));
+    assert_eq!(cluster.state.tables().killed.len(), 0);
+    graces.into()
+}
+
+#[test]
+fn force_removes_the_grace_period_even_of_stopping_attempts() {
+    let cancel = |run| Command::CancelRun { run, skip_finally: false };
+    let drain = |stop_after, force| Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after: Some(Millis(stop_after)), force }),
+    };
+    let (graceful, killed) = ([Some(Millis(10_000)); 3], [Some(Millis(0)); 3]);
+    assert_eq!(graces_after(|run| vec![cancel(run), drain(0, false)]), graceful);
+    assert_eq!(graces_after(|run| vec![Command::KillRun { run }]), killed);
+    assert_eq!(graces_after(|run| vec![cancel(run), Command::KillRun { run }]), killed);
+    assert_eq!(graces_after(|run| vec![cancel(run), drain(0, true)]), killed);
+    assert_eq!(graces_after(|_| vec![drain(500, true)]), killed);
+    assert_eq!(graces_after(|_| vec![drain(60_000, true)]), [None; 3]);
 }
 
 #[test]

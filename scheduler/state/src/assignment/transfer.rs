@@ -20,7 +20,7 @@ const JOB_FAILED: EndReason = EndReason::FailedExit(1);
 impl LaunchContext<'_> {
     /// Returns the files for a transfer: the transfer spec, with one line per setting, and one file per
     /// connection.
-    pub(super) fn transfer_files(&mut self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
+    pub(super) fn transfer_files(&self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
         let memory = self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied());
         let mut spec = String::new();
         for (name, location) in [("from", &transfer.from), ("to", &transfer.to)] {
@@ -40,7 +40,7 @@ impl LaunchContext<'_> {
     }
 
     /// Returns the files for a task that waits for conditions.
-    pub(super) fn wait_files(&mut self, wait: &Wait) -> Result<Vec<LaunchFile>, Error> {
+    pub(super) fn wait_files(&self, wait: &Wait) -> Result<Vec<LaunchFile>, Error> {
         let mut spec = format_setting("every", &wait.every.0.to_string());
         if let Some(timeout) = wait.timeout {
             // The timeout is measured from the task's first attempt, so retries do not extend it.
@@ -61,6 +61,7 @@ impl LaunchContext<'_> {
                     .settings
                     .iter()
                     .for_each(|(name, value)| spec.push_str(&format_setting(name, value)));
+                self.budget.reach_bytes(spec.len())?;
             }
             if condition.kind == ConditionKind::New {
                 let known = self.state.known_files(self.run.job).iter().map(|hash| format!("{hash:x}"));
@@ -73,7 +74,7 @@ impl LaunchContext<'_> {
     /// Returns the input files for a remote job. Each setting gets its own file, because settings may contain
     /// secrets. `key` names the job, `inherited` is present if an earlier attempt had that key, and `submitted` if
     /// the job must not be submitted again.
-    pub(super) fn remote_files(&mut self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
+    pub(super) fn remote_files(&self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
         let (first, is_submitted) = self.remote_job_history();
         let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.attempt.task));
         let mut files = vec![file("remote/key", FileSource::Text(key))];

@@ -3,7 +3,7 @@
 //! ```text
 //!   header │ table, key, record │ table, key, record │ ... │ end: record count, state hash
 //! ```
-//! Records never span chunks, and their order is not significant.
+//! The order of the records is not significant. A record spans chunks only if it is larger than one.
 
 use std::{iter, mem};
 
@@ -13,13 +13,16 @@ use berth_types::model::Header;
 use super::Tables;
 use super::tables::NextRecord;
 
-/// Maximum chunk size in bytes. Only a single oversized record can exceed it.
+/// Maximum chunk size in bytes. The snapshot store rejects larger ones.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Marks the end of the snapshot. Written in place of a record's table number.
 const END: u64 = 0;
 /// Marks the snapshot's header. Written in place of a record's table number.
 const HEADER: u64 = 1;
+/// Announces a record that is larger than a chunk, followed by the number of chunks that hold it. Written in
+/// place of a record's table number.
+const LARGE_RECORD: u64 = u32::MAX as u64;
 
 /// Lazily encodes the tables as snapshot chunks. The encoding is deterministic.
 pub fn encode(tables: &Tables) -> impl Iterator<Item = Vec<u8>> + '_ {
@@ -40,6 +43,18 @@ pub fn encode(tables: &Tables) -> impl Iterator<Item = Vec<u8>> + '_ {
         }
         (!chunk.bytes.is_empty()).then(|| mem::take(&mut chunk.bytes))
     })
+    .flat_map(split_if_large)
+}
+
+/// Splits a chunk that exceeds the limit. Such a chunk holds exactly one record.
+fn split_if_large(chunk: Vec<u8>) -> Vec<Vec<u8>> {
+    if chunk.len() <= CHUNK_BYTES_MAX {
+        return vec![chunk];
+    }
+    let mut announcement = Writer::new(u32::MAX);
+    announcement.number(LARGE_RECORD);
+    announcement.number(chunk.len().div_ceil(CHUNK_BYTES_MAX) as u64);
+    iter::once(announcement.bytes).chain(chunk.chunks(CHUNK_BYTES_MAX).map(<[u8]>::to_vec)).collect()
 }
 
 /// Returns a record writer that writes the marker `number` and `value` once.
@@ -78,6 +93,15 @@ pub fn decode(chunks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Tabl
                         ));
                     }
                     return Ok(tables);
+                }
+                (true, LARGE_RECORD) => {
+                    let mut bytes = Vec::new();
+                    for _ in 0..from.number()? {
+                        bytes.extend_from_slice(chunks.next().ok_or(Error::Truncated)?.as_ref());
+                    }
+                    let mut record = Reader::new(&bytes);
+                    tables.read_record(record.number()?, &mut record)?;
+                    records += 1;
                 }
                 (true, table) => {
                     tables.read_record(table, &mut from)?;

@@ -161,6 +161,8 @@ tables! {
     63: upload_parts: ColdTable<(String, u32), Arc<Bytes>>,
     /// Node ports that are published for running containers.
     61: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
+    /// The stopping attempts that are to be killed without a grace period.
+    67: killed: ColdTable<AttemptHandle, ()>,
     /// The last progress report of each finished attempt.
     64: progress: ColdTable<AttemptHandle, Arc<Progress>>,
     70: tokens: ColdTable<TokenHash, Token>,

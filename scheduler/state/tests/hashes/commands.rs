@@ -19,7 +19,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let [tenant, job, node] = ["acme", "orders", "n1"].map(str::to_owned);
     let limit = [("cpu".into(), 3), ("memory".into(), 4)].into();
     let spec = Some(Arc::new(specs::a_job()));
-    let drain = DrainRequest { stop_after: Some(Millis(5)) };
+    let drain = DrainRequest { stop_after: Some(Millis(5)), force: false };
     let commands = [
         (
             "apply-tenant",
@@ -57,6 +57,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),
         ("stop-job", Command::StopJob { tenant, job }),
+        ("kill-run", Command::KillRun { run: RUN_ID }),
         ("cancel-run", Command::CancelRun { run: RUN_ID, skip_finally: false }),
         (
             "register-node",

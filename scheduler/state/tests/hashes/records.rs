@@ -465,14 +465,15 @@ pub(crate) fn facts() -> NodeFacts {
 }
 
 fn a_drain() -> Drain {
-    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)) }
+    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)), force: false }
 }
 
-fn timers() -> [Timer; 10] {
+fn timers() -> [Timer; 11] {
     [
         Timer::Fire(JobHandle(1)),
         Timer::Retry(TaskHandle(1)),
         Timer::Cancel(RunHandle(1)),
+        Timer::Kill(RunHandle(1)),
         Timer::Evacuate(NodeHandle(1)),
         Timer::DrainDeadline(NodeHandle(1)),
         Timer::StopJob(JobHandle(1)),

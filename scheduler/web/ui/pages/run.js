@@ -54,9 +54,10 @@ function Actions({ run }) {
   const post = (action, body) => () => request("POST", api(["runs", run.id, action]), body);
   if (run.state !== "ended") {
     return html`<${Action} key="cancel" label="Cancel run" kind="danger" title="Cancel this run"
-      perform=${(values) => post("cancel", { skip_finally: "skip_finally" in values })()}>
+      perform=${(values) => post("cancel", { skip_finally: "skip_finally" in values, force: "force" in values })()}>
       <p>This stops the running tasks and then runs any <code>finally</code> tasks. You can retry the run later.</p>
       <label><input type="checkbox" name="skip_finally" /> Skip the <code>finally</code> tasks</label>
+      <label><input type="checkbox" name="force" /> Kill the tasks without a grace period or cleanup</label>
     <//>`;
   }
   if (run.compacted || ["succeeded", "skipped"].includes(run.reason?.kind)) return null;

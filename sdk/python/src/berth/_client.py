@@ -177,13 +177,19 @@ class AsyncClient:
         return LogReader(self._pool, _id(run), task, follow).lines()
 
     async def cancel(
-        self, run: Run | str, *, skip_finally: bool = False, idempotency_key: str | None = None
+        self,
+        run: Run | str,
+        *,
+        skip_finally: bool = False,
+        force: bool = False,
+        idempotency_key: str | None = None,
     ) -> None:
         """Requests cancellation of a run. Use `wait` to wait until it has stopped.
 
         With `skip_finally`, the run's `finally` tasks do not run, and are stopped if they have started.
+        `force` implies that, and kills the running tasks without waiting for their `stop_grace`.
         """
-        request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally)
+        request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally, force=force)
         await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
 
     async def retry(

@@ -67,6 +67,42 @@ fn stopped_runs_save_their_work_and_clean_up() {
     });
 }
 
+/// Ignores its stop signal, and has the longest grace period.
+const STUBBORN: &str = r#"
+tasks:
+  - name: work
+    stop_grace: 1h
+    exec: { command: [sh, -c, 'trap "" TERM; echo ready >> LOG; while :; do sleep 0.1; done'] }
+    resources: { cpu: 100m, memory: 16Mi }
+"#;
+
+#[test]
+fn force_kills_a_task_that_ignores_its_stop_signal() {
+    with_cluster(1, async |cluster| {
+        cluster.add_agent("a", "1")?;
+        cluster.wait_for_node("a").await?;
+        let logs = cluster.directory("logs")?;
+        for (job, kill) in
+            [("one", ["run", "cancel", "one", "--force"]), ("two", ["node", "drain", "a", "--force"])]
+        {
+            let body = STUBBORN.replace("LOG", &logs.join(job).display().to_string());
+            fs::write(
+                cluster.path().join("job.yaml"),
+                format!("apiVersion: berth/v1\nkind: Job\nname: {job}{body}"),
+            )?;
+            check_output(&cluster.berth(&["job", "run", "job.yaml"])?, 0, &[])?;
+            until("the task to start", Duration::from_secs(30), async || {
+                Ok(logs.join(job).exists().then_some(()))
+            })
+            .await?;
+            check_output(&cluster.berth(&["run", "cancel", job])?, 0, &[])?;
+            check_output(&cluster.berth(&kill)?, 0, &[])?;
+            check_end(cluster, job, "cancelled", "ready\n")?;
+        }
+        Ok(())
+    });
+}
+
 /// Waits for the job's run, and checks its result and what its tasks wrote.
 fn check_end(cluster: &Cluster, job: &str, result: &str, expected: &str) -> Result<()> {
     let output = cluster.berth(&["run", "wait", job, "-o", "json"])?;

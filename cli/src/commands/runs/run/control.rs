@@ -21,6 +21,9 @@ pub(crate) struct Cancel {
     /// Do not run the `finally` tasks, and stop them if they have started
     #[arg(long)]
     skip_finally: bool,
+    /// Kill the running tasks without waiting for their `stop_grace`; implies --skip-finally
+    #[arg(long)]
+    force: bool,
     /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
@@ -29,7 +32,7 @@ pub(crate) struct Cancel {
 impl Cancel {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = self.runs.find(client).await?;
-        let options = berth_client::Cancel { skip_finally: self.skip_finally };
+        let options = berth_client::Cancel { skip_finally: self.skip_finally, force: self.force };
         let mut results = Vec::new();
         for (run, key) in &super::assign_keys(&runs, self.key)? {
             results.push(cancel(session, client, run, options, key, runs.len() > 1).await?);

@@ -201,7 +201,7 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             }
         }
         Op::Drain { name, off } => {
-            let drain = (!off).then_some(DrainRequest { stop_after: None });
+            let drain = (!off).then_some(DrainRequest { stop_after: None, force: false });
             leader.apply(Command::DrainNode { node: node_name(name), drain });
         }
         Op::Remove { name } => {

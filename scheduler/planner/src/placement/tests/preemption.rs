@@ -195,7 +195,7 @@ fn lending_limit_does_not_preempt_on_draining_node() {
     leader.start("b", tasks(2, "3"));
     leader.apply(Command::DrainNode {
         node: "n0".into(),
-        drain: Some(berth_types::command::DrainRequest { stop_after: None }),
+        drain: Some(berth_types::command::DrainRequest { stop_after: None, force: false }),
     });
     leader.expect("a", tasks(1, "1"), &[]);
 }

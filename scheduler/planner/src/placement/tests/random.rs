@@ -66,7 +66,7 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
         Op::Drain(node, on) => {
             leader.apply(Command::DrainNode {
                 node: format!("n{node}"),
-                drain: on.then_some(DrainRequest { stop_after: None }),
+                drain: on.then_some(DrainRequest { stop_after: None, force: false }),
             });
         }
         Op::Pass => drop(leader.pass(3)),

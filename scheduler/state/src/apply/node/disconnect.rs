@@ -21,9 +21,6 @@ use berth_types::time::Millis;
 use crate::apply::Change;
 use crate::injected_bugs::{Bug, is_injected};
 
-/// Maximum length of a maintenance window.
-const MAINTENANCE_MAX: Millis = Millis::from_secs(30 * 86_400);
-
 impl Change<'_> {
     /// Marks a node as lost because its lease has expired.
     pub(in crate::apply) fn lose_node(
@@ -171,9 +168,10 @@ impl Change<'_> {
 
     /// Starts a maintenance window of the given duration, or ends the current one if `duration` is `None`.
     pub(in crate::apply) fn set_maintenance(&mut self, duration: Option<Millis>) -> Result<Reply, Rejection> {
-        if duration.is_some_and(|duration| duration > MAINTENANCE_MAX) {
+        if duration.is_some_and(|duration| duration > MaintenanceWindow::LENGTH_MAX) {
             return Err(Rejection::Invalid(format!(
-                "a maintenance window cannot be longer than {MAINTENANCE_MAX}"
+                "a maintenance window cannot be longer than {}",
+                MaintenanceWindow::LENGTH_MAX
             )));
         }
         let until = self.now + duration.unwrap_or_default();

@@ -128,7 +128,7 @@ impl Change<'_> {
         self.revoke_certificate(name);
         // The node stays ready until its lease expires, and must not be assigned tasks meanwhile.
         if self.state.node_named(name).is_some_and(|node| self.state.node(node).drain.is_none()) {
-            self.drain_node(name, Some(DrainRequest { stop_after: None }))?;
+            self.drain_node(name, Some(DrainRequest { stop_after: None, force: false }))?;
         }
         Ok(())
     }

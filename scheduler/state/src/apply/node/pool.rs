@@ -107,7 +107,8 @@ impl Change<'_> {
         self.set_instance_state(name, InstanceState::Terminating);
         self.update_instance(name, |instance| instance.reason = reason);
         if self.state.node_named(name).is_some_and(|node| self.state.node(node).drain.is_none()) {
-            self.drain_node(name, Some(DrainRequest { stop_after: None })).expect("the node exists");
+            self.drain_node(name, Some(DrainRequest { stop_after: None, force: false }))
+                .expect("the node exists");
         }
     }
 

@@ -3,7 +3,7 @@
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::model::{Outcome, OutcomeKind};
 use berth_types::reason::SkipReason;
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::outcomes::DateStatus;
@@ -71,7 +71,7 @@ impl Change<'_> {
         {
             return;
         }
-        let first = evicted_until.filter(|_| !is_old).map_or(Timestamp(0), |until| Timestamp(until.0 + 1));
+        let first = evicted_until.filter(|_| !is_old).map_or(Timestamp(0), |until| until + Millis(1));
         let dates = self.state.tables.outcomes.range((job, first)..).map(|((_, date), _)| *date);
         let mut dates = dates.filter(|date| !is_old || *date != logical_date);
         let oldest = dates.next().expect("the job has too many outcomes");

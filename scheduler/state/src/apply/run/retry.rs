@@ -104,7 +104,7 @@ impl Change<'_> {
             }
             let before = run.retries.as_deref();
             run.retries = Some(Arc::new(RunRetries {
-                count: before.map_or(0, |before| before.count) + 1,
+                count: before.map_or(0, |before| before.count).saturating_add(1),
                 at,
                 by,
                 new_dirs: before.map_or(0, |before| before.new_dirs)

@@ -7,9 +7,9 @@ use berth_types::job_spec::{Count, ProgramSpec, ResultCounts, TriggerDecision};
 use berth_types::model::{RunState, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
-use crate::State;
 use crate::apply::Change;
 use crate::outputs::StepOutput;
+use crate::{State, assignment};
 
 impl Change<'_> {
     /// Opens the steps in `to_open`, and any steps that become ready as a result.
@@ -67,8 +67,7 @@ impl Change<'_> {
             Count::LengthOf { task, key } => {
                 let source = self.state.step(self.state.run(step.run).step(*task));
                 let values = StepOutput::new(self.state, source, key).values();
-                let values =
-                    values.map_err(|error| EndReason::StartFailed(error.to_string().into()))?.count();
+                let values = values.map_err(|error| assignment::Error::from(error).end_reason())?.count();
                 let limit = self.state.limits.array;
                 match u32::try_from(values) {
                     Ok(size) if size <= limit => Ok(size),

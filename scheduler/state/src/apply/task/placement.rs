@@ -7,7 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::{ExecutorKind, GANG_MAX};
+use berth_types::job_spec::GANG_MAX;
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
     Step, StepState, TaskState, Timer,
@@ -19,11 +19,22 @@ use crate::apply::Change;
 use crate::quota::Quota;
 use crate::{QuotaTree, assignment, metering};
 
+/// The work that one log entry spends on the launch specs of one tenant, in the units of
+/// [`assignment::Trial::work`]. Its other placements are left to later passes.
+const LAUNCH_WORK_PER_TENANT: usize = 8 << 20;
+
+/// What the placements of one log entry have given to a tenant.
+#[derive(Debug, Default)]
+struct Granted {
+    tasks: u64,
+    work: usize,
+}
+
 impl Change<'_> {
     /// Applies placements in order. A rejected placement affects only the other members of its gang.
     pub(in crate::apply) fn place_all(&mut self, placements: &[Placement]) -> Reply {
         let mut rejected = Vec::new();
-        let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+        let mut grants: BTreeMap<TenantHandle, Granted> = BTreeMap::new();
         let mut rest = placements;
         let mut at = 0;
         while let Some(first) = rest.first() {
@@ -35,33 +46,42 @@ impl Change<'_> {
             let count =
                 (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
             let (together, later) = rest.split_at(count as usize);
-            match self.place_together(together, size) {
-                Ok(tenant) => *grants.entry(tenant).or_default() += u64::from(count),
-                Err(rejection) => rejected.extend((at..at + count).map(|at| (at, rejection.clone()))),
+            let tenant = step.map(|step| self.state.job(self.state.run(step.run).job).tenant);
+            let placed = match tenant.map(|tenant| grants.entry(tenant).or_default()) {
+                Some(granted) if granted.work < LAUNCH_WORK_PER_TENANT => {
+                    self.place_together(together, size).map(|work| {
+                        granted.tasks += u64::from(count);
+                        granted.work += work;
+                    })
+                }
+                Some(_) | None => Err(Rejection::NotReady),
+            };
+            if let Err(rejection) = placed {
+                rejected.extend((at..at + count).map(|at| (at, rejection.clone())));
             }
             (rest, at) = (later, at + count);
         }
         // Update each tenant once, because the record is large and there may be thousands of placements.
-        for (tenant, granted) in grants {
-            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += granted);
+        for (tenant, granted) in grants.into_iter().filter(|(_, granted)| granted.tasks > 0) {
+            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += granted.tasks);
         }
         Reply::Placed { rejected }
     }
 
     /// Applies a group of placements for one step atomically. `size` is the number of tasks that must be
-    /// placed together. Returns the step's tenant.
-    fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<TenantHandle, Rejection> {
+    /// placed together. Returns the work that their launch specs took.
+    fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
         match placements {
             [only] if size <= 1 => self.place(only),
-            [first, others @ ..] if placements.len() == size as usize => self.atomically(|change| {
-                others.iter().try_fold(change.place(first)?, |_, other| change.place(other))
-            }),
+            [_, ..] if placements.len() == size as usize => {
+                self.atomically(|change| placements.iter().map(|placement| change.place(placement)).sum())
+            }
             _ => Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned())),
         }
     }
 
-    /// Creates an attempt for one placement. Returns the task's tenant.
-    fn place(&mut self, placement: &Placement) -> Result<TenantHandle, Rejection> {
+    /// Creates an attempt for one placement. Returns the work that its launch spec took.
+    fn place(&mut self, placement: &Placement) -> Result<usize, Rejection> {
         let handle = placement.task;
         let step_handle = self.state.step_of(handle).ok_or(Rejection::NotReady)?;
         let step = self.state.step(step_handle);
@@ -69,11 +89,6 @@ impl Change<'_> {
         self.check_ready(placement, step)?;
         let (spec, position) = (self.state.spec_record(run.spec), usize::from(step.position));
         let class = self.state.class(spec.classes[position]);
-        // The values of an array can be invalid in the settings of a transfer or a remote job.
-        let may_lack_values = spec.spec.tasks[position].uses_outputs()
-            || class.executor == ExecutorKind::Transfer
-            || !spec.spec.params.is_empty()
-            || spec.spec.upload.is_some();
         self.check_node(placement, class, step)?;
         if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&placement.node)) {
             return Err(Rejection::DoesNotFit(
@@ -99,10 +114,7 @@ impl Change<'_> {
         self.create_volumes(tenant, new_volumes, attempt, placement.node);
         self.create_attempt(attempt, step_handle, handle, placement.node);
         self.use_reservation(step_handle, placement.node);
-        if may_lack_values {
-            self.fail_if_unresolvable(attempt);
-        }
-        Ok(tenant)
+        Ok(self.fail_if_unresolvable(attempt))
     }
 
     pub(in crate::apply) fn allocate_attempt_handle(&mut self) -> AttemptHandle {
@@ -144,13 +156,14 @@ impl Change<'_> {
         self.emit(StateEvent::AttemptPlaced { attempt, node });
     }
 
-    /// Fails an attempt whose assignment cannot be built, because a referenced output, a parameter value or
-    /// the upload is missing.
-    fn fail_if_unresolvable(&mut self, attempt: AttemptHandle) {
-        if let Err(cause) = assignment::resolve(self.state, attempt, assignment::date_in_utc) {
-            let reason = EndReason::StartFailed(cause.to_string().into());
-            self.attempt_ended(attempt, AttemptResult { at: self.now, ..AttemptResult::from_reason(reason) });
+    /// Fails an attempt whose launch spec is too large or lacks a value. Returns the work that this took.
+    fn fail_if_unresolvable(&mut self, attempt: AttemptHandle) -> usize {
+        let assignment::Trial { error, work } = assignment::try_launch(self.state, attempt);
+        if let Some(cause) = error {
+            let result = AttemptResult { at: self.now, ..AttemptResult::from_reason(cause.end_reason()) };
+            self.attempt_ended(attempt, result);
         }
+        work
     }
 
     fn check_ready(&self, placement: &Placement, step: &Step) -> Result<(), Rejection> {

@@ -161,7 +161,7 @@ fn draining_node_rejects_placements_and_preempts_at_deadline() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[])]));
     let task = cluster.task(run, 0, 0);
     let attempt = cluster.place(task, node).unwrap();
-    let drain = Some(DrainRequest { stop_after: Some(Millis(1000)) });
+    let drain = Some(DrainRequest { stop_after: Some(Millis(1000)), force: false });
     cluster.execute(Command::DrainNode { node: "n1".into(), drain });
     assert_eq!(cluster.place(cluster.task(run, 1, 0), node), None);
     cluster.sleep(Millis(1000));
@@ -181,7 +181,10 @@ fn removes_only_drained_empty_node_and_allows_readmission() {
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     let remove = Command::RemoveNode { node: "n1".into(), dead: false };
     assert_eq!(cluster.execute(remove.clone()), Reply::Rejected(Rejection::NodeInService("n1".into())));
-    cluster.execute(Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     assert!(matches!(
         cluster.execute(remove.clone()),
         Reply::Rejected(Rejection::NodeBusy { attempts: 1, .. })
@@ -217,8 +220,10 @@ fn cancelled_drain_does_not_affect_later_graceful_drain() {
         cluster.run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
     let attempts: Vec<_> =
         (0..4).map(|position| cluster.place(cluster.task(run, position, 0), node).unwrap()).collect();
-    let drain =
-        |stop_after| Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after }) };
+    let drain = |stop_after| Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after, force: false }),
+    };
     cluster.execute(drain(Some(Millis(0))));
     let stopped =
         |cluster: &Cluster| attempts.iter().filter(|attempt| !cluster.is_stoppable(**attempt)).count();

@@ -218,7 +218,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Drain { node, drain } => Command::DrainNode {
             node: node_name(node),
-            drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis) }),
+            drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis), force: false }),
         },
         Step::Remove { node, dead } => Command::RemoveNode { node: node_name(node), dead: *dead },
         Step::Admit(node) => Command::AdmitNode { node: node_name(node) },

@@ -4,7 +4,7 @@ use berth_types::job_spec::Count;
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::time::window::Grid;
 
-use super::LaunchContext;
+use super::{LaunchContext, PIECE_WORK};
 use crate::assignment::{Error, TEXT_BYTES_MAX};
 use crate::outputs::{self, StepOutput};
 
@@ -48,7 +48,7 @@ impl LaunchContext<'_> {
                 value.cloned().ok_or_else(missing)
             }
             Count::LengthOf { task, key } => {
-                let output = self.step_output(*task, key);
+                let output = self.searched_output(*task, key)?;
                 Ok(output.value_at(output.position(self.task.index)?)?.clone())
             }
             Count::Single | Count::Fixed(_) => Err(missing()),
@@ -63,10 +63,16 @@ impl LaunchContext<'_> {
         let params = &self.state.spec(self.run.spec).params;
         let default = params.iter().find(|param| param.name == name).and_then(|param| param.default.as_ref());
         let missing = || Error::NoParam { name: name.to_owned() };
-        default.ok_or_else(missing)?.render(|variable| match variable {
-            // A default cannot reference another parameter, so the recursion terminates.
-            Variable::Param(_) | Variable::Secret(_) | Variable::Output { .. } => Err(missing()),
-            plain => self.value(plain),
+        let mut len = 0;
+        default.ok_or_else(missing)?.render(|variable| {
+            let value = match variable {
+                // A default cannot reference another parameter, so the recursion terminates.
+                Variable::Param(_) | Variable::Secret(_) | Variable::Output { .. } => Err(missing()),
+                plain => self.value(plain),
+            }?;
+            len += value.len();
+            self.budget.add_work(PIECE_WORK)?;
+            if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
         })
     }
 
@@ -74,18 +80,25 @@ impl LaunchContext<'_> {
     fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
         let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
         let (source, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
+        self.budget.add_work(usize::from(source))?;
         let output = self.step_output(source, key);
         match (element, &self.spec.count) {
-            (Element::All, _) => join(output.values_for_text()?),
+            (Element::All, _) => join(self.searched_output(source, key)?.values_for_text()?),
             (Element::At(index), _) => join(output.select(index)?),
             // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
             // value, and to the same position in its list.
             (Element::OwnIndex, Count::LengthOf { task, key: counted }) if *task == source => {
-                let position = self.step_output(source, counted).position(self.task.index)?;
+                let position = self.searched_output(source, counted)?.position(self.task.index)?;
                 Ok(output.value_at(position)?.clone())
             }
             (Element::OwnIndex, _) => join(output.select(self.task.index)?),
         }
+    }
+
+    /// Like `step_output`, for a caller that visits the outputs of all the step's tasks.
+    fn searched_output<'a>(&'a self, position: u16, key: &'a str) -> Result<StepOutput<'a>, Error> {
+        self.budget.add_work(self.state.step(self.run.step(position)).succeeded as usize)?;
+        Ok(self.step_output(position, key))
     }
 
     fn step_output<'a>(&'a self, position: u16, key: &'a str) -> StepOutput<'a> {

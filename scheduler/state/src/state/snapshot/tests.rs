@@ -92,3 +92,16 @@ fn chunks_are_bounded_and_missing_or_duplicate_chunks_are_rejected() {
     assert!(decode([&bytes[..1], &bytes[2..]].concat()).is_err());
     assert!(decode([&bytes[..2], &bytes[1..]].concat()).is_err());
 }
+
+/// A tenant can build such a record, for example a job that has had several very long schedules.
+#[test]
+fn record_larger_than_a_chunk_is_split() {
+    let mut tables = Tables::new();
+    for (node, bytes) in [(1, 10), (2, 2 * CHUNK_BYTES_MAX + 7), (3, CHUNK_BYTES_MAX), (4, 10)] {
+        tables.unknown_volumes.insert(NodeHandle(node), vec!["x".repeat(bytes)].into());
+    }
+    let bytes = chunks(&tables);
+    assert!(bytes.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
+    assert_eq!(decode(&bytes).unwrap().hash(), tables.hash());
+    assert!(decode([&bytes[..2], &bytes[3..]].concat()).is_err());
+}

@@ -278,7 +278,7 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
     );
     for _ in 0..40 {
         let attempt = cluster.place(drained, node).unwrap();
-        let drain = Some(berth_types::command::DrainRequest { stop_after: Some(Millis(0)) });
+        let drain = Some(berth_types::command::DrainRequest { stop_after: Some(Millis(0)), force: false });
         cluster.execute(Command::DrainNode { node: "n1".into(), drain });
         cluster.end(attempt, EndReason::FailedSignal(15));
         cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });

@@ -185,7 +185,10 @@ fn waits_for_unhealthy_node_that_may_have_binary() {
 fn array_fails_when_binary_is_missing_on_all_candidates() {
     let mut cluster = Cluster::new();
     let nodes = [cluster.node("n1"), cluster.node("n2")];
-    cluster.execute(Command::DrainNode { node: "n2".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n2".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     let (run, _) = cluster.run_of(TaskSpec { count: Count::Fixed(5), ..test_task("a", &[]) });
     for index in 0..5 {
         let attempt = cluster.place(cluster.task(run, 0, index), nodes[0]).unwrap();
@@ -251,7 +254,10 @@ fn exit_code_zero_after_stop_signal_is_not_success() {
     let node = cluster.node("n1");
     let (run, task) = cluster.run_of(test_task("a", &[]));
     let drain = |cluster: &mut Cluster, stop_after| {
-        cluster.execute(Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after }) });
+        cluster.execute(Command::DrainNode {
+            node: "n1".into(),
+            drain: Some(DrainRequest { stop_after, force: false }),
+        });
     };
     for _ in 0..20 {
         let attempt = cluster.place(task, node).unwrap();

@@ -58,7 +58,10 @@ fn removal_revokes_the_certificate_even_after_the_name_is_reused() {
     assert_eq!(cluster.state.certificate_status("n1", first), Valid);
     assert_eq!(cluster.state.certificate_status("n2", first), Unknown);
 
-    cluster.execute(Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     assert_eq!(cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }), Reply::Done);
     assert_eq!(cluster.state.certificate_status("n1", first), Revoked);
     let second = cluster.join("n1", None);

@@ -278,7 +278,10 @@ fn retry_after_losing_files_reruns_producers_in_new_directory() {
     cluster.run_task(run, 0, 0, node, DONE);
     cluster.run_task(run, 1, 0, node, DONE);
     cluster.run_task(run, 2, 0, node, FAILED);
-    cluster.execute(Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     assert_eq!(cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }), Reply::Done);
     let mut other = test_node("n2");
     other.journal = berth_types::id::JournalId(2);
