@@ -682,7 +682,7 @@ fn implied_tasks_and_dependencies_are_limited_before_they_are_generated() {
         let report = parse(text.as_bytes(), "job.yaml").map(drop).unwrap_err();
         let found: Vec<_> =
             report.diagnostics.iter().map(|found| (found.code, found.path.as_str())).collect();
-        assert_eq!(found, [(berth_spec::Code::TooLarge, path)]);
+        assert_eq!(found, [(Code::TooLarge, path)]);
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod access;
 mod bounds;
+mod fuzz;
 mod rejections;
 
 use std::sync::Arc;

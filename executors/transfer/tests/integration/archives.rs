@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use berth_fuzz::archive::Outside;
 
 use crate::support::{Run, Workspace, stdout_of};
 
@@ -247,5 +248,37 @@ fn compresses_and_decompresses_single_files() -> Result<()> {
     }
     workspace.run("from $DIR/a\nto $DIR/a.gz\narchive pack\n")?.expect(0, "complete")?;
     ensure!(shell(&workspace, "gzip -dc a.gz")? == "1\n");
+    Ok(())
+}
+
+/// Fuzzes the readers with hostile tar archives, and with damaged archives of each format.
+#[test]
+fn hostile_or_damaged_archive_neither_crashes_nor_escapes() -> Result<()> {
+    /// The exit code of a Rust program that has panicked.
+    const PANICKED: i32 = 101;
+    let samples = Workspace::new()?;
+    shell(
+        &samples,
+        &format!("{TREE}; zip -qry ../0 .; zip -qry -fz ../1 .; tar -czf ../2.tgz .; tar -cJf ../3.txz ."),
+    )?;
+    for mut fuzzer in berth_fuzz::cases(60) {
+        let workspace = Workspace::new()?;
+        let outside = Outside::new(workspace.dir())?;
+        let archive = match ["0.zip", "1.zip", "2.tgz", "3.txz"].get(fuzzer.below(8)) {
+            Some(name) => {
+                let mut bytes = samples.read(name)?;
+                // A zip archive has its directory at the end.
+                let mut tail = bytes.split_off(bytes.len().saturating_sub(1 + fuzzer.below(1_200)));
+                fuzzer.mutate_bytes(&mut tail);
+                [bytes, tail].concat()
+            }
+            None => outside.attack(&mut fuzzer),
+        };
+        workspace.write("archive", archive)?;
+        // Only a panic makes the fuzzer print its seed.
+        let run = unpack(&workspace, "archive", "").unwrap();
+        assert!(run.code != PANICKED && !run.stderr.contains("panicked"), "{run:#?}");
+        assert!(outside.is_unchanged(), "{run:#?}");
+    }
     Ok(())
 }

@@ -1,0 +1,65 @@
+//! The spec parser, and its agreement with the server.
+
+use std::sync::LazyLock;
+
+use berth_calendar::{CompiledSchedule, time_zone};
+use berth_fuzz::{Fuzzer, SPECS, cases, message};
+use berth_proto::convert::job_spec::{from_client, to_proto};
+use berth_proto::v1;
+use berth_spec::{parse, to_yaml};
+use berth_types::job_spec::{JobSpec, ScheduleOwner};
+use prost_reflect::{DescriptorPool, DynamicMessage};
+
+pub(crate) static CORPUS: LazyLock<[JobSpec; 4]> = LazyLock::new(|| {
+    SPECS.map(|text| {
+        parse(text.as_bytes(), "corpus").unwrap_or_else(|report| panic!("{}", report.render(false))).job
+    })
+});
+
+static MESSAGES: LazyLock<[DynamicMessage; 4]> = LazyLock::new(|| {
+    let pool = DescriptorPool::decode(berth_proto::DESCRIPTORS).unwrap();
+    CORPUS.each_ref().map(|spec| {
+        let mut message = DynamicMessage::new(pool.get_message_by_name("berth.v1.JobSpec").unwrap());
+        message.transcode_from(&to_proto(spec)).unwrap();
+        message
+    })
+});
+
+/// Changes one field of a valid spec, as a gRPC client could. Returns the spec if a server accepts it.
+pub(crate) fn accepted_mutant(fuzzer: &mut Fuzzer) -> Option<JobSpec> {
+    let mut message = fuzzer.pick(MESSAGES.iter())?.clone();
+    message::mutate(fuzzer, &mut message);
+    let spec = from_client(message.transcode_to::<v1::JobSpec>().unwrap()).ok()?;
+    // The server's admission checks cover what needs the time zone database.
+    let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name };
+    let is_valid = spec.schedule.iter().all(|schedule| CompiledSchedule::new(&schedule.when, owner).is_ok())
+        && spec.data.iter().all(|data| data.timezone.is_empty() || time_zone(&data.timezone).is_ok());
+    is_valid.then_some(spec)
+}
+
+#[test]
+fn server_accepts_what_the_parser_accepts() {
+    for mut fuzzer in cases(600) {
+        let mut text = fuzzer.pick(SPECS).unwrap().to_owned();
+        fuzzer.mutate_text(&mut text);
+        let mut bytes = text.into_bytes();
+        if fuzzer.one_in(4) {
+            fuzzer.mutate_bytes(&mut bytes);
+        }
+        match parse(&bytes, "job.yaml") {
+            Ok(parsed) => assert_eq!(from_client(to_proto(&parsed.job)), Ok(parsed.job)),
+            Err(report) => assert!(!report.render(false).is_empty()),
+        }
+    }
+}
+
+/// Fails if the parser has a rule that is missing from `berth_types::job_spec::rules`.
+#[test]
+fn parser_accepts_what_the_server_accepts() {
+    for mut fuzzer in cases(2_500) {
+        let Some(spec) = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec)) else { continue };
+        if let Err(report) = parse(to_yaml(&spec).as_bytes(), "job.yaml") {
+            panic!("{}", report.render(false));
+        }
+    }
+}
