@@ -29,6 +29,8 @@ pub(crate) struct Failure {
     details: Option<Box<Details>>,
     /// Suppresses all output, for example because stdout was closed.
     silent: bool,
+    /// No leader answered, so an earlier request with the same key may still have been applied.
+    unanswered: bool,
 }
 
 #[derive(Debug)]
@@ -50,6 +52,7 @@ impl Failure {
             key: None,
             details: None,
             silent: false,
+            unanswered: false,
         }
     }
 
@@ -137,11 +140,25 @@ impl Failure {
         self
     }
 
-    /// Attaches the request's idempotency key, unless one is already set.
+    /// Adapts the failure of a command that was given `--idempotency-key`, and may therefore repeat a request
+    /// that was applied. This also covers the reads that precede the write.
     #[must_use]
-    pub(crate) fn with_key(mut self, key: IdempotencyKey) -> Failure {
-        self.key.get_or_insert_with(|| Box::new(key));
-        self
+    pub(crate) fn with_supplied_key(self, key: IdempotencyKey) -> Failure {
+        if self.unanswered {
+            Failure::outcome_unknown(key, self.notes)
+        } else {
+            Failure { key: Some(Box::new(key)), ..self }
+        }
+    }
+
+    /// Adapts a failure to reach the cluster that came after the command's write was applied.
+    #[must_use]
+    pub(crate) fn after_write(self, message: impl Into<String>) -> Failure {
+        if self.unanswered {
+            Failure { message: message.into(), help: None, unanswered: false, ..self }
+        } else {
+            self
+        }
     }
 
     pub(crate) fn exit(&self) -> Exit {
@@ -271,6 +288,21 @@ mod tests {
         );
         assert_eq!(failure.to_json()["error"]["idempotency_key"], key.to_string());
         assert_eq!(key.to_string().parse(), Ok(key));
+    }
+
+    #[test]
+    fn repeated_command_never_claims_that_nothing_was_applied() {
+        let key = IdempotencyKey::new(*b"nightly-20260731");
+        for error in [
+            Error::NoLeader { tried: tried(), waited: Duration::from_secs(15) },
+            Error::Unreachable { tried: tried() },
+            Error::Overloaded { message: "busy".into(), retry_after: Duration::from_secs(1) },
+        ] {
+            let text = Failure::from(error.clone()).with_supplied_key(key).render(false);
+            assert!(text.starts_with("error[E504]: ") && !text.contains("nothing was applied"), "{text}");
+            let text = Failure::from(error).after_write("cannot wait").render(false);
+            assert!(!text.contains("nothing was applied") && !text.contains("safe to retry"), "{text}");
+        }
     }
 
     #[test]

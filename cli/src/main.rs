@@ -30,8 +30,9 @@ mod docs;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use berth_client::IdempotencyKey;
 use berth_json as json;
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
 use crate::args::Cli;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
     }
     let mut command = args::help::add_examples(Cli::command());
     let parsed = command.try_get_matches_from_mut(&args);
+    let key = parsed.as_ref().ok().and_then(supplied_key);
     let cli = match parsed
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)))
     {
@@ -73,8 +75,17 @@ fn main() -> ExitCode {
     match result {
         Ok(exit) => exit.into(),
         Err(failure) => {
+            let failure = key.into_iter().fold(failure, failure::Failure::with_supplied_key);
             output.print_error(&failure);
             failure.exit().into()
         }
+    }
+}
+
+/// Returns the value of `--idempotency-key`, whichever subcommand has it.
+fn supplied_key(matches: &ArgMatches) -> Option<IdempotencyKey> {
+    match matches.subcommand() {
+        Some((_, inner)) => supplied_key(inner),
+        None => matches.try_get_one("key").ok().flatten().copied(),
     }
 }

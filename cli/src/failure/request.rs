@@ -1,6 +1,7 @@
 //! Maps SDK errors to exit codes and help texts.
 
-use berth_client::{Error, ObjectKind, ServerFailure, Violation};
+use berth_client::{Error, IdempotencyKey, ObjectKind, ServerFailure, Violation};
+use berth_spec::Code;
 
 use super::Failure;
 use crate::failure::exit::Exit;
@@ -12,6 +13,8 @@ impl From<Error> for Failure {
         let mut failure = Failure::new(exit, None, "");
         failure.code = code;
         failure.help = help.map(str::to_owned);
+        failure.unanswered =
+            matches!(error, Error::Unreachable { .. } | Error::NoLeader { .. } | Error::Overloaded { .. });
         match error {
             Error::Spec(report) => return Failure::spec(*report),
             Error::Unreachable { tried } => {
@@ -24,23 +27,12 @@ impl From<Error> for Failure {
                 failure.notes = endpoint_errors(&tried);
             }
             Error::OutcomeUnknown { key, tried } => {
-                failure.message =
-                    "the connection closed before the response arrived; the request may or may not \
-                     have been applied"
-                        .to_owned();
-                failure.notes = endpoint_errors(&tried);
-                failure.notes.push(format!("idempotency key: {key}"));
-                failure.help = Some(format!(
-                    "for `berth job run`, `apply`, `stop` and `berth run cancel`, repeat the \
-                     command with `--idempotency-key {key}`: it is applied at most once and reports the outcome. \
-                     For other commands, check the state before retrying"
-                ));
-                failure.key = Some(Box::new(key));
+                return Failure::outcome_unknown(key, endpoint_errors(&tried));
             }
             Error::Overloaded { ref retry_after, .. } => {
-                failure.message = error.to_string();
+                failure.message = format!("{error}; nothing was applied");
                 failure.notes =
-                    vec![format!("retry after {} ms; nothing was applied", retry_after.as_millis())];
+                    vec![format!("the server asked for a retry after {} ms", retry_after.as_millis())];
             }
             Error::Invalid { message, violations } => {
                 failure.message = message;
@@ -54,6 +46,18 @@ impl From<Error> for Failure {
             other => failure.message = other.to_string(),
         }
         failure
+    }
+}
+
+impl Failure {
+    /// The failure of a write that may have been applied. `notes` say what each server did.
+    pub(super) fn outcome_unknown(key: IdempotencyKey, notes: Vec<String>) -> Failure {
+        let message = "no leader confirmed the request; it may or may not have been applied";
+        let failure = Failure::new(Exit::Unavailable, Code::OutcomeUnknown, message);
+        Failure { notes, key: Some(Box::new(key)), ..failure }.note(format!("idempotency key: {key}")).help(format!(
+            "if the command has that option, repeat it with `--idempotency-key {key}`: it is applied at most once \
+             and reports the outcome. For other commands, check the state before retrying"
+        ))
     }
 }
 

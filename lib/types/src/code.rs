@@ -178,7 +178,7 @@ codes! {
     Overloaded = "E503", "the cluster is overloaded",
         "Retry after the delay given in the message. The request was not applied.";
     /// The request may or may not have been applied.
-    OutcomeUnknown = "E504", "connection lost before the response",
+    OutcomeUnknown = "E504", "the outcome is unknown",
         "Retry the command with the `--idempotency-key KEY` from the message. The command is applied \
             at most once, and the retry returns its result.";
     /// The logs, or the node that stores them, cannot be reached.

@@ -141,9 +141,9 @@ impl Call {
         let mut request = self.request.clone();
         let repeat = match request.get_field_by_name_mut(fields::KEY) {
             Some(field) => {
-                let key = key.unwrap_or_else(IdempotencyKey::random);
-                *field = prost_reflect::Value::Bytes(key.bytes().to_vec().into());
-                RetryMode::WithKey(key)
+                let sent = key.unwrap_or_else(IdempotencyKey::random);
+                *field = prost_reflect::Value::Bytes(sent.bytes().to_vec().into());
+                key.map_or(RetryMode::WithNewKey(sent), RetryMode::WithKey)
             }
             None if self.route.verb == Method::GET => RetryMode::Always,
             None => RetryMode::Never,

@@ -76,6 +76,15 @@ def test_unsent_write_is_unavailable_not_unknown() -> None:
         berth.Client(free_address(), timeout=0.5).cancel("0")
 
 
+def test_write_with_own_key_is_unknown_until_a_leader_answers() -> None:
+    client = berth.Client(free_address(), timeout=0.5)
+    with pytest.raises(berth.OutcomeUnknown) as raised:
+        client.start(shell("repeated", "true"), idempotency_key="k")
+    assert raised.value.idempotency_key == "k"
+    with pytest.raises(berth.Unavailable):
+        client.run(shell("repeated", "true"))
+
+
 def test_started_run_never_raises_unavailable(client: berth.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     async def outage(*_: object) -> None:
         raise berth.Unavailable("no server accepted the request")

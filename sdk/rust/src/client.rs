@@ -20,7 +20,7 @@ use tonic::{Response, Status};
 use crate::client::config::Config;
 use crate::client::endpoint::{Connection, Endpoint};
 use crate::client::endpoint_pool::EndpointPool;
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::status::{Failover, Verdict, classify};
 use crate::error::{Error, Rejection, ServerFailure};
 use crate::retry::{Candidates, Failure, GiveUp, RetryState};
@@ -143,12 +143,24 @@ impl Client {
     }
 
     /// Sends a write, retrying with the same idempotency key.
-    pub(crate) async fn write<R, F, A>(&self, key: IdempotencyKey, request: F) -> Result<R, Error>
+    pub(crate) async fn write<R, F, A>(&self, key: impl Into<WriteKey>, request: F) -> Result<R, Error>
     where
         F: Fn(Connection) -> A,
         A: Future<Output = Result<Response<R>, Status>>,
     {
-        self.send_with_failover(Some(key), request).await.map(|(reply, _)| reply)
+        let WriteKey { key, may_be_repeated } = key.into();
+        let sent = self.send_with_failover(Some(key), request).await;
+        sent.map(|(reply, _)| reply).map_err(|error| match error {
+            // These say only that this call was not applied.
+            Error::Unreachable { tried } | Error::NoLeader { tried, .. } if may_be_repeated => {
+                Error::OutcomeUnknown { key, tried }
+            }
+            Error::Overloaded { message, .. } if may_be_repeated => {
+                let tried = vec![ServerFailure { endpoint: self.preferred(), reason: message }];
+                Error::OutcomeUnknown { key, tried }
+            }
+            error => error,
+        })
     }
 
     /// Sends a request with failover. Returns the response and the server that sent it.

@@ -20,8 +20,8 @@ pub enum Error {
     /// Servers responded, but no leader was found before the deadline. The request was not applied.
     #[error("the cluster still has no leader after {} ms: {}", .waited.as_millis(), FailureList(.tried))]
     NoLeader { tried: Vec<ServerFailure>, waited: Duration },
-    /// The response was lost, and no other server could confirm the result. Retry with `key` to find out
-    /// whether the request was applied.
+    /// No leader has confirmed the result of a request that may have been applied: its response was lost, or
+    /// the application supplied `key`. Retry with `key` to find out whether the request was applied.
     #[error("the request may or may not have been applied: {}", FailureList(.tried))]
     OutcomeUnknown { key: IdempotencyKey, tried: Vec<ServerFailure> },
     /// The cluster stayed overloaded until the deadline. The request was not applied.

@@ -15,7 +15,7 @@ use berth_proto::v1::{
 };
 use berth_types::job_spec::JobSpec;
 
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::pagination::Pages;
 use crate::client::{Client, call};
 use crate::error::Error;
@@ -117,10 +117,10 @@ impl Submit {
         self
     }
 
-    /// Uses this idempotency key instead of a random one.
+    /// Uses this idempotency key, if any, instead of a random one.
     #[must_use]
-    pub fn key(mut self, key: IdempotencyKey) -> Submit {
-        self.key = Some(key);
+    pub fn key(mut self, key: impl Into<Option<IdempotencyKey>>) -> Submit {
+        self.key = key.into();
         self
     }
 }
@@ -135,7 +135,7 @@ impl Client {
         if let Some(violation) = submit.spec.as_deref().and_then(too_large) {
             return Err(Error::Invalid { message: violation.message.clone(), violations: vec![violation] });
         }
-        let key = submit.key.unwrap_or_else(IdempotencyKey::random);
+        let key = WriteKey::or_random(submit.key);
         let request = SubmitRequest {
             tenant: submit.tenant,
             job: submit.job,
@@ -157,11 +157,17 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist.
     pub async fn stop_job(&self, tenant: &str, job: &str) -> Result<(), Error> {
-        self.stop_job_with_key(tenant, job, IdempotencyKey::random()).await
+        self.stop_job_with_key(tenant, job, None).await
     }
 
     /// Like [`Client::stop_job`], with an explicit idempotency key.
-    pub async fn stop_job_with_key(&self, tenant: &str, job: &str, key: IdempotencyKey) -> Result<(), Error> {
+    pub async fn stop_job_with_key(
+        &self,
+        tenant: &str,
+        job: &str,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<(), Error> {
+        let key = WriteKey::or_random(key);
         let request =
             StopJobRequest { tenant: tenant.to_owned(), job: job.to_owned(), idempotency_key: key.wire() };
         self.write(key, call!(JobsClient::stop, request)).await.map(drop)

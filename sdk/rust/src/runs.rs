@@ -13,7 +13,7 @@ use berth_proto::v1::{
 };
 use berth_types::job_spec::JobSpec;
 
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::pagination::Pages;
 use crate::client::{Client, call};
 use crate::error::Error;
@@ -143,7 +143,7 @@ impl Client {
     /// # Errors
     /// See [`Client::run`].
     pub async fn cancel(&self, run: impl Into<RunRef>) -> Result<String, Error> {
-        self.cancel_with_key(run, Cancel::default(), IdempotencyKey::random()).await
+        self.cancel_with_key(run, Cancel::default(), None).await
     }
 
     /// Like [`Client::cancel`], with options and an explicit idempotency key.
@@ -151,8 +151,9 @@ impl Client {
         &self,
         run: impl Into<RunRef>,
         Cancel { skip_finally, force }: Cancel,
-        key: IdempotencyKey,
+        key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
+        let key = WriteKey::or_random(key);
         let RunRef { run, tenant } = run.into();
         let request = CancelRunRequest { run, tenant, skip_finally, force, idempotency_key: key.wire() };
         Ok(self.write(key, call!(RunsClient::cancel, request)).await?.run)
@@ -165,7 +166,7 @@ impl Client {
     /// Returns the same errors as [`Client::run`], or [`Error::Conflict`] if the run cannot be retried, for
     /// example because no task failed.
     pub async fn retry(&self, run: impl Into<RunRef>, retry: Retry) -> Result<String, Error> {
-        self.retry_with_key(run, retry, IdempotencyKey::random()).await
+        self.retry_with_key(run, retry, None).await
     }
 
     /// Like [`Client::retry`], with an explicit idempotency key.
@@ -173,8 +174,9 @@ impl Client {
         &self,
         run: impl Into<RunRef>,
         retry: Retry,
-        key: IdempotencyKey,
+        key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
+        let key = WriteKey::or_random(key);
         let RunRef { run, tenant } = run.into();
         let Retry { from, current, downstream } = retry;
         let request = RetryRunRequest { run, tenant, idempotency_key: key.wire(), from, current, downstream };
@@ -192,8 +194,9 @@ impl Client {
         task: &str,
         succeeded: bool,
         note: &str,
-        key: IdempotencyKey,
+        key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
+        let key = WriteKey::or_random(key);
         let RunRef { run, tenant } = run.into();
         let (task, note) = (task.to_owned(), note.to_owned());
         let request = MarkTaskRequest { run, tenant, idempotency_key: key.wire(), task, succeeded, note };

@@ -1,7 +1,7 @@
 //! `berth repair`
 
+use berth_client::Client;
 use berth_client::api::{BatchView, TraceReply};
-use berth_client::{Client, IdempotencyKey};
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -103,8 +103,7 @@ impl Repair {
         if self.start.dry_run {
             return Ok(client.plan_repair(repair).await?);
         }
-        let key = self.start.key.unwrap_or_else(IdempotencyKey::random);
-        client.repair(repair, key).await.map_err(|error| Failure::from(error).with_key(key))
+        Ok(client.repair(repair, self.start.key).await?)
     }
 }
 

@@ -130,9 +130,7 @@ impl Job {
             Job::Delete { job } => Box::pin(control::delete(session, &job)).await,
             Job::Stop { job, key } => {
                 let (tenant, name) = job.parts();
-                let key = key.unwrap_or_else(IdempotencyKey::random);
-                let stopped = session.client()?.stop_job_with_key(tenant, name, key).await;
-                stopped.map_err(|error| Failure::from(error).with_key(key))?;
+                session.client()?.stop_job_with_key(tenant, name, key).await?;
                 let text = format!("{tenant}/{name}: stopped; cancelling its active runs\n");
                 session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "enabled": false }))
             }

@@ -70,16 +70,12 @@ pub(crate) enum TaskSelection {
     Failed,
 }
 
-/// Pairs each run with an idempotency key. A user-supplied key identifies a single request, so it cannot be
-/// used with several runs.
-fn assign_keys(
-    runs: &[RunView],
-    key: Option<IdempotencyKey>,
-) -> Result<Vec<(&RunView, IdempotencyKey)>, Failure> {
+/// Rejects an idempotency key for several runs, because a key identifies a single request.
+fn check_key(runs: &[RunView], key: Option<IdempotencyKey>) -> Result<(), Failure> {
     if key.is_some() && runs.len() > 1 {
         return Err(Failure::usage("--idempotency-key can only be used with a single run"));
     }
-    Ok(runs.iter().map(|run| (run, key.unwrap_or_else(IdempotencyKey::random))).collect())
+    Ok(())
 }
 
 /// The JSON output: a single result, or a list if there are several.

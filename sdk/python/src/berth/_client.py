@@ -6,12 +6,13 @@ import json
 import os
 import secrets
 import warnings
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Self
 
 from . import _config, _runs, _upload
-from ._errors import Error, Invalid, NotFound, OutcomeUnknown, RunFailed, SpecWarning
+from ._errors import Error, Invalid, NotFound, OutcomeUnknown, RunFailed, SpecWarning, Unavailable
 from ._logs import LogLine, LogReader
 from ._passing import RESULT
 from ._pool import Pool, Reply
@@ -33,6 +34,7 @@ class AsyncClient:
 
     Methods accept a run as a `Run`, an ID or a unique ID prefix. Writes accept any string as an
     `idempotency_key`: for one day, repeating a request with the same key returns the original response.
+    Until a leader has answered, a write with your own key raises `OutcomeUnknown`, never `Unavailable`.
     """
 
     def __init__(
@@ -64,8 +66,9 @@ class AsyncClient:
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
         """Registers a job and activates its schedule, without starting a run."""
-        request = await self._prepare_submit(spec)
-        reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
+        with _maybe_repeated(idempotency_key):
+            request = await self._prepare_submit(spec)
+            reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
         return Applied(f"{request.tenant}/{request.job}", reply.version, reply.changed)
 
     async def start(
@@ -85,14 +88,8 @@ class AsyncClient:
         The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
         until its upstream jobs have succeeded. With `force`, it waits only for its data inputs.
         """
-        formatted = {name: as_text(value) for name, value in (params or {}).items() if value is not None}
-        request = await self._prepare_submit(job)
-        request.start = True
-        request.force = force
-        request.params.update(formatted)
-        if as_of:
-            request.as_of_ms = round(as_of.timestamp() * 1000)
-        return (await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)).run
+        with _maybe_repeated(idempotency_key):
+            return await self._start(job, params, as_of, force, idempotency_key)
 
     async def wait(self, run: Run | str, *, timeout: float | None = None, check: bool = True) -> Run:
         """Waits for a run to finish. With `check`, raises `RunFailed` unless it succeeded.
@@ -122,7 +119,8 @@ class AsyncClient:
         Once the run has started, raises only `RunFailed` or `OutcomeUnknown`.
         """
         key = idempotency_key or secrets.token_hex(16)
-        run = await self.start(job, params, force=force, idempotency_key=key)
+        with _maybe_repeated(idempotency_key):
+            run = await self._start(job, params, None, force, key)
         try:
             return await self.wait(run)
         except RunFailed:
@@ -190,7 +188,8 @@ class AsyncClient:
         `force` implies that, and kills the running tasks without waiting for their `stop_grace`.
         """
         request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally, force=force)
-        await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
+        with _maybe_repeated(idempotency_key):
+            await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
 
     async def retry(
         self, run: Run | str, *tasks: str, current: bool = False, idempotency_key: str | None = None
@@ -201,7 +200,25 @@ class AsyncClient:
         """
         request = runs_pb2.RetryRunRequest(run=_id(run), current=current)
         getattr(request, "from").extend(tasks)
-        await self._write("Runs/Retry", request, runs_pb2.RetryRunReply, idempotency_key)
+        with _maybe_repeated(idempotency_key):
+            await self._write("Runs/Retry", request, runs_pb2.RetryRunReply, idempotency_key)
+
+    async def _start(
+        self,
+        job: Spec | Job | str,
+        params: Mapping[str, object] | None,
+        as_of: datetime | None,
+        force: bool,
+        idempotency_key: str | None,
+    ) -> str:
+        formatted = {name: as_text(value) for name, value in (params or {}).items() if value is not None}
+        request = await self._prepare_submit(job)
+        request.start = True
+        request.force = force
+        request.params.update(formatted)
+        if as_of:
+            request.as_of_ms = round(as_of.timestamp() * 1000)
+        return (await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)).run
 
     async def _write(
         self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None
@@ -251,6 +268,18 @@ class AsyncClient:
         for warning in filter(None, [parsed.report, report]):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
+
+
+@contextmanager
+def _maybe_repeated(key: str | None) -> Iterator[None]:
+    """An earlier call may have sent the caller's key, so only a leader can say that it had no effect."""
+    try:
+        yield
+    except Unavailable as error:
+        if not key:
+            raise
+        message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
+        raise OutcomeUnknown(message, key) from error
 
 
 async def _upload_parts(spec: Spec | Job, tenant: str) -> list[jobs_pb2.UploadRequest]:

@@ -7,7 +7,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 
 use crate::client::Client;
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::error::Error;
 
 /// Maximum response size. A full page of jobs with their runs exceeds gRPC's default limit.
@@ -18,8 +18,10 @@ const REPLY_BYTES_MAX: usize = 32 << 20;
 pub enum RetryMode {
     /// The request is read-only and can always be retried.
     Always,
-    /// The request carries this idempotency key, so it is applied at most once.
+    /// The request carries this idempotency key, so it is applied at most once. It may have been sent before.
     WithKey(IdempotencyKey),
+    /// Like [`RetryMode::WithKey`], for a key that was generated for this call.
+    WithNewKey(IdempotencyKey),
     /// The request is not retried once it may have reached a server.
     Never,
 }
@@ -41,7 +43,8 @@ impl Client {
         };
         match mode {
             RetryMode::Always => self.read(send).await,
-            RetryMode::WithKey(key) => self.write(key, send).await,
+            RetryMode::WithKey(key) => self.write(WriteKey::or_random(key), send).await,
+            RetryMode::WithNewKey(key) => self.write(key, send).await,
             RetryMode::Never => self.send_once(send).await,
         }
     }

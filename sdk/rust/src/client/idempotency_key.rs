@@ -7,6 +7,9 @@ use berth_types::id::RequestId;
 
 /// A 16-byte idempotency key. Repeating a request with the same key returns the original response and has no
 /// further effect. A key must not be reused for a different request.
+///
+/// The client cannot know whether a key that you supply was sent before. Until a leader has answered, such a
+/// request therefore fails with [`crate::Error::OutcomeUnknown`], never with an error that means "not applied".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IdempotencyKey([u8; 16]);
 
@@ -61,5 +64,32 @@ impl FromStr for IdempotencyKey {
 impl fmt::Debug for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "IdempotencyKey({self})")
+    }
+}
+
+/// The key of one write, and who chose it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WriteKey {
+    pub(crate) key: IdempotencyKey,
+    /// The application supplied the key, so an earlier call may have sent it.
+    pub(crate) may_be_repeated: bool,
+}
+
+impl WriteKey {
+    /// Uses the application's key, or else a new one.
+    pub(crate) fn or_random(supplied: impl Into<Option<IdempotencyKey>>) -> WriteKey {
+        let supplied = supplied.into();
+        WriteKey { key: supplied.unwrap_or_else(IdempotencyKey::random), may_be_repeated: supplied.is_some() }
+    }
+
+    pub(crate) fn wire<B: From<Vec<u8>>>(self) -> B {
+        self.key.wire()
+    }
+}
+
+/// Wraps a key that the SDK has just generated.
+impl From<IdempotencyKey> for WriteKey {
+    fn from(key: IdempotencyKey) -> WriteKey {
+        WriteKey { key, may_be_repeated: false }
     }
 }

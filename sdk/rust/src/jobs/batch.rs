@@ -3,7 +3,7 @@
 use berth_proto::v1::batches_client::BatchesClient;
 use berth_proto::v1::{self, BatchReply, BatchView};
 
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::{Client, call};
 use crate::error::Error;
 
@@ -61,7 +61,12 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist, or [`Error::Invalid`] if the backfill is
     /// invalid.
-    pub async fn backfill(&self, backfill: Backfill, key: IdempotencyKey) -> Result<BatchView, Error> {
+    pub async fn backfill(
+        &self,
+        backfill: Backfill,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<BatchView, Error> {
+        let key = WriteKey::or_random(key);
         let request = v1::BackfillRequest {
             tenant: backfill.tenant,
             job: backfill.job,
@@ -89,7 +94,12 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist, or [`Error::Invalid`] if the window is invalid.
-    pub async fn repair(&self, repair: Repair, key: IdempotencyKey) -> Result<BatchView, Error> {
+    pub async fn repair(
+        &self,
+        repair: Repair,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<BatchView, Error> {
+        let key = WriteKey::or_random(key);
         let Repair { tenant, job, window, only_stale, max_parallel } = repair;
         let request =
             v1::RepairRequest { tenant, job, window, only_stale, max_parallel, idempotency_key: key.wire() };

@@ -104,6 +104,27 @@ async fn unknown_outcome_returns_the_key() {
 }
 
 #[tokio::test]
+async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
+    let key = IdempotencyKey::random();
+    let failures =
+        [(Step::Fail(ErrorCode::NoLeader), "E502"), (Step::Overloaded(Duration::from_secs(60)), "E503")];
+    for (step, code_without_key) in failures {
+        let server = ScriptedServer::start(vec![step; 1000]).await;
+        let client =
+            Client::connect(Config::new([server.address()]).deadline(Duration::from_millis(500))).unwrap();
+        let error = client.submit(Submit::job("acme", "nightly").key(key)).await.unwrap_err();
+        assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
+        let error = client.submit(Submit::job("acme", "nightly")).await.unwrap_err();
+        // An attempt that the deadline cuts short is in doubt whatever its key.
+        assert!([code_without_key, "E504"].contains(&error.code()), "{error:?}");
+    }
+    let server = ScriptedServer::start([Step::Fail(ErrorCode::NeverFits)]).await;
+    let error =
+        client(&[server.address()]).submit(Submit::job("acme", "nightly").key(key)).await.unwrap_err();
+    assert!(matches!(error, Error::NeverFits(_)), "the leader's answer is final: {error:?}");
+}
+
+#[tokio::test]
 async fn inconclusive_rejection_leaves_outcome_unknown() {
     let inconclusive = [ErrorCode::Internal, ErrorCode::DiskFull, ErrorCode::NeverFits].map(Step::Fail);
     for later in inconclusive.into_iter().chain([Step::Overloaded(Duration::from_secs(60))]) {

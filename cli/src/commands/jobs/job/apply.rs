@@ -75,10 +75,8 @@ async fn apply(
     validation: &Validation,
     key: Option<IdempotencyKey>,
 ) -> Result<(String, Value), Failure> {
-    let key = key.unwrap_or_else(IdempotencyKey::random);
     let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
-    let applied = spec.submit(session, client, validation, |submit| submit.key(key)).await;
-    let (submitted, warnings) = applied.map_err(|failure| failure.with_key(key))?;
+    let (submitted, warnings) = spec.submit(session, client, validation, |submit| submit.key(key)).await?;
     let outcome = if submitted.changed { "registered" } else { "unchanged" };
     let json = json!({
         "tenant": tenant,

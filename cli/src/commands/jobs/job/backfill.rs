@@ -1,6 +1,6 @@
 //! `berth job backfill`
 
-use berth_client::{Backfill as Request, BackfillMode, IdempotencyKey};
+use berth_client::{Backfill as Request, BackfillMode};
 use clap::ValueEnum;
 
 use super::JobArg;
@@ -70,7 +70,6 @@ pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failu
         no_downstream: args.no_downstream,
         dry_run: args.start.dry_run,
     };
-    let key = args.start.key.unwrap_or_else(IdempotencyKey::random);
-    let batch = client.backfill(request, key).await.map_err(|error| Failure::from(error).with_key(key))?;
+    let batch = client.backfill(request, args.start.key).await?;
     args.start.wait.report(session, &client, batch).await
 }

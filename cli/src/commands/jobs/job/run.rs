@@ -177,11 +177,10 @@ pub(crate) async fn start(
     configure: impl FnOnce(Submit) -> Submit,
     key: Option<IdempotencyKey>,
 ) -> Result<Started, Failure> {
-    let key = key.unwrap_or_else(IdempotencyKey::random);
     let (submitted, warnings) = if spec_file::is_file(&target.target) {
         let sources = (std::slice::from_ref(&target.target), target.tenant.as_deref(), upload);
         let (spec, validation) = specs::read_and_validate(session, client, sources).await?.remove(0);
-        spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await
+        spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?
     } else if upload.is_enabled() {
         return Err(Failure::usage(
             "--upload requires a spec file; a registered job reuses the directory that was uploaded with \
@@ -190,10 +189,8 @@ pub(crate) async fn start(
     } else {
         let (tenant, name) =
             split_qualified(&target.target, target.tenant.as_deref().unwrap_or(default_tenant()));
-        let submitted = client.submit(configure(Submit::job(tenant, name).start().key(key))).await;
-        submitted.map(|submitted| (submitted, Vec::new())).map_err(Failure::from)
-    }
-    .map_err(|failure| failure.with_key(key))?;
+        (client.submit(configure(Submit::job(tenant, name).start().key(key))).await?, Vec::new())
+    };
     let run = submitted.run.clone().ok_or(Error::Malformed { what: "the run ID" })?;
     Ok(Started { submitted, run, warnings })
 }

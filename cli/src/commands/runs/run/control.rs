@@ -34,8 +34,9 @@ impl Cancel {
         let runs = self.runs.find(client).await?;
         let options = berth_client::Cancel { skip_finally: self.skip_finally, force: self.force };
         let mut results = Vec::new();
-        for (run, key) in &super::assign_keys(&runs, self.key)? {
-            results.push(cancel(session, client, run, options, key, runs.len() > 1).await?);
+        super::check_key(&runs, self.key)?;
+        for run in &runs {
+            results.push(cancel(session, client, run, options, self.key, runs.len() > 1).await?);
         }
         let text = || runs.iter().map(|run| format!("{}\n", run.id)).collect();
         session.output.data(text, || super::document(results))
@@ -47,11 +48,10 @@ async fn cancel(
     client: &Client,
     run: &RunView,
     options: berth_client::Cancel,
-    key: &IdempotencyKey,
+    key: Option<IdempotencyKey>,
     is_one_of_several: bool,
 ) -> Result<Value, Failure> {
-    let cancelled = client.cancel_with_key(&run.id, options, *key).await;
-    let id = cancelled.map_err(|error| Failure::from(error).with_key(*key))?;
+    let id = client.cancel_with_key(&run.id, options, key).await?;
     let short = labels::short_id(&id);
     // Ignore a failure to fetch the run, because the cancellation has already been applied.
     let now = client.run(&id).await.ok();
@@ -91,11 +91,9 @@ enum MarkResult {
 
 impl Mark {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
-        let key = self.key.unwrap_or_else(IdempotencyKey::random);
         let succeeded = self.result == MarkResult::Succeeded;
         let run = self.run.find(client).await?.id;
-        let marked = client.mark_task(&run, &self.task, succeeded, &self.note, key).await;
-        let id = marked.map_err(|error| Failure::from(error).with_key(key))?;
+        let id = client.mark_task(&run, &self.task, succeeded, &self.note, self.key).await?;
         let next = match self.result {
             MarkResult::Succeeded => "its downstream tasks are resuming; to check on them: berth run show",
             MarkResult::Failed => "to rerun it and its downstream tasks: berth run retry",
@@ -135,10 +133,11 @@ impl Retry {
             berth_client::Retry { from: self.from, current: self.current, downstream: self.downstream };
         let runs = self.runs.find(client).await?;
         let (mut ids, mut failures) = (Vec::new(), Vec::new());
-        for (run, key) in super::assign_keys(&runs, self.key)? {
-            match client.retry_with_key(&run.id, retry.clone(), key).await {
+        super::check_key(&runs, self.key)?;
+        for run in &runs {
+            match client.retry_with_key(&run.id, retry.clone(), self.key).await {
                 Ok(id) => ids.push(id),
-                Err(error) => failures.push(Failure::from(error).with_key(key)),
+                Err(error) => failures.push(Failure::from(error)),
             }
         }
         let mut documents = Vec::new();

@@ -37,6 +37,7 @@ pub(crate) async fn wait(
     // Losing the connection to the cluster does not affect the run, so tell the user how to resume waiting.
     let add_hint = |failure: Failure| match failure.exit() {
         Exit::Unavailable => failure
+            .after_write(format!("cannot reach a leader while waiting for run {}", escape(run)))
             .note(format!("the run is not affected; resume waiting with `berth run wait {}`", short_id(run))),
         _ => failure,
     };
