@@ -45,6 +45,7 @@ use message::Message;
 
 pub(crate) use channels::check_keys;
 pub(crate) use http_client::HttpClient;
+pub(crate) use in_flight::Sequence;
 pub use unusable_channels::ChannelsInSpecs;
 pub(crate) use unusable_channels::{alarms, spec_warnings};
 pub(crate) use webhook::WebhookClient;
@@ -113,6 +114,8 @@ impl Notifier {
                     for notification in committed {
                         in_flight.finish(notification);
                     }
+                    // Later notifications of the same jobs were waiting for these.
+                    tick.reset_immediately();
                 }
             }
             if committing.is_empty() && !results.is_empty() {

@@ -1,5 +1,8 @@
 //! Tracks deliveries in flight. Each channel has its own concurrency limit, so a slow one does not delay the others.
+//!
+//! The notifications of one job and channel are sent in order: each waits until all earlier ones are delivered or abandoned.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,13 +31,17 @@ impl InFlight {
         now: Timestamp,
     ) -> Vec<(NotificationHandle, Arc<Notification>)> {
         let mut started = Vec::new();
+        let oldest = LazyCell::new(|| oldest_pending(state));
         for handle in state.index().notifications_due(now) {
             if self.notifications.len() >= IN_FLIGHT_MAX {
                 break;
             }
             let Some(notification) = state.tables().notifications.get(&handle) else { continue };
             let sent = self.by_channel.get(&notification.channel).copied().unwrap_or(0);
-            if sent < PER_CHANNEL_MAX && !self.notifications.contains_key(&handle) {
+            let is_next = || {
+                Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
+            };
+            if sent < PER_CHANNEL_MAX && !self.notifications.contains_key(&handle) && is_next() {
                 self.by_channel.insert(notification.channel.clone(), sent + 1);
                 self.notifications.insert(handle, Arc::clone(notification));
                 started.push((handle, Arc::clone(notification)));
@@ -52,6 +59,35 @@ impl InFlight {
             _ => drop(self.by_channel.remove(&notification.channel)),
         }
     }
+}
+
+/// Identifies notifications that must arrive in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Sequence<'a> {
+    tenant: &'a str,
+    job: &'a str,
+    channel: &'a str,
+}
+
+impl Sequence<'_> {
+    /// Returns `None` for a notification that is not about a job.
+    pub(crate) fn of(notification: &Notification) -> Option<Sequence<'_>> {
+        let Notification { tenant, job, channel, .. } = notification;
+        (!job.is_empty()).then_some(Sequence { tenant, job, channel })
+    }
+}
+
+/// Returns the oldest pending notification of each sequence, whether or not it is due.
+fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
+    let mut oldest = BTreeMap::new();
+    for handle in state.index().notifications_due(Timestamp::MAX) {
+        let notification = state.tables().notifications.get(&handle);
+        if let Some(sequence) = notification.and_then(|notification| Sequence::of(notification)) {
+            let first = oldest.entry(sequence).or_insert(handle);
+            *first = handle.min(*first);
+        }
+    }
+    oldest
 }
 
 #[cfg(test)]
@@ -95,6 +131,26 @@ mod tests {
         );
         in_flight.finish(started[0].0);
         assert_eq!(in_flight.start_due(&state, Timestamp(1)).len(), 1, "its slot was released");
+    }
+
+    #[test]
+    fn notification_waits_for_earlier_ones_of_its_job_and_channel() {
+        let start = |first: NotificationState| {
+            let mut tables = Tables::new();
+            for (number, (job, channel)) in (0..).zip([("a", "x"), ("a", "x"), ("a", "y"), ("b", "x")]) {
+                let mut notification = Notification { job: job.into(), ..test_notification(channel) };
+                if number == 0 {
+                    notification.state = first;
+                }
+                tables.notifications.insert(NotificationHandle(number), Arc::new(notification));
+            }
+            let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
+            started.into_iter().map(|(handle, _)| handle.0).collect::<Vec<_>>()
+        };
+        assert_eq!(start(NotificationState::Waiting { at: Timestamp(1) }), [0, 2, 3]);
+        assert_eq!(start(NotificationState::Waiting { at: Timestamp(9) }), [2, 3], "the first is in backoff");
+        assert_eq!(start(NotificationState::Delivered { at: Timestamp(1) }), [1, 2, 3]);
+        assert_eq!(start(NotificationState::Abandoned { at: Timestamp(1) }), [1, 2, 3]);
     }
 
     #[test]

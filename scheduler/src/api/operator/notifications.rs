@@ -1,5 +1,7 @@
 //! The `Notifications` service: lists and retries notifications, and tests channels.
 
+use std::collections::BTreeSet;
+
 use berth_proto::convert::notify::check_channel;
 use berth_proto::v1::notifications_server::Notifications;
 use berth_proto::v1::{self, ErrorCode};
@@ -13,6 +15,7 @@ use crate::api::{
     Api, error_status, invalid, malformed, pagination, parse_idempotency_key, render, unexpected,
 };
 use crate::auth::{Resource, Scope};
+use crate::notifier::Sequence;
 use crate::raft_log::views::View;
 
 /// Maximum number of notification IDs per request.
@@ -71,12 +74,7 @@ impl Notifications for Api {
             }
         }
         if request.all {
-            let notifications = view.state.tables().notifications.iter();
-            let visible =
-                notifications.filter(|(_, notification)| admitted.scope().includes(&notification.tenant));
-            waiting.extend(
-                visible.filter(|(_, notification)| !is_delivered(notification)).map(|(handle, _)| *handle),
-            );
+            waiting.extend(undelivered(&view, admitted.scope()));
         }
         for part in waiting.chunks(TRANSITIONS_MAX) {
             // No idempotency key is needed, because a duplicate request only resends the notifications.
@@ -100,6 +98,25 @@ impl Notifications for Api {
             (_, other) => Err(unexpected(&other)),
         }
     }
+}
+
+/// Returns the visible notifications that were not delivered, oldest first. Omits those that would arrive out of
+/// order, because a later one of the same job and channel was delivered.
+fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
+    let (mut handles, mut overtaken) = (Vec::new(), BTreeSet::new());
+    let newest_first = view.state.tables().notifications.iter().rev();
+    for (handle, notification) in
+        newest_first.filter(|(_, notification)| scope.includes(&notification.tenant))
+    {
+        let sequence = Sequence::of(notification);
+        if is_delivered(notification) {
+            overtaken.extend(sequence);
+        } else if sequence.is_none_or(|sequence| !overtaken.contains(&sequence)) {
+            handles.push(*handle);
+        }
+    }
+    handles.reverse();
+    handles
 }
 
 /// Finds a notification that is visible to the caller.
