@@ -18,7 +18,7 @@ use berth_types::name::NameKind;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
-pub(crate) use self::server::{Server, members};
+pub(crate) use self::server::{Server, listed_members, members};
 use crate::failure::Failure;
 use crate::session::contexts::SERVER_VARIABLE;
 

@@ -133,7 +133,11 @@ fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {
 }
 
 fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Result<Bootstrap, Failure> {
-    if let Some(JoinedServer { cluster_id, id, members }) = joined {
+    if let Some(JoinedServer { cluster_id, id, members: saved }) = joined {
+        // The list that was saved when this server joined is outdated if the servers have moved since.
+        let listed =
+            config::listed_members(config).map_err(|reason| Failure::new(Exit::InvalidSpec, None, reason))?;
+        let members = if listed.is_empty() { saved } else { listed };
         let cluster = cluster_id
             .parse()
             .map_err(|error| Failure::other(format!("invalid cluster ID `{cluster_id}`: {error}")))?;

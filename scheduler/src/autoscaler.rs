@@ -68,7 +68,7 @@ impl Autoscaler {
             if view.state.tables().pools.iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
                 continue;
             }
-            let (now, started) = (self.log.time().time.max(view.state.time()), Instant::now());
+            let (now, started) = (self.log.clocks().cluster_time(&view.state), Instant::now());
             let file = self.providers.clone();
             let decided = spawn_blocking(move || {
                 let known = Provider::valid_names(file.as_deref());

@@ -1,18 +1,18 @@
-//! Wall clock validation: decides whether this server's wall clock can be trusted, and what the time is if not.
-//! [`Clock`] is pure: its owner passes in the server's two clocks and the peers' responses. [`now`] reads the system clocks.
+//! A server's two notions of time (`docs/adr/0081`). [`Clock`] is pure: its owner passes in the host's two
+//! clocks and the peers' responses. [`now`] reads the system clocks.
 //!
 //! ```text
 //!   wall clock ───┐
-//!   boot clock ───┼─> Clock::calibrate ──> Calibration ──read(now)──> Reading { time, skew }
-//!   peer clocks ──┘                        (published)
+//!   boot clock ───┤                                      ┌─ read ──────────> Reading { time, skew }
+//!   peer clocks ──┼─> Clock::calibrate ──> Calibration ──┤
+//!   state time ───┘                        (published)   └─ cluster_time ──> timestamps of log entries
 //! ```
-//! A [`Calibration`] validates every later reading against the boot clock, so commands get a correct
-//! timestamp even if the wall clock is stepped between two calibrations.
+//! The *reading* is the best estimate of the wall-clock time, by which schedules fire. It follows the wall
+//! clock, unless that has jumped forward or differs from the peers' clocks. A [`Calibration`] validates every
+//! reading against the boot clock, so a step between two calibrations is noticed too.
 //!
-//! A clock that is ahead fires schedules early and pushes the state's monotonic time into the future. While
-//! that is suspected, no schedules fire and commands get the expected time instead. A clock that is behind
-//! fires schedules late or never; it is overridden only if two sources agree. The sources are the peers and
-//! the time that previous leaders wrote into the state.
+//! *Cluster time* measures backoffs and timeouts. It equals the reading, but never goes back. While the reading
+//! is earlier, it advances with the boot clock.
 
 #[cfg(test)]
 mod tests;
@@ -22,16 +22,20 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_raft::membership::MemberId;
+use berth_state::State;
 use berth_types::time::{Millis, Timestamp};
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 pub use berth_types::time::BootTime;
 
-/// If the wall clock moves by more than this relative to the boot clock, it is considered to have jumped.
-const JUMP_THRESHOLD: Millis = Millis(60_000);
+/// If the wall clock gains more than this on the boot clock, it is considered to have jumped. If it is behind
+/// cluster time by more than this, an operator must act.
+pub const JUMP_THRESHOLD: Millis = Millis(60_000);
+/// While cluster time is ahead, it loses one millisecond in this many, so that small leads disappear.
+const SLEW_DIVISOR: u64 = 100;
 /// Maximum tolerated skew between this clock and those of the peers.
-const SKEW_MAX: Millis = Millis(5_000);
+pub(crate) const SKEW_MAX: Millis = Millis(5_000);
 /// Peer clock samples with a longer round trip than this are too imprecise and are ignored.
 const ROUND_TRIP_MAX: Millis = Millis(1_000);
 /// Peer clock samples older than this are ignored.
@@ -49,18 +53,34 @@ pub struct Now {
     pub boot: BootTime,
 }
 
+impl Now {
+    /// Returns what the wall clock would show at `boot` if nothing stepped it.
+    fn extrapolate(self, boot: BootTime) -> Timestamp {
+        self.wall + boot.since(self.boot)
+    }
+}
+
+/// The cluster time in the replicated state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StateTime {
+    pub time: Timestamp,
+    /// See [`berth_types::model::ClockHistory::rewound`].
+    pub rewound: Millis,
+}
+
+impl StateTime {
+    pub fn of(state: &State) -> StateTime {
+        StateTime { time: state.time(), rewound: state.tables().header.clock.rewound }
+    }
+}
+
 /// The reason why the wall clock is not trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockSkew {
     /// The server has just started and has no peer samples yet.
     Unmeasured,
-    /// The wall clock was stepped, and no peer agrees with it.
-    Jumped {
-        /// The time that the wall clock should show.
-        expected: Timestamp,
-        /// The time that the wall clock shows.
-        wall: Timestamp,
-    },
+    /// The wall clock was stepped forward, and no peer's clock had that time before.
+    Jumped { by: Millis },
     /// The wall clock is ahead of the peers' median.
     Ahead { by: Millis },
     /// The wall clock is behind the peers' median.
@@ -75,46 +95,25 @@ impl ClockSkew {
             ClockSkew::Jumped { .. } | ClockSkew::Ahead { .. } | ClockSkew::Behind { .. } => true,
         }
     }
-
-    /// Returns `true` if this clock could fire schedules early.
-    pub fn suspends_schedules(&self) -> bool {
-        match self {
-            ClockSkew::Unmeasured | ClockSkew::Jumped { .. } | ClockSkew::Ahead { .. } => true,
-            ClockSkew::Behind { .. } => false,
-        }
-    }
 }
 
 impl fmt::Display for ClockSkew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ClockSkew::Unmeasured => write!(f, "the wall clock has not been compared with any peer's yet"),
-            ClockSkew::Jumped { expected, wall } => {
-                let (by, direction) = if wall >= expected {
-                    (wall.since(*expected), "forward")
-                } else {
-                    (expected.since(*wall), "backward")
-                };
-                write!(
-                    f,
-                    "the wall clock jumped {direction} by {by}; schedules are suspended while this server is \
-                 the leader"
-                )
-            }
+            ClockSkew::Jumped { by } => write!(
+                f,
+                "the wall clock jumped forward by {by}, which this server ignores; if the new time is right, \
+                 run `berth operator reset-clock`"
+            ),
             ClockSkew::Ahead { by } => {
-                write!(
-                    f,
-                    "the wall clock is {by} ahead of the other servers; schedules are suspended \
-                     while this server is the leader"
-                )
+                write!(f, "the wall clock is {by} ahead of the other servers, so this server uses their time")
             }
-            ClockSkew::Behind { by } => {
-                write!(
-                    f,
-                    "the wall clock is {by} behind the other servers; schedules may be late while \
-                     this server is the leader"
-                )
-            }
+            ClockSkew::Behind { by } => write!(
+                f,
+                "the wall clock is {by} behind the other servers; schedules may be late while this server is \
+                 the leader"
+            ),
         }
     }
 }
@@ -131,8 +130,13 @@ pub struct Reading {
 /// The result of a clock comparison, used to validate later readings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Calibration {
-    /// The last trusted time.
+    /// The latest time that this server has accepted. It does not follow the wall clock back, so that undoing a
+    /// backward step is not a jump.
     basis: Now,
+    /// The latest log entry timestamp in the state, and when it was first seen.
+    entry: Now,
+    /// See [`StateTime::rewound`].
+    rewound: Millis,
     peers: Option<PeerMedian>,
     /// Deadline for the first peer sample.
     first_sample_deadline: BootTime,
@@ -151,39 +155,49 @@ struct PeerMedian {
 
 impl Calibration {
     pub fn read(&self, now: Now) -> Reading {
-        let mut behind = None;
-        if let Some(peers) = self.peers {
-            let elapsed = now.boot.since(peers.at);
-            let (earlier, later) = (peers.earlier + elapsed, peers.later + elapsed);
-            let ahead = now.wall.since(later);
-            if ahead > SKEW_MAX {
-                return Reading { time: later, skew: Some(ClockSkew::Ahead { by: ahead }) };
-            }
-            let by = earlier.since(now.wall);
-            // If the peers agree with the wall clock, any earlier jump was a correction.
-            if by <= SKEW_MAX {
-                return Reading { time: now.wall, skew: None };
-            }
-            behind = Some(ClockSkew::Behind { by });
-            if peers.confirmed {
-                return Reading { time: earlier, skew: behind };
-            }
+        let steady = self.steady_wall(now);
+        let jump = (steady != now.wall).then(|| ClockSkew::Jumped { by: now.wall.since(steady) });
+        let Some(peers) = self.peers else {
+            let is_waiting = now.boot < self.first_sample_deadline;
+            return Reading { time: steady, skew: jump.or(is_waiting.then_some(ClockSkew::Unmeasured)) };
+        };
+        let elapsed = now.boot.since(peers.at);
+        let (earlier, later) = (peers.earlier + elapsed, peers.later + elapsed);
+        let (ahead, behind) = (now.wall.since(later), earlier.since(now.wall));
+        if ahead > SKEW_MAX {
+            Reading { time: later, skew: jump.or(Some(ClockSkew::Ahead { by: ahead })) }
+        } else if behind > SKEW_MAX {
+            let time = if peers.confirmed { earlier } else { steady };
+            Reading { time, skew: Some(ClockSkew::Behind { by: behind }) }
+        } else {
+            // The peers agree with the wall clock, so any jump was a correction.
+            Reading { time: now.wall, skew: None }
         }
-        let expected = self.basis.wall + now.boot.since(self.basis.boot);
-        if now.wall.0.abs_diff(expected.0) > JUMP_THRESHOLD.0 {
-            let skew = ClockSkew::Jumped { expected, wall: now.wall };
-            return Reading { time: expected, skew: Some(skew) };
-        }
-        let is_waiting = self.peers.is_none() && now.boot < self.first_sample_deadline;
-        Reading { time: now.wall, skew: behind.or(is_waiting.then_some(ClockSkew::Unmeasured)) }
+    }
+
+    /// Returns the wall clock without any forward jump. Peers compare their clocks with this one, so that a jump
+    /// of all clocks at once does not confirm itself.
+    pub fn steady_wall(&self, now: Now) -> Timestamp {
+        let expected = self.basis.extrapolate(now.boot).max(self.entry_floor(now.boot) - self.rewound);
+        if now.wall.since(expected) > JUMP_THRESHOLD { expected } else { now.wall }
+    }
+
+    /// Returns the cluster time at `now`. `state` may be newer than this calibration.
+    pub fn cluster_time(&self, now: Now, state: StateTime) -> Timestamp {
+        self.read(now).time.max(state.time).max(self.entry_floor(now.boot) - state.rewound)
+    }
+
+    /// Returns the earliest timestamp that a log entry may have, given the time that has elapsed.
+    fn entry_floor(&self, boot: BootTime) -> Timestamp {
+        let elapsed = boot.since(self.entry.boot).0;
+        self.entry.wall + Millis(elapsed - elapsed / SLEW_DIVISOR)
     }
 }
 
 /// Tracks the local wall clock against the boot clock and peer samples.
 #[derive(Debug)]
 pub struct Clock {
-    basis: Now,
-    first_sample_deadline: BootTime,
+    calibration: Calibration,
     peers: BTreeMap<MemberId, Now>,
 }
 
@@ -191,7 +205,10 @@ impl Clock {
     /// Creates the clock of a server that starts at `now`. A `standalone` server has no peers to wait for.
     pub fn new(now: Now, standalone: bool) -> Clock {
         let first_sample_deadline = if standalone { now.boot } else { now.boot + FIRST_SAMPLE_TIMEOUT };
-        Clock { basis: now, first_sample_deadline, peers: BTreeMap::new() }
+        let entry = Now { wall: Timestamp(0), ..now };
+        let calibration =
+            Calibration { basis: now, entry, rewound: Millis(0), peers: None, first_sample_deadline };
+        Clock { calibration, peers: BTreeMap::new() }
     }
 
     /// Records a peer's wall clock. `sent` and `received` are the request and response times on the local
@@ -203,20 +220,27 @@ impl Clock {
         }
     }
 
-    /// Compares the clocks. `state_time` is the time in the replicated state. Each calibration starts from
-    /// the last trusted time, so gradual drift does not add up to a jump.
-    pub fn calibrate(&mut self, now: Now, state_time: Timestamp) -> Calibration {
+    /// Compares the clocks. Each calibration starts from the last one, so gradual drift does not add up to a jump.
+    pub fn calibrate(&mut self, now: Now, state: StateTime) -> Calibration {
         self.peers.retain(|_, peer| now.boot.since(peer.boot) <= SAMPLE_AGE_MAX);
-        let peers = self.peers_at(now, state_time);
-        let calibration =
-            Calibration { basis: self.basis, peers, first_sample_deadline: self.first_sample_deadline };
-        self.basis = Now { wall: calibration.read(now).time, boot: now.boot };
-        Calibration { basis: self.basis, ..calibration }
+        let mut next = self.calibration;
+        // A clock that was ahead of its peers is not right just because they have stopped responding.
+        let was_ahead = next.read(now).time < now.wall;
+        next.peers = self.peers_at(now, state.time).or(next.peers.filter(|_| was_ahead));
+        if state.time + state.rewound > next.entry_floor(now.boot) {
+            next.entry = Now { wall: state.time + state.rewound, ..now };
+        }
+        if state.rewound != next.rewound {
+            (next.rewound, next.basis) = (state.rewound, now);
+        }
+        let accepted = next.read(now).time.max(next.steady_wall(now));
+        next.basis = Now { wall: accepted.max(next.basis.extrapolate(now.boot)), ..now };
+        self.calibration = next;
+        next
     }
 
     fn peers_at(&self, now: Now, state_time: Timestamp) -> Option<PeerMedian> {
-        let mut walls: Vec<Timestamp> =
-            self.peers.values().map(|peer| peer.wall + now.boot.since(peer.boot)).collect();
+        let mut walls: Vec<Timestamp> = self.peers.values().map(|peer| peer.extrapolate(now.boot)).collect();
         walls.sort_unstable();
         let (earlier, later) = (*walls.get(walls.len().checked_sub(1)? / 2)?, *walls.get(walls.len() / 2)?);
         let confirmed = walls.len() > 1 || state_time.since(now.wall) > SKEW_MAX;
@@ -242,5 +266,21 @@ pub struct Clocks {
 impl Clocks {
     pub fn read(&self) -> Reading {
         self.calibration.borrow().read(now())
+    }
+
+    /// See [`Calibration::steady_wall`].
+    pub fn steady_wall(&self) -> Timestamp {
+        self.calibration.borrow().steady_wall(now())
+    }
+
+    /// See [`Calibration::cluster_time`].
+    pub fn cluster_time(&self, state: &State) -> Timestamp {
+        self.calibration.borrow().cluster_time(now(), StateTime::of(state))
+    }
+
+    /// Returns by how much cluster time is ahead of the wall-clock time.
+    pub fn lead(&self, state: &State) -> Millis {
+        let (calibration, now) = (*self.calibration.borrow(), now());
+        calibration.cluster_time(now, StateTime::of(state)).since(calibration.read(now).time)
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
+use berth_raft::node::INITIALIZED_MARKER;
 use berth_types::id::ClusterId;
 
 use crate::raft_log::rate_limit::RateLimit;
@@ -94,7 +95,7 @@ pub enum Error {
 }
 
 impl Config {
-    /// Validates everything that can be checked without opening a file or port.
+    /// Validates everything that can be checked without opening the log or a port.
     ///
     /// # Errors
     /// Returns the first problem found.
@@ -105,10 +106,12 @@ impl Config {
         match &self.bootstrap {
             Bootstrap::Standalone { .. } => Ok(()),
             Bootstrap::Initial { id, members, .. } => {
-                if !matches!(members.len(), 1 | 3 | 5) {
+                // On later starts, the list only helps to find members that have moved.
+                let is_new = !self.data_dir.join(INITIALIZED_MARKER).exists();
+                if is_new && !matches!(members.len(), 1 | 3 | 5) {
                     return Err(Error::Size(members.len()));
                 }
-                if !members.iter().any(|(listed, _)| listed == id) {
+                if is_new && !members.iter().any(|(listed, _)| listed == id) {
                     return Err(Error::NotListed(*id));
                 }
                 check_distinct(members)

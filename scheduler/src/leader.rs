@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use berth_proto::agent::{self, rejected::Code};
 use berth_raft::entry::EntryId;
+use berth_state::State;
 use berth_types::command::event::{EventId, StateEvent};
 use berth_types::command::{Command, NodeReport, Registration};
 use berth_types::id::{ClusterId, NodeHandle};
@@ -51,10 +52,19 @@ const STALL_DIVISOR: u64 = 4;
 pub struct Now {
     /// The best estimate of the wall-clock time; see [`crate::clock`].
     pub time: Timestamp,
+    /// By how much cluster time is ahead of `time`. Normally zero.
+    pub lead: Millis,
     /// Monotonic time since an arbitrary origin.
     pub monotonic: Millis,
-    /// Set while the wall clock may be ahead. No schedules fire meanwhile.
+    /// Set until the wall clock has been compared with a peer's. No schedules fire meanwhile.
     pub schedules_suspended: bool,
+}
+
+impl Now {
+    /// Returns the time by which timers are due.
+    fn cluster_time(self, state: &State) -> Timestamp {
+        (self.time + self.lead).max(state.time())
+    }
 }
 
 /// Agent heartbeat and lease settings.
@@ -121,7 +131,7 @@ pub struct Leader {
     sent_uploads: BTreeMap<ConnectionId, BTreeSet<String>>,
     /// Monotonic time of the last input.
     last_input: Millis,
-    /// Wall-clock time of the last input.
+    /// Cluster time of the last input.
     time: Timestamp,
     tickets: u64,
     outputs: Vec<Output>,
@@ -147,7 +157,7 @@ impl Leader {
             needs_addresses: BTreeSet::new(),
             sent_uploads: BTreeMap::new(),
             last_input: now.monotonic,
-            time: now.time,
+            time: now.time + now.lead,
             tickets: 0,
             outputs: Vec::new(),
         }
@@ -162,7 +172,7 @@ impl Leader {
             self.tasks.disconnections.extend(gap);
         }
         self.last_input = self.last_input.max(now.monotonic);
-        self.time = now.time;
+        self.time = now.time + now.lead;
         match input {
             Input::View(view) => self.on_view(view, now),
             Input::Opened(connection) => {
@@ -215,16 +225,18 @@ impl Leader {
         if view.applied <= self.view.applied {
             return;
         }
+        let was_rewound = view.state.time() < self.view.state.time();
         self.view = view;
         let view = Arc::clone(&self.view);
         match view.events_after(self.seen) {
-            Ok(events) => {
+            Ok(events) if !was_rewound => {
                 let events: Vec<RecordedEvent> = events.copied().collect();
                 self.tasks.observe(&view, &events, now);
                 self.notify_sessions(&view, &events);
             }
-            Err(_) => {
-                // Events since the last view were dropped from the buffer, so resynchronize from the state.
+            Ok(_) | Err(_) => {
+                // Events since the last view were dropped from the buffer, or a clock reset has changed
+                // timestamps without events, so resynchronize from the state.
                 self.tasks.rebuild(&view, now);
                 self.check_sessions(&view);
             }

@@ -58,6 +58,15 @@ impl Collector for RaftCollector {
         gauge(e, "in_flight_proposals", "Proposals awaiting a response", waiting)?;
         counter(e, "rejected_proposals", "Proposals rejected because of overload", rejected)?;
         counter(e, "leader_changes", "Leader changes observed by this server", read(&raft.leader_changes))?;
+        let help = "Number of times that the election timeout is doubled because elections failed";
+        gauge(e, "election_backoff_level", help, read(&raft.election_backoff))?;
+        let help =
+            "Members that do not respond to the leader or whose logs do not advance; 0 on other servers";
+        gauge(e, "unhealthy_members", help, read(&raft.unhealthy_members))?;
+        let help = "Other servers to which this server cannot connect";
+        gauge(e, "unreachable_peers", help, read(&raft.unreachable_peers))?;
+        let help = "Median duration of the last nine durable log writes, in milliseconds";
+        gauge(e, "recent_fsync_milliseconds", help, read(&raft.write_latency_ms))?;
         let dropped = read(&raft.messages_dropped);
         counter(e, "dropped_messages", "Peer messages dropped because a queue was full", dropped)?;
         counter(e, "written_entries", "Entries written to the log", read(&raft.entries_written))?;
@@ -120,10 +129,10 @@ impl Collector for SchedulerCollector {
             u64::from(self.log.is_leader()),
         )?;
         let skewed = self.log.time().skew.is_some_and(|skew| skew.is_alarm());
-        let help = "1 if this server's wall clock is skewed, otherwise 0. Skew on the leader suspends or delays \
-            schedules";
-        gauge(e, "skewed_clocks", help, u64::from(skewed))?;
-        let now = self.log.time().time.max(view.state.time());
+        gauge(e, "skewed_clocks", "1 if this server's wall clock is skewed, otherwise 0", u64::from(skewed))?;
+        let help = "Time by which cluster time is ahead of the wall clock, in seconds";
+        gauge(e, "time_ahead_seconds", help, self.log.clocks().lead(&view.state).0 / 1000)?;
+        let now = self.log.clocks().cluster_time(&view.state);
         let late = due::next_timer(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
         let help = "Age of the oldest overdue timer, in seconds";
         gauge(e, "timer_lag_seconds", help, late)?;

@@ -104,7 +104,7 @@ impl Notifier {
             tokio::select! {
                 _ = tick.tick() => {
                     let view = self.log.latest();
-                    let now = self.log.time().time.max(view.state.time());
+                    let now = self.log.clocks().cluster_time(&view.state);
                     for (handle, notification) in in_flight.start_due(&view.state, now) {
                         sending.push(self.deliver(handle, notification));
                     }

@@ -33,13 +33,14 @@ use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::RequestId;
-use berth_types::time::Timestamp;
+use berth_types::model::Token;
+use berth_types::time::{Millis, Timestamp};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 use tracing::Instrument as _;
 use tracing::field::{Empty, display};
 
-use crate::clock::{ClockSkew, Clocks, Reading};
+use crate::clock::{ClockSkew, Clocks, JUMP_THRESHOLD, Reading};
 use disk_space::DiskSpace;
 use rate_limit::{RateLimit, RateLimiter};
 use retry::{Leadership, RetryState};
@@ -105,7 +106,7 @@ impl Request {
         }
     }
 
-    /// Builds the log entry for a proposal in `term` at `time`, based on this state.
+    /// Builds the log entry for a proposal in `term` at the cluster time `time`, based on this state.
     pub fn into_envelope(self, state: &State, term: u64, time: Timestamp) -> Envelope {
         let header = state.tables().header;
         let audit_event =
@@ -114,7 +115,7 @@ impl Request {
             feature_level: header.feature_level,
             cluster_epoch: header.cluster_epoch,
             term,
-            time,
+            time: state.entry_time(time),
             request: self.key,
             actor: self.actor,
             origin: self.origin,
@@ -158,9 +159,32 @@ impl Log {
         }
     }
 
-    /// Returns the current time and any suspected clock skew.
+    /// Returns the wall-clock time and any suspected clock skew. To compare the present with a timestamp in the
+    /// state, use [`Clocks::cluster_time`] instead.
     pub fn time(&self) -> Reading {
         self.clocks.read()
+    }
+
+    pub fn clocks(&self) -> &Clocks {
+        &self.clocks
+    }
+
+    /// Returns the warning for operators if cluster time is far ahead of the wall clock.
+    pub fn time_ahead_alarm(&self) -> Option<String> {
+        let lead = self.clocks.lead(&self.latest().state);
+        (lead > JUMP_THRESHOLD && self.time().skew != Some(ClockSkew::Unmeasured)).then(|| {
+            // Round to minutes, so that all servers report the same text.
+            let lead = Millis((lead + Millis(30_000)).0 / 60_000 * 60_000);
+            format!(
+                "cluster time is {lead} ahead of the wall clock, which delays schedules; if the wall clock is \
+                 right, run `berth operator reset-clock`"
+            )
+        })
+    }
+
+    /// See [`State::is_token_expired`].
+    pub fn is_token_expired(&self, state: &State, token: &Token) -> bool {
+        state.is_token_expired(token, self.clocks.cluster_time(state), self.time().time)
     }
 
     pub fn node(&self) -> &NodeHandle<Arc<Applied>> {
@@ -287,8 +311,7 @@ impl Log {
         if !self.disk_space().admits(&request.command) {
             return Err(ProposeError::Busy { retry_after_ms: DISK_FULL_RETRY_MS });
         }
-        let Reading { time, skew } = self.time();
-        if skew == Some(ClockSkew::Unmeasured) {
+        if self.time().skew == Some(ClockSkew::Unmeasured) {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
         let priority = request.priority();
@@ -300,7 +323,10 @@ impl Log {
             index = Empty
         );
         let target = run_logging::run_of_command(&request.command);
-        let envelope = request.into_envelope(&self.latest().state, term, time);
+        let envelope = {
+            let state = &self.latest().state;
+            request.into_envelope(state, term, self.clocks.cluster_time(state))
+        };
         let proposal =
             self.node.propose_with_priority(priority, term, feature_level::encode_entry(&envelope)?.into());
         let outcome = proposal.instrument(span.clone()).await;

@@ -318,7 +318,7 @@ fn node_config(
             (bootstrap(&name, 1, &members)?, Vec::new(), peer_address.to_string())
         }
         Bootstrap::Initial { cluster, id, members } => {
-            (bootstrap(cluster, *id, members)?, Vec::new(), address_of(*id, members, peer_address))
+            (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members, peer_address))
         }
         Bootstrap::Join { id, cluster, members } => {
             (join(ClusterId(cluster.0), *id)?, members.clone(), address_of(*id, members, peer_address))

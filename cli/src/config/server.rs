@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use berth_logstore::index;
 use berth_logstore::limits::Limits;
 use berth_raft::config::{ELECTION_TIMEOUTS, Settings};
+use berth_raft::node::INITIALIZED_MARKER;
 use berth_scheduler::config::KEYS;
 use berth_scheduler::logs;
 use berth_types::resources::MEMORY;
@@ -37,7 +38,8 @@ pub(crate) struct Server {
     pub(crate) cluster: String,
     /// Member ID of this server.
     pub(crate) id: u64,
-    /// Initial members, as `ID=HOST:PORT` with their peer addresses. Empty for a single-server cluster.
+    /// Initial members, as `ID=HOST:PORT` with their peer addresses. Empty for a single-server cluster. On
+    /// later starts, the addresses to try for members that do not respond at their recorded ones.
     pub(crate) members: Vec<String>,
     /// Join token from `berth operator join-token`, used when the server first joins a cluster. For a cluster
     /// without TLS, the cluster ID printed by `berth operator add`.
@@ -145,6 +147,21 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
     if server.members.is_empty() {
         return Ok(vec![(server.id, server.peer_listen.to_string())]);
     }
+    let members = listed_members(server)?;
+    if server.data_dir.join(INITIALIZED_MARKER).exists() || server.join.is_some() {
+        return Ok(members);
+    }
+    if ![1, 3, 5].contains(&members.len()) {
+        return Err(format!("a cluster must start with 1, 3 or 5 members, not {}", members.len()));
+    }
+    if !members.iter().any(|(id, _)| *id == server.id) {
+        return Err(format!("this server's ID, {}, is not in the list", server.id));
+    }
+    Ok(members)
+}
+
+/// Parses `server.members`.
+pub(crate) fn listed_members(server: &Server) -> Result<Vec<(u64, String)>, String> {
     let mut members = Vec::new();
     for text in &server.members {
         let invalid = || format!("invalid member `{text}`: expected ID=HOST:PORT, such as 1=10.0.0.1:7071");
@@ -158,12 +175,6 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
             return Err(format!("duplicate ID or address in `{text}`"));
         }
         members.push((id, address.to_owned()));
-    }
-    if ![1, 3, 5].contains(&members.len()) && server.join.is_none() {
-        return Err(format!("a cluster must start with 1, 3 or 5 members, not {}", members.len()));
-    }
-    if server.join.is_none() && !members.iter().any(|(id, _)| *id == server.id) {
-        return Err(format!("this server's ID, {}, is not in the list", server.id));
     }
     Ok(members)
 }

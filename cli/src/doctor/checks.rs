@@ -29,6 +29,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     redundancy(survey, &mut findings);
     servers::alarms(survey, &mut findings);
     servers::metrics(survey, &mut findings);
+    servers::connections(survey, &mut findings);
     releases(survey, &mut findings);
     if let Some(nodes) = &survey.nodes {
         absent_nodes(nodes, &mut findings);
@@ -83,8 +84,9 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
             format_names("server", unresponsive.map(|member| format!("{} at {}", member.id, member.address)));
         let unresponsive =
             unresponsive.map(|servers| format!("; no response from {servers}")).unwrap_or_default();
-        let remedy = "start a majority of the servers and make sure they can reach each other; if they are \
-         permanently lost, see docs/guides/disaster-recovery.md";
+        let remedy = "start a majority of the servers and make sure they can reach each other; if their addresses \
+         have changed, restart them with `--member ID=HOST:PORT` for each; if they are permanently lost, \
+         see docs/guides/disaster-recovery.md";
         findings.push(Finding::problem(
             "no_leader",
             format!("the cluster has no leader{unresponsive}"),
@@ -105,6 +107,11 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
                  replacement"
             );
             findings.push(Finding::problem("server_unreachable", text, remedy));
+        } else if member.healthy == Some(false) {
+            let text = format!("server {id} responds, but its log does not advance");
+            let remedy =
+                "check its disk, its network and its log, and follow docs/alerts/BerthMemberUnhealthy.md";
+            findings.push(Finding::problem("server_stalled", text, remedy));
         } else if lag > LAG_ENTRIES_MAX {
             let text = format!("server {id} is {lag} entries behind the leader");
             findings.push(Finding::problem(

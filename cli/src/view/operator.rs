@@ -10,17 +10,22 @@ use crate::output::{labels, units};
 
 pub(crate) fn members(members: &[MemberView]) -> String {
     let mut table =
-        Table::new(["ID", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "LOG", "REACHABLE"]).right([0, 4]);
+        Table::new(["ID", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "LOG", "HEALTH"]).right([0, 4]);
     for member in members {
         let client = if member.client_address.is_empty() { "-" } else { &member.client_address };
-        let reachable = member.reachable.map_or("-", |reachable| if reachable { "yes" } else { "no" });
+        let health = match (member.reachable, member.healthy) {
+            (None, _) => "-",
+            (Some(false), _) => "unreachable",
+            (Some(true), Some(false)) => "stalled",
+            (Some(true), Some(true) | None) => "healthy",
+        };
         table.row([
             member.id.to_string(),
             labels::member_role(member.role()).to_owned(),
             member.address.clone(),
             client.to_owned(),
             member.match_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
-            reachable.to_owned(),
+            health.to_owned(),
         ]);
     }
     table.render()
@@ -173,11 +178,12 @@ mod tests {
             client_address: format!("10.0.0.{id}:7070"),
             match_index,
             reachable,
+            healthy: reachable,
         };
         insta::assert_snapshot!(members(&[member(1, 1, Some(120), Some(true)), member(4, 3, None, Some(false))]), @r"
-        ID  ROLE     PEER ADDRESS   CLIENT ADDRESS  LOG  REACHABLE
-         1  leader   10.0.0.1:7071  10.0.0.1:7070   120  yes
-         4  learner  10.0.0.4:7071  10.0.0.4:7070     -  no
+        ID  ROLE     PEER ADDRESS   CLIENT ADDRESS  LOG  HEALTH
+         1  leader   10.0.0.1:7071  10.0.0.1:7070   120  healthy
+         4  learner  10.0.0.4:7071  10.0.0.4:7070     -  unreachable
         ");
     }
 }

@@ -176,6 +176,8 @@ pub enum Command {
     SetRetention(RetentionUpdate),
     /// Sets the UID range for new runs.
     SetUserIds(UserIds),
+    /// Sets cluster time to a wall-clock time that an operator has confirmed.
+    ResetClock(Timestamp),
     /// Deletes an unused volume and its files.
     DeleteVolume {
         tenant: String,
@@ -256,6 +258,7 @@ canonical!(enum Command {
     40: Backfill(request),
     41: ControlBatch { 1: id, 2: action },
     50: SetRetention(change),
+    55: ResetClock(time),
     60: SetUserIds(ids),
     61: DeleteVolume { 1: tenant, 2: volume },
     62: Upload(part),

@@ -21,8 +21,8 @@ pub use access::{
 };
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use cluster::{
-    Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase, Retention,
-    STOP_AFTER_S, UserIds,
+    ClockHistory, Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase,
+    Retention, STOP_AFTER_S, TimeGap, UserIds,
 };
 pub use identity::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,

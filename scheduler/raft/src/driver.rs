@@ -168,6 +168,8 @@ impl<O> Driver<O> {
             Input::TicksMissed { ticks } => self.on_ticks_missed(ticks),
             Input::Message(message) => self.on_message(message),
             Input::HandshakeCompleted { peer, incarnation } => self.on_handshake(peer, incarnation),
+            Input::Listening { address } => self.members.record_advertised(address),
+            Input::Located { member, address } => self.members.record_address(member, address),
             Input::Unreachable { peer } => self.with_raw(|raw| raw.report_unreachable(peer)),
             Input::Propose { request, term, data } => self.on_propose(request, term, data),
             Input::Read { request } => self.on_read(request),
@@ -236,6 +238,7 @@ impl<O> Driver<O> {
         self.expire_snapshots();
         if self.is_leader() {
             self.promote_learners();
+            self.update_addresses();
             self.check_disk();
             self.update_peers();
         }
@@ -249,7 +252,7 @@ impl<O> Driver<O> {
             tracing::warn!(peer = message.from, "dropping an append message with non-contiguous entries");
             return;
         }
-        self.members.record_contact(message.from, self.tick);
+        self.members.record_contact(&message, self.tick);
         self.record_response(&message);
         match message.get_msg_type() {
             MessageType::MsgSnapshot => self.on_snapshot_message(message),

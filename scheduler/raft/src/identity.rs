@@ -54,6 +54,7 @@ impl Identity {
             incarnation: self.incarnation,
             address: address.to_owned(),
             // These fields are per process, and are set by the transport.
+            listen: String::new(),
             start: 0,
             written: 0,
             signed_epoch: String::new(),

@@ -54,6 +54,8 @@ pub enum Change {
     Promote { id: MemberId, incarnation: u64 },
     /// Removes a member permanently.
     Remove { id: MemberId },
+    /// Records a member's new peer address.
+    Move { id: MemberId, address: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -131,6 +133,9 @@ impl Membership {
                 let last_voter = self.voters().all(|voter| voter == *id);
                 !last_voter && self.members.remove(id).is_some()
             }
+            Change::Move { id, address } => {
+                self.members.get_mut(id).map(|member| member.address.clone_from(address)).is_some()
+            }
         }
     }
 
@@ -182,6 +187,12 @@ impl Change {
                 change.set_change_type(ConfChangeType::RemoveNode);
                 change.node_id = *id;
             }
+            // raft-rs knows no addresses, and ignores a change that has no node ID.
+            Self::Move { id, address } => {
+                change.set_change_type(ConfChangeType::AddNode);
+                let member = peer::Member { id: *id, address: address.clone(), ..peer::Member::default() };
+                change.set_context(Bytes::from(member.encode_to_vec()));
+            }
         }
         change
     }
@@ -197,7 +208,10 @@ impl Change {
             }
             ConfChangeType::AddNode => {
                 let member = peer::Member::decode(change.context.as_ref()).ok()?;
-                Some(Self::Promote { id, incarnation: member.incarnation })
+                Some(match id {
+                    raft::INVALID_ID => Self::Move { id: member.id, address: member.address },
+                    id => Self::Promote { id, incarnation: member.incarnation },
+                })
             }
             ConfChangeType::RemoveNode => Some(Self::Remove { id }),
         }

@@ -30,6 +30,8 @@ impl Default for Durations {
 pub struct Metrics {
     /// Duration of one durable write of the log.
     pub fsync: Durations,
+    /// Median duration of the latest durable writes of the log, in milliseconds (gauge).
+    pub write_latency_ms: AtomicU64,
     /// Durable writes of the log (counter).
     pub writes: AtomicU64,
     /// Entries written to the log (counter).
@@ -46,6 +48,12 @@ pub struct Metrics {
     pub proposals_rejected: AtomicU64,
     /// Leader changes observed by this member (counter).
     pub leader_changes: AtomicU64,
+    /// Number of times that the election timeout is currently doubled (gauge).
+    pub election_backoff: AtomicU64,
+    /// Followers that are not healthy; 0 unless this member is the leader (gauge).
+    pub unhealthy_members: AtomicU64,
+    /// Peers to which this member has had no connection for several seconds (gauge).
+    pub unreachable_peers: AtomicU64,
     /// Messages to peers dropped because the queue was full (counter).
     pub messages_dropped: AtomicU64,
     /// Snapshots built or fetched (counter).

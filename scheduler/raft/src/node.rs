@@ -68,7 +68,8 @@ pub struct Config {
     pub mode: StartMode,
     /// This member's peer address, as `host:port`.
     pub address: String,
-    /// Seed peers to contact before the log provides the membership. Required for a joining member.
+    /// Addresses to try for members that the log does not list yet, or that do not respond at the address in
+    /// the log. Required for a joining member, and after all members have moved.
     pub peers: Vec<(MemberId, String)>,
     pub settings: Settings,
     /// Random value generated at each start. Seeds the election timeouts and identifies this process.
@@ -134,7 +135,12 @@ impl Node {
         }
         let (log, snapshots) = (Arc::new(opened.log), Arc::new(opened.snapshots));
         observer.on_restored(opened.applier.machine(), opened.applier.applied());
-        let driver = Driver::new(opened.start)?;
+        let listen = listener.local_addr().map_err(StartError::Listener)?;
+        let mut driver = Driver::new(opened.start)?;
+        // An unspecified IP address cannot be used to reach this member.
+        if !listen.ip().is_unspecified() {
+            driver.step(driver::Input::Listening { address: config.address.clone() });
+        }
 
         let (input_queue, inputs) = sync_channel(INPUT_QUEUE_MAX);
         let (write_queue, writes) = sync_channel(config.settings.writes_max * 2 + 16);
@@ -148,10 +154,15 @@ impl Node {
         let admission =
             Admission::new(identity.clone(), peering.keys.clone(), Arc::clone(&log), status.clone());
         let local = Arc::new(input_queue.clone());
-        let local_identity =
-            transport::LocalIdentity { identity: &identity, address: &config.address, start: config.seed };
+        let local_identity = transport::LocalIdentity {
+            identity: &identity,
+            address: &config.address,
+            listen,
+            start: config.seed,
+            configured_peers: &config.peers,
+        };
         let transport = Transport::new(local_identity, admission, local, dialer, tasks.clone());
-        transport.set_members(&driver.status().membership, &config.peers);
+        transport.set_members(&driver.status().membership);
         transport::serve(&transport, listener, peering, Arc::clone(&snapshots), forward);
 
         let fatal = Arc::new(OnceLock::new());
@@ -168,7 +179,6 @@ impl Node {
             fetcher: transport.fetcher(Arc::clone(&snapshots)),
             transport: transport.clone(),
             member: identity.member,
-            seed_peers: config.peers.clone(),
             defer_snapshots: Arc::clone(&defer_snapshots),
             snapshot_requested: Arc::clone(&snapshot_requested),
             metrics: Arc::clone(&metrics),
@@ -261,6 +271,8 @@ pub enum StartError {
     /// raft-rs rejected the recovered state.
     #[error(transparent)]
     Driver(#[from] driver::StartError),
+    #[error("cannot get the address of the peer listener")]
+    Listener(#[source] std::io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
     #[error("cannot use the TLS certificates for peer connections")]

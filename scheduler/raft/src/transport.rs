@@ -5,6 +5,7 @@
 //! have been verified.
 
 pub(crate) mod backlog;
+mod addresses;
 mod admission;
 mod fetch;
 mod forward;
@@ -12,7 +13,9 @@ mod peer;
 mod server;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -29,6 +32,7 @@ use crate::identity::Identity;
 use crate::membership::{MemberId, Membership};
 use crate::peer::peer_client::PeerClient;
 use crate::storage::snapshots::SnapshotStore;
+use crate::transport::addresses::AddressBook;
 use crate::transport::backlog::Backlog;
 
 pub use admission::{Admission, Rejection};
@@ -76,6 +80,8 @@ struct Shared {
     own: crate::peer::Identity,
     admission: Admission,
     local: Arc<dyn LocalMember>,
+    /// Locked while `peers` is replaced, so that the two agree.
+    addresses: Mutex<AddressBook>,
     peers: ArcSwap<BTreeMap<MemberId, Peer>>,
     connector: Connector,
     tasks: Tasks,
@@ -91,6 +97,8 @@ struct Peer {
     /// The channel for all calls except the Raft message stream, which has its own connection to avoid
     /// head-of-line blocking.
     channel: Channel,
+    /// Set while the Raft message stream has been down for several seconds.
+    unreachable: Arc<AtomicBool>,
     cancel: CancellationToken,
 }
 
@@ -118,9 +126,13 @@ impl std::fmt::Debug for Shared {
 #[derive(Debug, Clone, Copy)]
 pub struct LocalIdentity<'a> {
     pub identity: &'a Identity,
+    /// The peer address to advertise.
     pub address: &'a str,
+    pub listen: SocketAddr,
     /// Distinguishes this process from earlier processes of the same member.
     pub start: u64,
+    /// See [`crate::node::Config::peers`].
+    pub configured_peers: &'a [(MemberId, String)],
 }
 
 impl Transport {
@@ -132,28 +144,39 @@ impl Transport {
         dialer: Dialer,
         tasks: Tasks,
     ) -> Self {
-        let LocalIdentity { identity, address, start } = own;
+        let LocalIdentity { identity, address, listen, start, configured_peers } = own;
         let own = crate::peer::Identity {
             start,
+            listen: listen.to_string(),
             written: admission.written(),
             signed_epoch: admission.signed_epoch(),
             ..identity.to_proto(address)
         };
         let (peers, connector) = (ArcSwap::default(), Connector(dialer));
-        Self { shared: Arc::new(Shared { own, admission, local, peers, connector, tasks }) }
+        let addresses = Mutex::new(AddressBook::new(identity.member, configured_peers));
+        Self { shared: Arc::new(Shared { own, admission, local, addresses, peers, connector, tasks }) }
     }
 
-    /// Connects to new members and disconnects from removed ones. `seed_peers` are members that may not be in
-    /// the log yet.
-    pub fn set_members(&self, membership: &Membership, seed_peers: &[(MemberId, String)]) {
-        let mut desired: BTreeMap<MemberId, String> = seed_peers
-            .iter()
-            .filter(|(id, _)| !membership.was_removed(*id))
-            .map(|(id, address)| (*id, address.clone()))
-            .collect();
-        desired.extend(membership.members().map(|member| (member.id, member.address.clone())));
-        desired.remove(&self.shared.own.member_id);
+    /// Connects to new members and disconnects from removed ones.
+    pub fn set_members(&self, membership: &Membership) {
+        self.with_addresses(|addresses| addresses.set_members(membership));
+    }
 
+    /// Returns the number of peers to which this member has had no connection for several seconds.
+    pub fn unreachable_peers(&self) -> usize {
+        self.shared.peers.load().values().filter(|peer| peer.unreachable.load(Ordering::Relaxed)).count()
+    }
+
+    /// Runs `change` on the address book, then reconnects to every peer whose address it has changed.
+    fn with_addresses<T>(&self, change: impl FnOnce(&mut AddressBook) -> T) -> T {
+        // A panic aborts the process, so the book is never left half changed.
+        let mut addresses = self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut addresses);
+        self.set_peers(addresses.preferred());
+        result
+    }
+
+    fn set_peers(&self, desired: BTreeMap<MemberId, String>) {
         let before = self.shared.peers.load_full();
         let mut after = BTreeMap::new();
         for (id, address) in desired {
@@ -186,7 +209,14 @@ impl Transport {
         let channel = endpoint.connect_with_connector_lazy(self.shared.connector.clone());
         let queued = Arc::<Backlog>::default();
         let waiting = peer::SendQueue { queue: waiting, queued: Arc::clone(&queued) };
-        let link = peer::Link { shared: Arc::clone(&self.shared), peer: id, endpoint, send_queue: waiting };
+        let unreachable = Arc::<AtomicBool>::default();
+        let link = peer::Link {
+            shared: Arc::clone(&self.shared),
+            peer: id,
+            address: address.clone(),
+            unreachable: Arc::clone(&unreachable),
+            send_queue: waiting,
+        };
         let cancelled = cancel.clone();
         self.shared.tasks.spawn(async move {
             cancelled.run_until_cancelled(link.run()).await;
@@ -201,7 +231,7 @@ impl Transport {
         self.shared.tasks.spawn(async move {
             cancelled.run_until_cancelled(forwarder.run()).await;
         });
-        Some(Peer { address, queue, queued, requests, channel, cancel })
+        Some(Peer { address, queue, queued, requests, channel, unreachable, cancel })
     }
 
     /// Queues a Raft message. Returns `false` if the peer is unknown or its queue is full.
@@ -249,7 +279,7 @@ pub async fn announce(address: &str, dialer: Dialer, signed_epoch: String) {
     let identity = Some(crate::peer::Identity { signed_epoch, ..Default::default() });
     let channel = endpoint.connect_with_connector_lazy(Connector(dialer));
     // The response does not matter to the caller.
-    let _ = client(channel).hello(crate::peer::HelloRequest { identity, to: 0 }).await;
+    let _ = client(channel).hello(crate::peer::HelloRequest { identity, ..Default::default() }).await;
 }
 
 fn failed(member: MemberId, status: tonic::Status) -> Error {
@@ -279,6 +309,8 @@ pub trait LocalMember: Send + Sync + 'static {
     /// Reports that this member and a peer have persisted each other's incarnation (the ID of a member's data
     /// directory). Waits until the report is queued.
     async fn on_handshake(&self, peer: MemberId, incarnation: u64);
+    /// Reports that a member, possibly this one, was reached at `address`. Waits until the report is queued.
+    async fn on_located(&self, member: MemberId, address: String);
     /// A peer could not be reached. Messages to it were lost.
     fn on_unreachable(&self, peer: MemberId);
     /// Reports that a peer requested a snapshot chunk. `found` is `false` if the snapshot no longer exists.

@@ -158,10 +158,10 @@ impl Authorized<'_> {
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let is_valid = || {
-                let (view, now) = (log.latest(), log.time().time);
+                let view = log.latest();
                 let token = view.state.tables().tokens.get(&token);
                 let scope = token
-                    .filter(|token| token.expires.is_none_or(|at| at > now))
+                    .filter(|token| !log.is_token_expired(&view.state, token))
                     .map(|token| Scope::of(&view.state, token.tenant));
                 scope.is_some_and(|scope| granted.names().all(|name| scope.includes(name)))
             };

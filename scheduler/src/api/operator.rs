@@ -4,6 +4,7 @@ pub(super) mod join;
 mod keys;
 mod notifications;
 mod recovery;
+mod reset_clock;
 mod upgrades;
 
 use std::sync::atomic::Ordering;
@@ -99,6 +100,7 @@ impl Operator for Api {
                 role: admitted.server.role(member.id, member.suffrage).into(),
                 match_index: is_self.map(|()| view.applied.index).or(known),
                 reachable: is_self.map(|()| true).or(peer.map(|peer| peer.live)),
+                healthy: is_self.map(|()| true).or(peer.map(|peer| peer.healthy)),
                 client_address: if member.id == own {
                     server.address.clone()
                 } else {
@@ -205,6 +207,14 @@ impl Operator for Api {
         Ok(Response::new(v1::SetUserIdsReply { index }))
     }
 
+    async fn reset_clock(
+        &self,
+        request: Request<v1::ResetClockRequest>,
+    ) -> Result<Response<v1::ResetClockReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        reset_clock::reset(&admitted).await.map(Response::new)
+    }
+
     async fn require_auth(
         &self,
         request: Request<v1::RequireAuthRequest>,
@@ -274,6 +284,7 @@ impl Operator for Api {
         let others = [
             (AlarmKind::AwaitingResume, restored),
             (AlarmKind::ClockSkew, clock),
+            (AlarmKind::TimeAhead, log.time_ahead_alarm()),
             (AlarmKind::DiskLow, disk),
             (AlarmKind::AuthDisabled, auth_disabled),
         ];
@@ -306,7 +317,7 @@ impl Operator for Api {
             maintenance_until_ms: header
                 .maintenance
                 .map(|hold| hold.until)
-                .filter(|until| *until > log.time().time.max(view.state.time()))
+                .filter(|until| *until > log.clocks().cluster_time(&view.state))
                 .map(|until| until.0),
             stop_after_s: header.stop_after_s,
             retention: Some(retention(&view.state)),

@@ -8,7 +8,6 @@ use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_state::State;
 use berth_tls::PeerInfo;
 use berth_types::model::{Role, Token};
-use berth_types::time::Timestamp;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 
@@ -175,10 +174,8 @@ impl Authenticator {
         let hash = header.to_str().ok().and_then(bearer::hash_from_header).ok_or(AuthError::InvalidToken)?;
         let view = self.log.latest();
         match view.state.tables().tokens.get(&hash) {
-            Some(token) => {
-                let caller = caller_from_token(&view.state, token, self.log.time().time)?;
-                Ok(Caller { token: Some(hash), ..caller })
-            }
+            Some(token) if self.log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
+            Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
             None if self.log.is_leader() => Err(AuthError::InvalidToken),
             None => Err(AuthError::StaleState),
         }
@@ -194,11 +191,8 @@ fn caller_from_certificate(identity: Identity, headers: &HeaderMap) -> Caller {
     Caller { role, certificate: Some(identity), ..operator(subject) }
 }
 
-fn caller_from_token(state: &State, token: &Token, now: Timestamp) -> Result<Caller, AuthError> {
-    if token.expires.is_some_and(|at| at <= now) {
-        return Err(AuthError::InvalidToken);
-    }
-    Ok(Caller::new(state.token_name(token.tenant, &token.name), Scope::of(state, token.tenant), token.role))
+fn caller_from_token(state: &State, token: &Token) -> Caller {
+    Caller::new(state.token_name(token.tenant, &token.name), Scope::of(state, token.tenant), token.role)
 }
 
 fn operator(subject: String) -> Caller {

@@ -98,6 +98,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Operator/SetStopAfter", Action::Operate),
     ("berth.v1.Operator/SetRetention", Action::Operate),
     ("berth.v1.Operator/SetUserIds", Action::Operate),
+    ("berth.v1.Operator/ResetClock", Action::Operate),
     ("berth.v1.Operator/RequireAuth", Action::Operate),
     ("berth.agent.v1.Agents/Session", Action::Serve),
     ("berth.agent.v1.Agents/Logs", Action::Serve),

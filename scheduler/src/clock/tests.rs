@@ -1,6 +1,13 @@
 use super::*;
 
 const START: Now = Now { wall: Timestamp(1_000_000_000), boot: BootTime(50_000) };
+const STATE: StateTime = state(START);
+const TWO_HOURS: i64 = 7_200_000;
+
+/// Returns a state whose last command was applied at `now`.
+const fn state(now: Now) -> StateTime {
+    StateTime { time: now.wall, rewound: Millis(0) }
+}
 
 /// Returns the clocks `boot` milliseconds after the start, with the wall clock off by `offset`.
 fn at(boot: u64, offset: i64) -> Now {
@@ -23,20 +30,20 @@ fn standalone() -> Clock {
 #[test]
 fn jump_is_reported_until_reverted() {
     let mut clock = standalone();
-    assert_eq!(clock.calibrate(at(10_000, 0), START.wall).read(at(10_000, 0)).skew, None);
+    assert_eq!(clock.calibrate(at(10_000, 0), STATE).read(at(10_000, 0)).skew, None);
     for boot in [11_000, 12_000] {
         let now = at(boot, 3_600_000);
-        let reading = clock.calibrate(now, START.wall).read(now);
+        let reading = clock.calibrate(now, STATE).read(now);
         assert!(matches!(reading.skew, Some(ClockSkew::Jumped { .. })));
         assert_eq!(reading.time, at(boot, 0).wall, "commands get the expected time");
     }
-    assert_eq!(clock.calibrate(at(13_000, 0), START.wall).read(at(13_000, 0)).skew, None);
+    assert_eq!(clock.calibrate(at(13_000, 0), STATE).read(at(13_000, 0)).skew, None);
 }
 
 #[test]
 fn jump_between_calibrations_is_detected_immediately() {
-    let calibration = standalone().calibrate(at(0, 0), START.wall);
-    let reading = calibration.read(at(50, -90_000));
+    let calibration = standalone().calibrate(at(0, 0), STATE);
+    let reading = calibration.read(at(50, 90_000));
     assert!(matches!(reading.skew, Some(ClockSkew::Jumped { .. })));
     assert_eq!(reading.time, at(50, 0).wall);
 }
@@ -46,7 +53,7 @@ fn gradual_drift_is_not_a_jump() {
     let mut clock = standalone();
     for step in 1..1000 {
         let now = at(step * 10_000, i64::try_from(step).unwrap() * 1_000);
-        assert_eq!(clock.calibrate(now, START.wall).read(now), Reading { time: now.wall, skew: None });
+        assert_eq!(clock.calibrate(now, STATE).read(now), Reading { time: now.wall, skew: None });
     }
 }
 
@@ -54,9 +61,9 @@ fn gradual_drift_is_not_a_jump() {
 fn clock_ahead_uses_peer_time() {
     let mut clock = standalone();
     sample_peers(&mut clock, 100, &[0, 20]);
-    assert_eq!(clock.calibrate(at(200, 5_020), START.wall).read(at(200, 5_020)).skew, None);
+    assert_eq!(clock.calibrate(at(200, 5_020), STATE).read(at(200, 5_020)).skew, None);
     let now = at(200, 5_021);
-    let reading = clock.calibrate(now, START.wall).read(now);
+    let reading = clock.calibrate(now, STATE).read(now);
     assert_eq!(reading.skew, Some(ClockSkew::Ahead { by: Millis(5_001) }));
     assert_eq!(reading.time, at(200, 20).wall);
 }
@@ -67,13 +74,13 @@ fn one_wrong_peer_does_not_cause_skew() {
         let mut clock = standalone();
         sample_peers(&mut clock, 100, &[0, wrong]);
         assert_eq!(
-            clock.calibrate(at(200, 0), START.wall).read(at(200, 0)),
+            clock.calibrate(at(200, 0), STATE).read(at(200, 0)),
             Reading { time: at(200, 0).wall, skew: None }
         );
         let mut clock = standalone();
         sample_peers(&mut clock, 100, &[0, wrong, 0, 0]);
         let now = at(200, 10_000);
-        assert!(matches!(clock.calibrate(now, START.wall).read(now).skew, Some(ClockSkew::Ahead { .. })));
+        assert!(matches!(clock.calibrate(now, STATE).read(now).skew, Some(ClockSkew::Ahead { .. })));
     }
 }
 
@@ -81,13 +88,13 @@ fn one_wrong_peer_does_not_cause_skew() {
 fn peer_agreement_clears_a_jump() {
     let mut clock = standalone();
     let now = at(1_000, 120_000);
-    assert!(clock.calibrate(now, START.wall).read(now).skew.is_some());
+    assert!(clock.calibrate(now, STATE).read(now).skew.is_some());
     sample_peers(&mut clock, 1_500, &[120_010, 119_990]);
     let now = at(2_000, 120_000);
-    assert_eq!(clock.calibrate(now, START.wall).read(now), Reading { time: now.wall, skew: None });
+    assert_eq!(clock.calibrate(now, STATE).read(now), Reading { time: now.wall, skew: None });
     // The corrected clock stays trusted, even without peers.
     let later = at(30_000, 120_000);
-    assert_eq!(clock.calibrate(later, START.wall).read(later).skew, None);
+    assert_eq!(clock.calibrate(later, STATE).read(later).skew, None);
 }
 
 #[test]
@@ -96,7 +103,7 @@ fn skew_persists_after_peer_samples_expire() {
     sample_peers(&mut clock, 0, &[0]);
     for boot in [100, 9_000, 11_000, 60_000] {
         let now = at(boot, 3_600_000);
-        let reading = clock.calibrate(now, START.wall).read(now);
+        let reading = clock.calibrate(now, STATE).read(now);
         assert!(reading.skew.is_some_and(|skew| skew.is_alarm()), "{boot}");
         assert_eq!(reading.time, at(boot, 0).wall);
     }
@@ -108,34 +115,34 @@ fn compensates_round_trip_and_ignores_slow_samples() {
     clock.record_sample(2, at(0, 0).boot, at(800, 0).boot, at(400, 0).wall);
     let now = at(900, 5_001);
     assert!(matches!(
-        clock.calibrate(now, START.wall).read(now).skew,
+        clock.calibrate(now, STATE).read(now).skew,
         Some(ClockSkew::Ahead { by: Millis(5_001) })
     ));
     let mut clock = standalone();
     clock.record_sample(2, at(0, 0).boot, at(1_001, 0).boot, at(0, -30_000).wall);
-    assert_eq!(clock.calibrate(at(1_100, 0), START.wall).read(at(1_100, 0)).skew, None);
+    assert_eq!(clock.calibrate(at(1_100, 0), STATE).read(at(1_100, 0)).skew, None);
 }
 
 #[test]
 fn waits_briefly_for_first_sample() {
     let mut clock = Clock::new(START, false);
-    let early = clock.calibrate(at(100, 0), START.wall);
+    let early = clock.calibrate(at(100, 0), STATE);
     assert_eq!(early.read(at(9_999, 0)).skew, Some(ClockSkew::Unmeasured));
     assert_eq!(early.read(at(10_000, 0)).skew, None, "the wait is bounded");
     sample_peers(&mut clock, 150, &[0]);
-    assert_eq!(clock.calibrate(at(200, 0), START.wall).read(at(200, 0)).skew, None);
+    assert_eq!(clock.calibrate(at(200, 0), STATE).read(at(200, 0)).skew, None);
 }
 
 #[test]
 fn clock_behind_uses_peer_time() {
     let mut clock = standalone();
     sample_peers(&mut clock, 100, &[0, 20]);
-    assert_eq!(clock.calibrate(at(200, -5_000), START.wall).read(at(200, -5_000)).skew, None);
+    assert_eq!(clock.calibrate(at(200, -5_000), STATE).read(at(200, -5_000)).skew, None);
     let now = at(200, -3_600_000);
-    let reading = clock.calibrate(now, START.wall).read(now);
+    let reading = clock.calibrate(now, STATE).read(now);
     let skew = ClockSkew::Behind { by: Millis(3_600_000) };
     assert_eq!(reading, Reading { time: at(200, 0).wall, skew: Some(skew) });
-    assert!(skew.is_alarm() && !skew.suspends_schedules());
+    assert!(skew.is_alarm());
 }
 
 #[test]
@@ -144,6 +151,73 @@ fn single_peer_needs_state_time_to_override_slow_clock() {
     let now = at(200, -30_000);
     let skew = Some(ClockSkew::Behind { by: Millis(30_000) });
     sample_peers(&mut clock, 100, &[0]);
-    assert_eq!(clock.calibrate(now, at(0, -30_000).wall).read(now), Reading { time: now.wall, skew });
-    assert_eq!(clock.calibrate(now, at(0, 0).wall).read(now), Reading { time: at(200, 0).wall, skew });
+    assert_eq!(clock.calibrate(now, state(at(0, -30_000))).read(now), Reading { time: now.wall, skew });
+    assert_eq!(clock.calibrate(now, STATE).read(now), Reading { time: at(200, 0).wall, skew });
+}
+
+#[test]
+fn jump_of_all_clocks_at_once_is_ignored() {
+    let (mut clock, mut peer) = (standalone(), standalone());
+    for boot in [1_000, 2_000, 20_000] {
+        let now = at(boot, 24 * TWO_HOURS);
+        let reported = peer.calibrate(now, STATE).steady_wall(now);
+        clock.record_sample(2, now.boot, now.boot, reported);
+        clock.record_sample(3, now.boot, now.boot, reported);
+        let calibration = clock.calibrate(now, STATE);
+        assert!(matches!(calibration.read(now).skew, Some(ClockSkew::Jumped { .. })));
+        assert_eq!(calibration.cluster_time(now, STATE), at(boot, 0).wall);
+    }
+}
+
+#[test]
+fn cluster_time_keeps_advancing_while_it_is_ahead() {
+    let ahead = state(at(0, TWO_HOURS));
+    // The clock is corrected either before the server restarts, or while it runs.
+    for started in [START, at(0, TWO_HOURS)] {
+        let mut clock = Clock::new(started, true);
+        clock.calibrate(started, ahead);
+        let now = at(10_000, 0);
+        let calibration = clock.calibrate(now, ahead);
+        assert_eq!(calibration.read(now), Reading { time: now.wall, skew: None });
+        assert_eq!(calibration.cluster_time(now, ahead), ahead.time + Millis(9_900));
+    }
+}
+
+#[test]
+fn small_lead_disappears() {
+    let ahead = state(at(0, 3_000));
+    let calibration = standalone().calibrate(START, ahead);
+    assert_eq!(calibration.cluster_time(at(300_000, 0), ahead), at(300_000, 0).wall);
+}
+
+#[test]
+fn reset_takes_effect_before_the_next_calibration() {
+    let calibration = standalone().calibrate(START, state(at(0, TWO_HOURS)));
+    let reset = StateTime { time: START.wall, rewound: Millis(TWO_HOURS.unsigned_abs()) };
+    assert_eq!(calibration.cluster_time(at(500, 0), reset), at(500, 0).wall);
+}
+
+#[test]
+fn reset_accepts_a_jump() {
+    let (mut clock, now) = (standalone(), at(1_000, TWO_HOURS));
+    assert!(clock.calibrate(now, STATE).read(now).skew.is_some());
+    assert_eq!(clock.calibrate(now, state(now)).read(now), Reading { time: now.wall, skew: None });
+}
+
+#[test]
+fn undoing_a_backward_step_is_not_a_jump() {
+    let mut clock = standalone();
+    clock.calibrate(at(1_000, -TWO_HOURS), StateTime::default());
+    let now = at(2_000, 0);
+    assert_eq!(clock.calibrate(now, StateTime::default()).read(now).skew, None);
+}
+
+#[test]
+fn clock_that_started_ahead_stays_overridden_without_peers() {
+    let mut clock = Clock::new(at(0, TWO_HOURS), false);
+    sample_peers(&mut clock, 100, &[0, 0]);
+    for boot in [200, 60_000] {
+        let now = at(boot, TWO_HOURS);
+        assert_eq!(clock.calibrate(now, STATE).cluster_time(now, STATE), at(boot, 0).wall);
+    }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_daemon::tasks::Tasks;
+use berth_proto::peer::GetTime;
 use berth_raft::membership::MemberId;
 use berth_types::time::Timestamp;
 use futures_util::StreamExt;
@@ -10,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::clock::{BootTime, Calibration, Clock, ClockSkew, Clocks, now};
+use crate::clock::{BootTime, Calibration, Clock, ClockSkew, Clocks, StateTime, now};
 use crate::raft_log::Log;
 
 /// Polling interval once a peer has responded.
@@ -25,6 +26,8 @@ pub struct ClockSkewMonitor {
     clock: Clock,
     calibration: watch::Sender<Calibration>,
     skew: Option<ClockSkew>,
+    /// Whether cluster time was too far ahead at the last check.
+    is_ahead: bool,
 }
 
 impl ClockSkewMonitor {
@@ -32,8 +35,8 @@ impl ClockSkewMonitor {
     /// peers.
     pub fn new(standalone: bool) -> (ClockSkewMonitor, Clocks) {
         let mut clock = Clock::new(now(), standalone);
-        let (sender, calibration) = watch::channel(clock.calibrate(now(), Timestamp(0)));
-        (ClockSkewMonitor { clock, calibration: sender, skew: None }, Clocks { calibration })
+        let (sender, calibration) = watch::channel(clock.calibrate(now(), StateTime::default()));
+        (ClockSkewMonitor { clock, calibration: sender, skew: None, is_ahead: false }, Clocks { calibration })
     }
 
     /// Runs until the server stops.
@@ -55,11 +58,16 @@ impl ClockSkewMonitor {
             for (peer, sent, received, wall) in samples {
                 self.clock.record_sample(peer, sent, received, wall);
             }
-            self.calibrate(log.latest().state.time());
+            self.calibrate(StateTime::of(&log.latest().state));
+            let alarm = log.time_ahead_alarm();
+            if let Some(alarm) = alarm.as_ref().filter(|_| !self.is_ahead) {
+                tracing::error!("{alarm}");
+            }
+            self.is_ahead = alarm.is_some();
         }
     }
 
-    fn calibrate(&mut self, state_time: Timestamp) {
+    fn calibrate(&mut self, state_time: StateTime) {
         let now = now();
         let calibration = self.clock.calibrate(now, state_time);
         let skew = calibration.read(now).skew.filter(ClockSkew::is_alarm);
@@ -80,7 +88,7 @@ async fn poll_peers(log: &Log) -> Vec<(MemberId, BootTime, BootTime, Timestamp)>
     let queries: FuturesUnordered<_> = peers
         .map(|peer| async move {
             let sent = now().boot;
-            let wall = timeout(RESPONSE_TIMEOUT, log.time_of(peer)).await.ok()??;
+            let wall = timeout(RESPONSE_TIMEOUT, log.time_of(peer, GetTime { raw: false })).await.ok()??;
             Some((peer, sent, now().boot, wall))
         })
         .collect();

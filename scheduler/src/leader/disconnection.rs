@@ -119,7 +119,7 @@ impl Disconnections {
         for (node, disconnection) in &mut self.nodes {
             let in_maintenance = match self.in_maintenance.get(node) {
                 Some(until) => now.monotonic < *until,
-                None => may_be_in_maintenance(state, *node, now.time.max(state.time())),
+                None => may_be_in_maintenance(state, *node, now.cluster_time(state)),
             };
             if in_maintenance {
                 // Restart the disconnection timer one millisecond from now, so that even attempts with a zero

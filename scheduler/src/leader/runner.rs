@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Config, ConnectionId, Input, Leader, NotApplied, Now, Output, ProposalId};
+use crate::clock::ClockSkew;
 use crate::raft_log::{Log, Request};
 use connections::{ConnectionEvent, Outbox};
 use failures::FailureCounters;
@@ -299,8 +300,9 @@ impl Runner {
     fn now(&self) -> Now {
         let monotonic = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let reading = self.log.time();
-        let schedules_suspended = reading.skew.is_some_and(|skew| skew.suspends_schedules());
-        Now { time: reading.time, monotonic: Millis(monotonic), schedules_suspended }
+        let schedules_suspended = reading.skew == Some(ClockSkew::Unmeasured);
+        let lead = self.log.clocks().lead(&self.log.latest().state);
+        Now { time: reading.time, lead, monotonic: Millis(monotonic), schedules_suspended }
     }
 }
 

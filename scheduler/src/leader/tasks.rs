@@ -10,12 +10,13 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_types::id::NodeHandle;
 use berth_types::model::{NodeState, Restore};
-use berth_types::time::Millis;
+use berth_types::time::{Millis, Timestamp};
 
 use super::disconnection::Disconnections;
 use super::lease::Leases;
 use super::pass_size::PassSize;
 use super::{Config, NotApplied, Now};
+use crate::clock::JUMP_THRESHOLD;
 use crate::raft_log::run_logging;
 use crate::raft_log::state_machine::HASH_INTERVAL;
 use crate::raft_log::views::{RecordedEvent, View};
@@ -26,6 +27,11 @@ const RETRY_DELAY: Millis = Millis(50);
 const LONG_RETRY_DELAY: Millis = Millis::from_secs(10);
 /// Interval between preemption passes, which also update reservations.
 const PREEMPTION_INTERVAL: Millis = Millis(500);
+/// An idle leader records the time this often, so that a long gap in the log means an outage or a wrong clock.
+const IDLE_INTERVAL: Millis = Millis::from_secs(3600);
+/// The same while cluster time is ahead. A restart then continues from the last recorded time, which delays
+/// timers by up to this much.
+const IDLE_INTERVAL_AHEAD: Millis = Millis::from_secs(10);
 
 macro_rules! leader_tasks {
     ($($task:ident),+ $(,)?) => {
@@ -210,11 +216,7 @@ impl LeaderTasks {
                 let intervals = due::intervals(&view.state, &mut self.plans);
                 (!intervals.is_empty()).then_some(Command::SetIntervals(intervals))
             }
-            // The state's time may be ahead of `now` if a previous leader's clock was. Timers that are due by
-            // the state's time must still fire.
-            LeaderTask::Advance => {
-                due::advance_needed(&view.state, now.time.max(view.state.time())).then_some(Command::Advance)
-            }
+            LeaderTask::Advance => is_advance_due(&view.state, now).then_some(Command::Advance),
             LeaderTask::LoseNode => self.lose(view),
             LeaderTask::GiveUp => self.give_up(view, now),
             LeaderTask::CheckHash => {
@@ -262,7 +264,7 @@ impl LeaderTasks {
             return None;
         }
         self.next_preemption = Millis(now.monotonic.0 + PREEMPTION_INTERVAL.0);
-        let changes = self.planner.preemption_pass(&view.state, now.time);
+        let changes = self.planner.preemption_pass(&view.state, now.cluster_time(&view.state));
         self.nothing_fits &= changes.is_empty();
         (!changes.is_empty()).then_some(Command::Reserve(changes))
     }
@@ -288,6 +290,13 @@ impl LeaderTasks {
         let fires: Vec<Fire> = due::fires(&view.state, &mut self.plans, now.time, TRANSITIONS_MAX);
         (!fires.is_empty()).then_some(Command::Fire(fires))
     }
+}
+
+/// Returns `true` if a timer is due, or the time has not been recorded for too long.
+fn is_advance_due(state: &State, now: Now) -> bool {
+    let interval = if now.lead > JUMP_THRESHOLD { IDLE_INTERVAL_AHEAD } else { IDLE_INTERVAL };
+    let time = now.cluster_time(state);
+    due::advance_needed(state, time) || (state.time() > Timestamp(0) && time.since(state.time()) > interval)
 }
 
 /// Logs that a node has become unhealthy or has recovered.

@@ -40,7 +40,12 @@ impl Cluster {
     fn new() -> Cluster {
         let machine = ClusterStateMachine::new();
         let view = View::of(&machine, EntryId { term: 1, index: 0 });
-        let now = Now { time: Timestamp(1_000_000), monotonic: Millis(0), schedules_suspended: false };
+        let now = Now {
+            time: Timestamp(1_000_000),
+            lead: Millis(0),
+            monotonic: Millis(0),
+            schedules_suspended: false,
+        };
         let leader = Leader::new(Config::default(), CLUSTER, 1, Arc::new(view.clone()), now);
         Cluster {
             machine,
@@ -80,7 +85,7 @@ impl Cluster {
     fn apply(&mut self, request: Request) -> (EntryId, Arc<Applied>) {
         self.index += 1;
         let entry = EntryId { term: 1, index: self.index };
-        let bytes = request.into_envelope(self.machine.state(), 1, self.now.time).encode();
+        let bytes = request.into_envelope(self.machine.state(), 1, self.now.time + self.now.lead).encode();
         let applied = self.machine.apply(entry, &bytes).unwrap();
         self.view.extend(&self.machine, entry, &[(entry, Arc::clone(&applied))]);
         (entry, applied)
@@ -410,7 +415,7 @@ fn a_job(
 }
 
 #[test]
-fn clock_skew_suspends_schedules_until_cleared() {
+fn unmeasured_clock_suspends_schedules() {
     let mut cluster = Cluster::new();
     let request = Request {
         key: None,

@@ -95,10 +95,7 @@ impl Writer {
     }
 
     fn trim(&mut self) {
-        // Use the state's time if the clock is skewed, so that a forward jump of the wall clock does not
-        // expire all logs.
-        let reading = self.log.time();
-        let now = if reading.skew.is_some() { self.log.latest().state.time() } else { reading.time };
+        let now = self.log.latest().state.retention_time(self.log.time().time);
         self.store.trim(now.0, Disk::of(self.store.catalog().dir()));
         self.catalog.send_replace(self.store.catalog().clone());
         self.weight.set(i64::try_from(self.store.catalog().weight()).unwrap_or(i64::MAX));

@@ -113,6 +113,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 .chain(changed("bytes", bytes, change.bytes.unwrap_or(bytes)));
             audit_event("", "set retention", "", lines)
         }
+        Command::ResetClock(time) => {
+            audit_event("", "reset clock", "", changed("time", state.time().rfc3339(), time.rfc3339()))
+        }
         Command::SetUserIds(ids) => {
             let before = state.user_ids();
             let lines =

@@ -88,6 +88,7 @@ impl DiskSpace {
             | Command::RaiseLevel(_)
             | Command::SetRetention(_)
             | Command::SetUserIds(_)
+            | Command::ResetClock(_)
             | Command::DeleteVolume { .. }
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }

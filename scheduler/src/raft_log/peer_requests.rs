@@ -99,8 +99,8 @@ impl Log {
     }
 
     /// Returns another member's wall-clock time, or `None` if it does not respond.
-    pub async fn time_of(&self, member: MemberId) -> Option<Timestamp> {
-        let response = self.query(member, PeerRequest::GetTime(peer::GetTime {})).await?;
+    pub async fn time_of(&self, member: MemberId, request: peer::GetTime) -> Option<Timestamp> {
+        let response = self.query(member, PeerRequest::GetTime(request)).await?;
         let Response::TimeMs(time) = response else { return None };
         Some(Timestamp(time))
     }

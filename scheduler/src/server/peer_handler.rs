@@ -80,7 +80,10 @@ impl ForwardHandler for PeerHandler {
                 self.command(&bytes).await.map_err(|error| to_status(&error))?
             }
             Some(PeerRequest::GetAddress(_)) => Response::Address(self.address.clone()),
-            Some(PeerRequest::GetTime(_)) => Response::TimeMs(clock::now().wall.0),
+            Some(PeerRequest::GetTime(peer::GetTime { raw })) => {
+                let steady = self.log.get().filter(|_| !raw).map(|log| log.clocks().steady_wall());
+                Response::TimeMs(steady.unwrap_or_else(|| clock::now().wall).0)
+            }
             Some(PeerRequest::GetTlsStatus(_)) => Response::HasKeys(self.keyring.is_some()),
             Some(PeerRequest::GetHash(peer::GetHash { index })) => Response::Hash(self.hash_at(index)),
             Some(PeerRequest::ListSegments(request)) => Response::Segments(self.segments.list(&request)),

@@ -6,6 +6,7 @@
 
 mod access;
 mod advance;
+mod clock;
 mod data;
 mod job;
 mod level;
@@ -31,7 +32,7 @@ use berth_types::id::{EntryId, RequestId, StepHandle};
 use berth_types::model::RequestRecord;
 use berth_types::time::Timestamp;
 
-use crate::{State, metering};
+use crate::State;
 
 /// Applies the command in one log entry. The state is left unchanged if the command's term or cluster epoch
 /// is stale, or if its idempotency key has already been processed.
@@ -49,8 +50,6 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
 
-    metering::meter_until(state, envelope.time);
-    state.tables.header.time = state.tables.header.time.max(envelope.time);
     let mut change = Change {
         now: state.tables.header.time,
         entry,
@@ -62,6 +61,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         events: Vec::new(),
         state,
     };
+    change.advance_clock(envelope.time);
     match change.dispatch(envelope.command) {
         Ok(reply) => {
             change.open_steps();
@@ -157,6 +157,7 @@ impl Change<'_> {
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
             Command::SetUserIds(ids) => self.set_user_ids(ids),
+            Command::ResetClock(time) => Ok(self.reset_clock(time)),
             Command::Upload(part) => self.store_upload_part(part),
             Command::CreateToken(spec) => self.create_token(spec),
             Command::RevokeToken { tenant, name } => self.revoke_token(&tenant, &name),

@@ -71,7 +71,11 @@ impl State {
         });
         let numbers = waiting.start..waiting.start + taken.count() as u64;
         let is_full = numbers.end < waiting.end || numbers.end - numbers.start == u64::from(events.max);
-        let due = if is_full { first.at } else { (last.at + events.quiet).min(first.at + events.max_wait) };
+        let due = if is_full {
+            first.received
+        } else {
+            (last.received + events.quiet).min(first.received + events.max_wait)
+        };
         Some(Batch { numbers, due, window_end })
     }
 

@@ -51,6 +51,10 @@ pub fn check(state: &State) -> Check {
 /// Checks the invariants of a state transition.
 pub fn check_transition(before: &State, after: &State) -> Check {
     time_is_monotonic(before, after)?;
+    // A clock reset moves cursors back and changes the timestamps of finished records.
+    if after.time() < before.time() {
+        return Ok(());
+    }
     // Skip the limit check while a restored cluster is adopting the attempts found on its nodes. Those
     // attempts are already running, even if they exceed the limits in the backup.
     if !before.restore().is_some_and(|restore| restore.is_adopting()) {
@@ -290,7 +294,8 @@ fn audit_log_is_bounded(state: &State) -> Check {
 }
 
 fn time_is_monotonic(before: &State, after: &State) -> Check {
-    ensure("time is monotonic", before.time() <= after.time(), || {
+    let stamp = |state: &State| state.entry_time(state.time());
+    ensure("only a reset moves time back", stamp(before) <= stamp(after), || {
         format!("{:?} {:?}", before.time(), after.time())
     })
 }

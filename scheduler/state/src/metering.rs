@@ -20,7 +20,7 @@ const STEPS_EXAMINED: usize = 8;
 pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle, TenantDay>, Timestamp) {
     let mut state = state.clone();
     meter_until(&mut state, now);
-    let first = (now.0 / 1000 / DAY_S + 1).saturating_sub(days);
+    let first = (day_of(now) + 1).saturating_sub(days);
     let mut sums: BTreeMap<TenantHandle, TenantDay> = BTreeMap::new();
     for ((_, tenant), day) in state.tables.tenant_days.range((first, TenantHandle(0))..) {
         let sum = sums.entry(*tenant).or_default();
@@ -51,18 +51,24 @@ pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
             }
         }
     }
+    let retained = (day_of(state.retention_time(now)) + 1).saturating_sub(USAGE_RETENTION_DAYS);
     let old: Vec<_> =
-        state.tables.tenant_days.range(..(oldest, TenantHandle(0))).map(|(key, _)| *key).collect();
+        state.tables.tenant_days.range(..(retained, TenantHandle(0))).map(|(key, _)| *key).collect();
     for key in old {
         state.tables.tenant_days.remove(&key);
     }
 }
 
 pub(crate) fn count_preemption(state: &mut State, victim: TenantHandle) {
-    let (today, quotas) = (state.time().0 / 1000 / DAY_S, state.index.quotas.clone());
+    let (today, quotas) = (day_of(state.time()), state.index.quotas.clone());
     for (tenant, _) in quotas.path(victim) {
         update_day(state, (today, tenant), |record| record.preempted += 1);
     }
+}
+
+/// Returns the number of days since the Unix epoch.
+pub(crate) fn day_of(time: Timestamp) -> u64 {
+    time.0 / 1000 / DAY_S
 }
 
 fn update_day(state: &mut State, key: (u64, TenantHandle), f: impl FnOnce(&mut TenantDay)) {

@@ -1,5 +1,6 @@
 //! The cluster state: replicated tables, and an index derived from them.
 
+mod clock;
 mod history;
 mod identity;
 mod index;
@@ -25,7 +26,7 @@ use berth_types::id::{
 use berth_types::job_spec::{JobSpec, OnDisconnect, ProgramSpec, TaskSpec};
 use berth_types::model::{
     Attempt, DEFAULT_TENANT, DoneTask, Job, Node, Outputs, RequestClass, Retention, Run, RunState,
-    SpecRecord, Step, Task, TaskState, Tenant, Token, UserIds,
+    SpecRecord, Step, Task, TaskState, Tenant, TimeGap, Token, UserIds,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
@@ -70,6 +71,11 @@ impl State {
         State { tables, index, limits: Limits::PRODUCTION }
     }
 
+    /// Derives the index again, after the tables were changed without it.
+    pub(crate) fn rebuild_index(&mut self) {
+        self.index = Index::of(&self.tables);
+    }
+
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -78,7 +84,7 @@ impl State {
         &self.index
     }
 
-    /// Returns the latest timestamp of any applied command.
+    /// Returns the cluster time of the latest applied command.
     pub fn time(&self) -> Timestamp {
         self.tables.header.time
     }
@@ -105,9 +111,10 @@ impl State {
     /// their memory limit, the oldest successful runs are compacted first.
     pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
         let (retention, history) = (self.retention(), &self.index.history);
+        let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
         let by_age = [(false, retention.succeeded), (true, retention.failed)];
         let by_age = by_age.into_iter().filter_map(|(failed, duration)| {
-            history.first(failed).map(|(ended, run)| (ended + duration, run))
+            history.first(failed).map(|(ended, run)| (held_until.max(ended + duration), run))
         });
         let over_limit = history.total().bytes > retention.bytes;
         let by_size = over_limit.then(|| history.first(false).or_else(|| history.first(true))).flatten();

@@ -35,7 +35,10 @@ impl Default for Cluster {
 
 impl Cluster {
     pub fn new() -> Cluster {
-        Cluster { state: State::new(), index: 0, now: Timestamp(1_000_000) }
+        let mut state = State::new();
+        // A test that sleeps for weeks skips the hourly commands of an idle leader.
+        state.limits.time_gap = Millis(u64::MAX);
+        Cluster { state, index: 0, now: Timestamp(1_000_000) }
     }
 
     pub fn execute(&mut self, command: Command) -> Reply {
@@ -53,7 +56,7 @@ impl Cluster {
             feature_level: 1,
             cluster_epoch: self.state.tables().header.cluster_epoch,
             term: 1,
-            time: self.now,
+            time: self.state.entry_time(self.now),
             request,
             actor: actor.into(),
             origin: Origin::Client,

@@ -11,4 +11,5 @@ mod disk_full;
 mod identities;
 mod key_rotation;
 mod one_server;
+mod operations;
 mod three_servers;

@@ -10,8 +10,9 @@ use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::upgrades_client::UpgradesClient;
 use berth_proto::v1::{
     AddMemberRequest, FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest,
-    RequireAuthRequest, SetMaintenanceRequest, SetRetentionRequest, SetStopAfterRequest, SetUserIdsRequest,
-    StatusReply, StatusRequest, UpgradeStatusReply, UpgradeStatusRequest, UserIds,
+    RequireAuthRequest, ResetClockReply, ResetClockRequest, SetMaintenanceRequest, SetRetentionRequest,
+    SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest, UpgradeStatusReply,
+    UpgradeStatusRequest, UserIds,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -120,6 +121,17 @@ impl Client {
         let key = IdempotencyKey::random();
         let request = SetUserIdsRequest { ids: Some(UserIds { first, count }), idempotency_key: key.wire() };
         self.write(key, call!(OperatorClient::set_user_ids, request)).await.map(drop)
+    }
+
+    /// Sets cluster time to the servers' wall-clock time. Backoffs and timeouts keep their remaining time if
+    /// this moves it back, and no scheduled time fires twice.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] unless the wall clocks of a majority of the servers agree.
+    pub async fn reset_clock(&self) -> Result<ResetClockReply, Error> {
+        // Safe to retry without an idempotency key, because a second reset changes nothing.
+        let request = ResetClockRequest {};
+        self.write(IdempotencyKey::random(), call!(OperatorClient::reset_clock, request)).await
     }
 
     /// Returns the responding server's metrics in OpenMetrics format.

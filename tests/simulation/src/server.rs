@@ -157,7 +157,7 @@ impl Server {
         watcher.restored = 0;
         let clocks = self.clocks(now);
         let mut clock = Clock::new(clocks, false);
-        let frame = clock.calibrate(clocks, views.latest().state.time());
+        let frame = clock.calibrate(clocks, clock::StateTime::of(&views.latest().state));
         Ok(Running {
             member,
             watcher,

@@ -92,6 +92,46 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_leading_servers{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_scheduler_time_ahead_seconds{cluster="healthy"}', values: 5x60 }
+      - { series: 'berth_scheduler_leading_servers{cluster="faulty"}', values: 1x60 }
+      - { series: 'berth_scheduler_time_ahead_seconds{cluster="faulty"}', values: 3600x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthClusterTimeAhead",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_election_backoff_level{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_election_backoff_level{cluster="faulty"}', values: 3x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthElectionsFailing",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_unhealthy_members{cluster="healthy"}', values: 0+0x57 1x2 }
+      - { series: 'berth_raft_unhealthy_members{cluster="faulty"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthMemberUnhealthy",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_unreachable_peers{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_unhealthy_members{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_unreachable_peers{cluster="faulty"}', values: 1x60 }
+      - { series: 'berth_raft_unhealthy_members{cluster="faulty"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthPeerUnreachable",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_raft_unreadable_snapshots_total{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_raft_unreadable_snapshots_total{cluster="faulty"}', values: 0+0x9 1x50 }
     promql_expr_test:

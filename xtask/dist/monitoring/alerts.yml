@@ -25,6 +25,30 @@ groups:
           summary: The leader changed more than five times in 15 minutes.
           runbook: docs/alerts/BerthFrequentLeaderChanges.md
 
+      - alert: BerthElectionsFailing
+        expr: max by (cluster) (max_over_time(berth_raft_election_backoff_level[2m])) > 2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Elections keep failing, so the servers have raised their election timeout.
+          runbook: docs/alerts/BerthElectionsFailing.md
+
+      - alert: BerthMemberUnhealthy
+        expr: max by (cluster) (berth_raft_unhealthy_members) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A server's log does not advance, so the cluster tolerates one failure fewer.
+          runbook: docs/alerts/BerthMemberUnhealthy.md
+
+      - alert: BerthPeerUnreachable
+        expr: berth_raft_unreachable_peers > on (cluster) group_left max by (cluster) (berth_raft_unhealthy_members)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} cannot connect to a server that is not reported as unhealthy.
+          runbook: docs/alerts/BerthPeerUnreachable.md
+
       - alert: BerthAwaitingResume
         expr: max by (cluster) (berth_scheduler_pending_resumes and berth_scheduler_leading_servers == 1) > 0
         for: 5m
@@ -82,6 +106,14 @@ groups:
         annotations:
           summary: The certificate of server {{ $labels.instance }} or of a node is not being renewed.
           runbook: docs/alerts/BerthCertificateExpiring.md
+
+      - alert: BerthClusterTimeAhead
+        expr: max by (cluster) (berth_scheduler_time_ahead_seconds and berth_scheduler_leading_servers == 1) > 60
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Cluster time is ahead of the wall clock, which delays schedules.
+          runbook: docs/alerts/BerthClusterTimeAhead.md
 
       - alert: BerthSnapshotUnreadable
         expr: increase(berth_raft_unreadable_snapshots_total[6h]) > 0

@@ -14,7 +14,8 @@ mod transfer_leader;
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{AddedMember, Error, RetentionUpdate};
+use berth_client::{AddedMember, Client, Error, RetentionUpdate};
+use berth_types::time::Timestamp;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -101,6 +102,8 @@ pub(crate) enum Operator {
         #[arg(long, value_name = "N")]
         count: u32,
     },
+    /// Set cluster time to the servers' wall-clock time, after a clock was wrong; no scheduled time fires twice
+    ResetClock,
     /// Show the status of each server given with --server
     Status,
     /// Diagnose cluster problems and suggest fixes; exits with code 11 if it finds a problem
@@ -111,6 +114,18 @@ pub(crate) enum Operator {
 
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
+
+async fn reset_clock(session: &Session, client: &Client) -> Result<Exit, Failure> {
+    let reset = client.reset_clock().await?;
+    for job in &reset.held_jobs {
+        session.output.warn(&format!(
+            "the schedule of {job} stays in the future, because too many of its times fired early; to restart it \
+             now and let those times fire again, run `berth job pause {job}` and `berth job resume {job}`"
+        ));
+    }
+    let [from, to] = [reset.from_ms, reset.to_ms].map(|time| Timestamp(time).rfc3339());
+    session.output.data(|| format!("cluster time reset from {from} to {to}\n"), || json::render(&reset))
+}
 
 impl Operator {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
@@ -198,6 +213,7 @@ impl Operator {
                 let text = format!("new runs are assigned user IDs from {first} to {last}\n");
                 session.output.data(|| text, || json!({ "first": first, "count": count }))
             }
+            Operator::ResetClock => reset_clock(session, &client).await,
             Operator::Doctor => diagnostics::run_doctor(session).await,
             Operator::Debug(command) => command.run(session).await,
             Operator::Status => {

@@ -61,7 +61,8 @@ pub(crate) struct Server {
     /// Member ID of this server
     #[arg(long, value_name = "N")]
     id: Option<u64>,
-    /// Initial members and their peer addresses, identical on every server (repeatable or comma-separated)
+    /// Initial members and their peer addresses, identical on every server, or their new addresses after all
+    /// have moved (repeatable or comma-separated)
     #[arg(long = "member", value_name = "ID=HOST:PORT")]
     members: Vec<String>,
     /// Join token from `berth operator join-token server`; use BERTH_SERVER_JOIN to hide it from other users

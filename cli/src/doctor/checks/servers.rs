@@ -14,7 +14,19 @@ struct MetricCheck {
     alert: &'static str,
 }
 
-const METRIC_CHECKS: [MetricCheck; 4] = [
+const METRIC_CHECKS: &[MetricCheck] = &[
+    MetricCheck {
+        check: "disk_slow",
+        is_failing: |server| server.metric("berth_raft_recent_fsync_milliseconds") > 250,
+        text: "writes to the Raft log take more than 250 ms",
+        alert: "BerthServerDiskSlow",
+    },
+    MetricCheck {
+        check: "elections_failing",
+        is_failing: |server| server.metric("berth_raft_election_backoff_level") > 2,
+        text: "elections keep failing, so the election timeout has been raised",
+        alert: "BerthElectionsFailing",
+    },
     MetricCheck {
         check: "logs_not_stored",
         is_failing: |server| server.metric("berth_logs_failing") > 0,
@@ -55,6 +67,17 @@ pub(super) fn metrics(survey: &Survey, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Reports servers that cannot connect to a server which the leader does reach. Such a pair cannot form a quorum.
+pub(super) fn connections(survey: &Survey, findings: &mut Vec<Finding>) {
+    let down = survey.members.iter().filter(|member| member.reachable == Some(false)).count() as u64;
+    let cut_off = survey.servers.iter().filter(|server| server.metric("berth_raft_unreachable_peers") > down);
+    if let Some(servers) = format_names("server", cut_off.map(|server| server.status.member_id)) {
+        let text = format!("{servers}: cannot connect to another server");
+        let remedy = "find the address in the server's log, and follow docs/alerts/BerthPeerUnreachable.md";
+        findings.push(Finding::problem("peer_unreachable", text, remedy));
+    }
+}
+
 pub(super) fn alarms(survey: &Survey, findings: &mut Vec<Finding>) {
     let all = survey.servers.iter().flat_map(|Server { status, .. }| {
         // A newer server may send alarm kinds that this version does not know.
@@ -76,10 +99,12 @@ fn check_and_remedy(kind: AlarmKind) -> (&'static str, &'static str) {
             ("awaiting_resume", "review the output of `berth operator resume --dry-run`, then resume")
         }
         AlarmKind::DiskLow => ("disk_low", "free up or add disk space, but do not delete any Raft log files"),
-        AlarmKind::ClockSkew => (
-            "clock_skew",
-            "synchronize the clock with NTP, or move leadership with `berth operator transfer-leader ID`",
-        ),
+        AlarmKind::ClockSkew => {
+            ("clock_skew", "synchronize the clock with NTP, and follow docs/alerts/BerthClockSkew.md")
+        }
+        AlarmKind::TimeAhead => {
+            ("time_ahead", "check that the servers' clocks are right, then run `berth operator reset-clock`")
+        }
         AlarmKind::AuthDisabled => (
             "auth_disabled",
             "issue tokens to users and agents, then require authentication; see \

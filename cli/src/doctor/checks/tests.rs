@@ -43,6 +43,7 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(49_000)), "");
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(7)), "server_lags");
     assert_eq!(checks(|survey| survey.members[1].reachable = Some(false)), "server_unreachable");
+    assert_eq!(checks(|survey| survey.members[1].healthy = Some(false)), "server_stalled");
     assert_eq!(checks(|survey| survey.members[1].set_role(MemberRole::Learner)), "few_servers");
     assert_eq!(checks(|survey| survey.servers.truncate(2)), "server_unreachable");
     assert_eq!(checks(|survey| survey.has_leader = false), "no_leader");
@@ -50,9 +51,12 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
 
 #[test]
 fn groups_identical_alarms_into_one_finding() {
-    for (kinds, check) in
-        [(vec![AlarmKind::ClockSkew.into()], "clock_skew"), (vec![99], "alarm"), (vec![], "alarm")]
-    {
+    for (kinds, check) in [
+        (vec![AlarmKind::ClockSkew.into()], "clock_skew"),
+        (vec![AlarmKind::TimeAhead.into()], "time_ahead"),
+        (vec![99], "alarm"),
+        (vec![], "alarm"),
+    ] {
         let raise = |one: &mut Server| {
             (one.status.alarms, one.status.alarm_kinds) = (vec!["alarm text".into()], kinds.clone())
         };
@@ -68,6 +72,9 @@ fn checks_metrics_of_each_server() {
         ("berth_logs_unindexed_bytes 90000000", "search_index_lag"),
         ("berth_scheduler_timer_lag_seconds 90", ""),
         ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
+        ("berth_raft_recent_fsync_milliseconds 600", "disk_slow"),
+        ("berth_raft_election_backoff_level 3", "elections_failing"),
+        ("berth_raft_unreachable_peers 1", "peer_unreachable"),
         ("berth_raft_unreadable_snapshots_total 1", "snapshot_unreadable"),
     ] {
         assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics.into())), check);

@@ -20,7 +20,7 @@ pub struct Envelope {
     pub cluster_epoch: u64,
     /// The proposer's term. The command is a no-op if the log entry has a different term.
     pub term: u64,
-    /// The proposer's wall-clock time.
+    /// The proposer's cluster time, plus [`crate::model::ClockHistory::rewound`].
     pub time: Timestamp,
     /// The idempotency key: a second request with the same key receives the first one's reply. `None` for
     /// commands that are inherently idempotent.

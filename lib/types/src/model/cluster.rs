@@ -11,8 +11,9 @@ use crate::time::{Millis, Timestamp};
 /// The scalar fields of the state, which are not part of any table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Header {
-    /// The latest timestamp of any applied command.
+    /// The cluster time of the latest applied command. Only [`crate::command::Command::ResetClock`] moves it back.
     pub time: Timestamp,
+    pub clock: ClockHistory,
     /// Incremented when the cluster is restored from a backup.
     pub cluster_epoch: u64,
     /// The cluster's feature level. Every member supports it, and the log contains nothing that needs a
@@ -31,7 +32,10 @@ pub struct Header {
     pub auth_required: bool,
     pub restore: Option<Restore>,
     /// The most recent timestamp that was assigned to a dataset's time window record or to a trigger event.
+    /// These timestamps order changes, so a clock reset does not move them back.
     pub data_time: Timestamp,
+    /// The most recent logical date that was assigned to an ad hoc run of a job with downstream jobs.
+    pub ad_hoc_date: Timestamp,
 }
 
 canonical!(Header {
@@ -42,11 +46,41 @@ canonical!(Header {
     5: stop_after_s,
     6: maintenance,
     7: restore,
+    20: clock,
+    21: ad_hoc_date,
     40: data_time,
     50: retention,
     60: user_ids,
     61: auth_required,
 });
+
+/// The discontinuities of cluster time (`docs/adr/0081`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClockHistory {
+    /// The total by which resets have moved cluster time back. Log entries carry cluster time plus this value,
+    /// so an entry that is in flight during a reset does not undo it.
+    pub rewound: Millis,
+    /// The latest long gap between two commands, unless an operator has reset the clock since.
+    pub gap: Option<TimeGap>,
+}
+
+canonical!(ClockHistory { 1: rewound, 2: gap });
+
+/// A long span of cluster time without a command. Either no server was running, or a clock was wrong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeGap {
+    pub from: Timestamp,
+    pub to: Timestamp,
+}
+
+canonical!(TimeGap { 1: from, 2: to });
+
+impl TimeGap {
+    /// Returns the time until which nothing is deleted because of its age, in case a clock was wrong.
+    pub fn held_until(self) -> Timestamp {
+        self.to + Millis::from_secs(7 * DAY)
+    }
+}
 
 /// A planned outage, during which disconnected nodes are treated as connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -322,12 +322,14 @@ pub struct TriggerEvent {
     pub id: String,
     /// The one-line payload passed to the run. It is truncated once a run has consumed the event.
     pub data: String,
+    /// Identifies the event and the run that it starts. Strictly increasing, so it can be ahead of `received`.
     pub at: Timestamp,
+    pub received: Timestamp,
     /// The run that consumed the event, or `None` while it is queued.
     pub run: Option<RunId>,
 }
 
-canonical!(TriggerEvent { 1: name, 2: id, 3: data, 4: at, 5: run });
+canonical!(TriggerEvent { 1: name, 2: id, 3: data, 4: at, 5: run, 6: received });
 
 /// The metadata of an upload. Its parts are stored in a separate table.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,7 +20,11 @@ impl IdleTracker {
             let node = state.node(handle);
             let is_idle =
                 node.state == NodeState::Ready && state.index().attempts_on(handle).next().is_none();
-            let previous = self.since.get(name).copied().filter(|(reported, _)| *reported == node.reported);
+            let previous = self
+                .since
+                .get(name)
+                .copied()
+                .filter(|(reported, since)| *reported == node.reported && *since <= now);
             is_idle.then(|| (name.clone(), previous.unwrap_or((node.reported, now))))
         });
         self.since = idle.collect();

@@ -85,6 +85,11 @@ impl<O> Driver<O> {
         self.with_backoff(self.configured_timeout())
     }
 
+    /// The number of times that the election timeout is currently doubled.
+    pub fn election_backoff(&self) -> u32 {
+        self.election.backoff
+    }
+
     /// Ticks without responses from a quorum after which a leader steps down.
     pub(super) fn quorum_timeout(&self) -> u64 {
         (2 * self.election_timeout()).min(self.settings.ticks_in(QUORUM_TIMEOUT_MAX))

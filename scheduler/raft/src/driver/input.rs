@@ -21,6 +21,15 @@ pub enum Input<O> {
         peer: MemberId,
         incarnation: u64,
     },
+    /// This member advertises this address. It is recorded only while there are no peers to confirm it.
+    Listening {
+        address: String,
+    },
+    /// A handshake has shown that a member, possibly this one, can be reached at this address.
+    Located {
+        member: MemberId,
+        address: String,
+    },
     Unreachable {
         peer: MemberId,
     },

@@ -1,9 +1,10 @@
-//! Membership changes and peer liveness.
+//! Membership changes, members' addresses and the health of peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
 
 use super::{ChangeError, ChangeRequest, ChangeResult, Driver, MemberId, PeerProgress, Response};
 use crate::entry::EntryId;
@@ -11,11 +12,19 @@ use crate::membership::{Change, Membership, Suffrage};
 
 /// Update interval of `Status::peers`, in ticks.
 const PEER_UPDATE_TICKS: u64 = 20;
+/// A follower is stalled once its log has been behind for this many ticks without advancing.
+const STALL_TICKS: u64 = 300;
 
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// The tick at which each peer's last message arrived.
+    /// The tick at which each peer's last response arrived.
     last_contact: BTreeMap<MemberId, u64>,
+    /// The tick at which each follower's log was last seen to advance or to be up to date.
+    last_advance: BTreeMap<MemberId, u64>,
+    /// The address at which each member was last reached.
+    addresses: BTreeMap<MemberId, String>,
+    /// The address that this member advertises.
+    advertised: Option<String>,
     /// The tick since which each learner has been caught up.
     caught_up_since: BTreeMap<MemberId, u64>,
     /// Incarnations (data directory IDs) of the peers that have completed a handshake since this process
@@ -27,18 +36,38 @@ pub(super) struct Members {
 
 #[derive(Debug)]
 struct Pending {
-    /// The ID of the request for the change, or `None` for an automatic promotion.
+    /// The ID of the request for the change, or `None` if the leader initiated it.
     request: Option<u64>,
     entry: EntryId,
 }
 
 impl Members {
-    pub(super) fn record_contact(&mut self, peer: MemberId, tick: u64) {
-        self.last_contact.insert(peer, tick);
+    /// Records that a peer has responded. Its requests do not count: a member that receives nothing still
+    /// sends vote requests.
+    pub(super) fn record_contact(&mut self, message: &Message, tick: u64) {
+        let is_response = matches!(
+            message.get_msg_type(),
+            MessageType::MsgAppendResponse
+                | MessageType::MsgHeartbeatResponse
+                | MessageType::MsgRequestVoteResponse
+                | MessageType::MsgRequestPreVoteResponse
+        );
+        if is_response {
+            self.last_contact.insert(message.from, tick);
+        }
+    }
+
+    pub(super) fn record_address(&mut self, member: MemberId, address: String) {
+        self.addresses.insert(member, address);
+    }
+
+    pub(super) fn record_advertised(&mut self, address: String) {
+        self.advertised = Some(address);
     }
 
     pub(super) fn reset_progress(&mut self) {
         self.caught_up_since.clear();
+        self.last_advance.clear();
     }
 }
 
@@ -87,13 +116,19 @@ impl<O> Driver<O> {
         }
     }
 
-    fn check_change(&self, change: &ChangeRequest) -> Result<Change, ChangeError> {
+    /// Checks that this member can start a membership change now.
+    fn check_can_change(&self) -> Result<(), ChangeError> {
         if !self.is_leader() {
             return Err(ChangeError::NotLeader { leader: self.leader() });
         }
         if self.leader_ready.is_none() || self.members.pending.is_some() || self.raw.raft.has_pending_conf() {
             return Err(ChangeError::InProgress);
         }
+        Ok(())
+    }
+
+    fn check_change(&self, change: &ChangeRequest) -> Result<Change, ChangeError> {
+        self.check_can_change()?;
         match change {
             ChangeRequest::Add { address } => {
                 if let Some(existing) = self.membership.members().find(|member| member.address == *address) {
@@ -164,7 +199,10 @@ impl<O> Driver<O> {
         let Some(pending) = self.members.pending.take_if(|pending| pending.entry == entry) else { return };
         let Some(request) = pending.request else { return };
         let id = match change {
-            Change::AddLearner { id, .. } | Change::Promote { id, .. } | Change::Remove { id } => *id,
+            Change::AddLearner { id, .. }
+            | Change::Promote { id, .. }
+            | Change::Remove { id }
+            | Change::Move { id, .. } => *id,
         };
         let result = if accepted {
             Ok(ChangeResult { id, membership: Arc::clone(&self.membership) })
@@ -207,15 +245,39 @@ impl<O> Driver<O> {
         }
     }
 
+    /// Proposes the address of a member that responds at a different one than the log records.
+    pub(super) fn update_addresses(&mut self) {
+        let unconfirmed = self.members.advertised.as_ref().filter(|_| self.membership.members().count() == 1);
+        let moved = self.membership.members().find_map(|member| {
+            let address = self.members.addresses.get(&member.id).or(unconfirmed)?;
+            (*address != member.address && self.is_live(member.id))
+                .then(|| Change::Move { id: member.id, address: address.clone() })
+        });
+        if let Some(change) = moved.filter(|_| self.check_can_change().is_ok()) {
+            // If raft-rs rejects the change, the next tick retries.
+            let _ = self.propose_change(None, &change);
+        }
+    }
+
     /// Updates `Status::peers`.
     pub(super) fn update_peers(&mut self) {
         if !self.tick.is_multiple_of(PEER_UPDATE_TICKS) {
             return;
         }
-        let progress = self.raw.raft.prs().iter().filter(|(id, _)| **id != self.member);
-        let peers = progress
-            .map(|(id, progress)| (*id, PeerProgress { matched: progress.matched, live: self.is_live(*id) }));
-        self.peers = Arc::new(peers.collect());
+        let mut peers = BTreeMap::new();
+        for (&id, progress) in self.raw.raft.prs().iter().filter(|(id, _)| **id != self.member) {
+            let matched = progress.matched;
+            let advances = matched >= self.raw.raft.raft_log.last_index()
+                || self.peers.get(&id).is_none_or(|before| before.matched < matched)
+                || self.snapshots.is_served(id, self.tick.saturating_sub(PEER_UPDATE_TICKS));
+            if advances {
+                self.members.last_advance.insert(id, self.tick);
+            }
+            let stalled = self.members.last_advance.get(&id).is_none_or(|at| self.tick - at > STALL_TICKS);
+            let live = self.is_live(id);
+            peers.insert(id, PeerProgress { matched, live, healthy: live && !stalled });
+        }
+        self.peers = Arc::new(peers);
     }
 
     fn is_caught_up(&self, id: MemberId) -> bool {

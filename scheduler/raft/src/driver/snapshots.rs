@@ -20,6 +20,8 @@ pub(super) struct Snapshots {
     deferred: Option<Message>,
     /// Followers that are fetching a snapshot from this member, with the tick of their last request.
     receivers: BTreeMap<MemberId, u64>,
+    /// The tick at which each follower last received a chunk.
+    served: BTreeMap<MemberId, u64>,
 }
 
 #[derive(Debug)]
@@ -46,8 +48,14 @@ impl Snapshots {
         self.receivers.insert(peer, tick);
     }
 
+    /// Returns `true` if the peer has received a chunk at or after this tick.
+    pub(super) fn is_served(&self, peer: MemberId, since: u64) -> bool {
+        self.served.get(&peer).is_some_and(|at| *at >= since)
+    }
+
     pub(super) fn clear_receivers(&mut self) {
         self.receivers.clear();
+        self.served.clear();
     }
 }
 
@@ -157,6 +165,7 @@ impl<O> Driver<O> {
     pub(super) fn on_snapshot_served(&mut self, peer: MemberId) {
         if let Some(since) = self.snapshots.receivers.get_mut(&peer) {
             *since = self.tick;
+            self.snapshots.served.insert(peer, self.tick);
         }
     }
 

@@ -62,6 +62,8 @@ pub struct PeerProgress {
     pub matched: u64,
     /// Whether the member has responded within the last two election timeouts.
     pub live: bool,
+    /// Whether the member is live, and its log is up to date or has advanced in the last 15 seconds.
+    pub healthy: bool,
 }
 
 impl Status {

@@ -36,7 +36,6 @@ pub(super) struct EventLoop<O> {
     pub(super) fetcher: Fetcher,
     pub(super) transport: Transport,
     pub(super) member: MemberId,
-    pub(super) seed_peers: Vec<(MemberId, String)>,
     pub(super) defer_snapshots: Arc<AtomicBool>,
     pub(super) snapshot_requested: Arc<AtomicBool>,
     pub(super) metrics: Arc<Metrics>,
@@ -220,7 +219,7 @@ impl<O: Send + 'static> EventLoop<O> {
     fn publish(&mut self, status: Status) {
         let before = self.status.borrow().clone();
         if before.membership != status.membership {
-            self.transport.set_members(&status.membership, &self.seed_peers);
+            self.transport.set_members(&status.membership);
         }
         if before.leader != status.leader {
             Metrics::add(&self.metrics.leader_changes, 1);
@@ -270,6 +269,10 @@ impl<O: Send + 'static> EventLoop<O> {
             &self.metrics.proposals_in_flight,
             count(self.driver.proposals_in_flight() + self.batcher.buffered()),
         );
+        let unhealthy = status.peers.values().filter(|peer| !peer.healthy).count();
+        Metrics::set(&self.metrics.unhealthy_members, count(unhealthy));
+        Metrics::set(&self.metrics.unreachable_peers, count(self.transport.unreachable_peers()));
+        Metrics::set(&self.metrics.election_backoff, self.driver.election_backoff().into());
         Metrics::set(&self.metrics.term, status.term);
         Metrics::set(&self.metrics.commit, status.commit);
     }

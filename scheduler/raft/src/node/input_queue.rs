@@ -176,6 +176,10 @@ impl<O: Send + 'static> LocalMember for InputQueue<O> {
         self.report_async(Input::HandshakeCompleted { peer, incarnation }).await;
     }
 
+    async fn on_located(&self, member: MemberId, address: String) {
+        self.report_async(Input::Located { member, address }).await;
+    }
+
     fn on_unreachable(&self, peer: MemberId) {
         self.send_or_drop(NodeInput::Driver(Input::Unreachable { peer }));
     }

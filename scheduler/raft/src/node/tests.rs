@@ -57,6 +57,8 @@ impl Running {
 struct Members {
     directory: tempfile::TempDir,
     addresses: Vec<String>,
+    /// Whether members are started with the addresses of their peers.
+    lists_peers: bool,
     settings: Settings,
     /// The number of members started so far, used to give each start a distinct seed.
     starts: AtomicU64,
@@ -73,7 +75,7 @@ impl Members {
         let addresses = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
         let directory = tempfile::tempdir().unwrap();
         let (settings, starts) = (cluster::settings(), AtomicU64::new(1));
-        (Self { directory, addresses, settings, starts }, listeners)
+        (Self { directory, addresses, lists_peers: true, settings, starts }, listeners)
     }
 
     fn membership(&self) -> Membership {
@@ -96,7 +98,7 @@ impl Members {
             directory: self.path(member),
             mode,
             address: self.addresses[index].clone(),
-            peers: (1..).zip(self.addresses.iter().take(3).cloned()).collect(),
+            peers: (1..).zip(self.addresses.iter().take(3).cloned()).filter(|_| self.lists_peers).collect(),
             settings: self.settings.clone(),
             seed: self.starts.fetch_add(1, Ordering::Relaxed),
             runtime: tokio::runtime::Handle::current(),
@@ -513,4 +515,62 @@ async fn rejects_directory_of_another_member() {
     let error = members.start_with(2, listeners.remove(0), mode).err().unwrap();
     assert!(matches!(error, StartError::Recovery(recovery::Error::OtherMember { .. })), "{error}");
     assert!(Path::new(&members.path(2)).exists());
+}
+
+/// Stops the members at these positions, and restarts them at new addresses.
+async fn move_members(members: &mut Members, running: &mut [Option<Running>], positions: &[usize]) {
+    let mut listeners = Vec::new();
+    for &at in positions {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        members.addresses[at] = listener.local_addr().unwrap().to_string();
+        listeners.push(listener);
+    }
+    for &at in positions {
+        running[at].take().unwrap().stop().await.unwrap();
+    }
+    for (&at, listener) in positions.iter().zip(listeners) {
+        let member = u64::try_from(at).unwrap() + 1;
+        for file in [super::LOG, super::SNAPSHOTS] {
+            wait_until_closed(&members.path(member).join(file)).await;
+        }
+        running[at] = Some(members.start_with(member, listener, StartMode::Existing).unwrap());
+    }
+}
+
+/// Waits until every running member's log records the current addresses.
+async fn wait_for_addresses(members: &Members, running: &[Option<Running>]) {
+    let current = members.membership();
+    wait(|| running.iter().flatten().all(|member| *member.handle.status().borrow().membership == current))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_at_new_address_counts_toward_the_quorum() {
+    let (mut members, mut running) = start_three().await;
+    propose(&running, "one").await;
+    members.lists_peers = false;
+    move_members(&mut members, &mut running, &[0]).await;
+    wait_for_addresses(&members, &running).await;
+    running[1].take().unwrap().stop().await.unwrap();
+    propose(&running, "two").await;
+    stop_all(running).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_members_move_at_once() {
+    let (mut members, mut running) = start_three().await;
+    propose(&running, "one").await;
+    move_members(&mut members, &mut running, &[0, 1, 2]).await;
+    wait_for_addresses(&members, &running).await;
+    propose(&running, "two").await;
+    stop_all(running).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_member_records_its_new_address() {
+    let (mut members, mut listeners) = Members::new(1).await;
+    let mut running = vec![Some(members.start(1, listeners.remove(0)))];
+    move_members(&mut members, &mut running, &[0]).await;
+    wait_for_addresses(&members, &running).await;
+    stop_all(running).await;
 }

@@ -1,8 +1,9 @@
 //! The writer thread: group commit of all queued batches in one durable transaction.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::driver::Input;
 use crate::entry::{encode_message, entry_bytes};
@@ -14,6 +15,8 @@ use crate::transport::Transport;
 
 /// Soft size limit for a transaction, which bounds its latency.
 const TRANSACTION_BYTES: u64 = 8 << 20;
+/// Number of writes in the median latency.
+const RECENT_WRITES: usize = 9;
 
 pub(super) struct Writer<O> {
     pub(super) log: Arc<LogStore>,
@@ -26,6 +29,7 @@ pub(super) struct Writer<O> {
 
 impl<O: Send + 'static> Writer<O> {
     pub(super) fn run(self) {
+        let mut latencies = Latencies::default();
         while let Ok(first) = self.writes.recv() {
             if self.stop.is_stopped() {
                 return;
@@ -39,7 +43,9 @@ impl<O: Send + 'static> Writer<O> {
                 return;
             }
             if batches.iter().any(WriteBatch::has_writes) {
-                self.metrics.fsync.observe(started.elapsed());
+                let latency = started.elapsed();
+                self.metrics.fsync.observe(latency);
+                Metrics::set(&self.metrics.write_latency_ms, latencies.median_ms_with(latency));
                 Metrics::add(&self.metrics.writes, 1);
                 Metrics::add(&self.metrics.entries_written, u64::try_from(entries).unwrap_or(u64::MAX));
             }
@@ -66,5 +72,19 @@ impl<O: Send + 'static> Writer<O> {
             batches.push(next);
         }
         batches
+    }
+}
+
+/// The durations of the latest writes. Their median shows a slow disk at once, and ignores a single slow write.
+#[derive(Default)]
+struct Latencies(VecDeque<Duration>);
+
+impl Latencies {
+    fn median_ms_with(&mut self, latest: Duration) -> u64 {
+        self.0.truncate(RECENT_WRITES - 1);
+        self.0.push_front(latest);
+        let mut sorted = Vec::from(self.0.clone());
+        sorted.sort_unstable();
+        u64::try_from(sorted[(sorted.len() - 1) / 2].as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -19,6 +19,8 @@ use crate::storage::recovery::StartMode;
 
 const STEP_MS: u64 = 5;
 
+type MessageFilter = Box<dyn Fn(&Message) -> bool>;
+
 /// The probability of each fault per step, in thousandths.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FaultRates {
@@ -36,6 +38,8 @@ pub(crate) struct Cluster {
     /// If nonzero, simulates CPU starvation: each member processes and sends messages only during a brief
     /// slice of every period of this many milliseconds. Its clock keeps ticking.
     pub(crate) starved_ms: u64,
+    /// Selects messages that the network always drops.
+    pub(crate) lost: Option<MessageFilter>,
     random: u64,
     settings: Settings,
     requests: BTreeMap<u64, Vec<u8>>,
@@ -109,6 +113,7 @@ impl Cluster {
             partition: None,
             now: 0,
             starved_ms: 0,
+            lost: None,
             random: seed,
             settings: settings(),
             requests: BTreeMap::new(),
@@ -299,7 +304,8 @@ impl Cluster {
         }
         for message in self.member(id).take_messages() {
             let to = message.to;
-            if self.is_partitioned(id, to) || self.random_below(1_000) < rates.loss {
+            let is_lost = self.lost.as_ref().is_some_and(|lost| lost(&message));
+            if is_lost || self.is_partitioned(id, to) || self.random_below(1_000) < rates.loss {
                 if self.random_below(2) == 0 {
                     self.member(id).step(Input::Unreachable { peer: to });
                 }

@@ -1,22 +1,26 @@
 //! The outbound Raft stream to one peer: connect, handshake, send. After any failure, it drops the queued
-//! messages and reconnects.
+//! messages and reconnects. While the peer does not respond, its other possible addresses are tried too.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use prost::bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
+use tonic::transport::Channel;
 
-use super::{MESSAGE_BYTES_MAX, Rejection, Shared, client};
+use super::{MESSAGE_BYTES_MAX, Rejection, Shared, Transport, client, endpoint};
 use crate::membership::MemberId;
+use crate::peer::peer_client::PeerClient;
 use crate::peer::{HelloRequest, RaftMessages};
 use crate::transport::backlog::Backlog;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// A peer is reported as unreachable after this long without a connection, which is more than a restart takes.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which an idle stream reports the number of transactions in this member's log, which peers use
 /// to detect a rollback.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +34,8 @@ const FRAME_BUFFER: usize = 4;
 pub(super) struct Link {
     pub(super) shared: Arc<Shared>,
     pub(super) peer: MemberId,
-    pub(super) endpoint: Endpoint,
+    pub(super) address: String,
+    pub(super) unreachable: Arc<AtomicBool>,
     pub(super) send_queue: SendQueue,
 }
 
@@ -72,41 +77,83 @@ enum LinkError {
 
 impl Link {
     pub(super) async fn run(mut self) {
-        let mut backoff = BACKOFF_MIN;
+        let (mut backoff, mut last_connected) = (BACKOFF_MIN, Instant::now());
         loop {
-            let mut connected = false;
-            let failure = match self.stream(&mut connected).await {
-                Ok(()) => return,
-                Err(failure) => failure,
+            let failure = match self.handshake(&self.address).await {
+                Ok(client) => {
+                    self.unreachable.store(false, Ordering::Relaxed);
+                    let Err(failure) = self.stream(client).await else { return };
+                    (backoff, last_connected) = (BACKOFF_MIN, Instant::now());
+                    failure
+                }
+                Err(failure) => {
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    self.search().await;
+                    failure
+                }
             };
-            tracing::debug!(
-                peer = self.peer,
-                error = &failure as &dyn std::error::Error,
-                "peer stream failed"
-            );
-            if let LinkError::Rejected(rejection) = &failure {
-                tracing::warn!(peer = self.peer, %rejection, "rejecting a peer");
-            }
+            self.log_failure(&failure, last_connected);
             self.report_rejection(&failure).await;
             self.drop_queued();
-            backoff = if connected { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             tokio::time::sleep(backoff).await;
         }
     }
 
-    /// Streams messages to the peer until an error occurs. Returns `Ok` when the queue is closed.
-    async fn stream(&mut self, connected: &mut bool) -> Result<(), LinkError> {
+    fn log_failure(&self, failure: &LinkError, last_connected: Instant) {
+        let (peer, address, error) = (self.peer, &self.address, failure as &dyn std::error::Error);
+        if let LinkError::Rejected(rejection) = failure {
+            tracing::warn!(peer, %rejection, "rejecting a peer");
+        }
+        if last_connected.elapsed() > UNREACHABLE_AFTER && !self.unreachable.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                peer,
+                address,
+                error,
+                "cannot reach a peer; if all servers have new addresses, restart them with `--member \
+                 ID=HOST:PORT` for each"
+            );
+        } else {
+            tracing::debug!(peer, error, "peer stream failed");
+        }
+    }
+
+    /// Tries the peer's other possible addresses. If it responds at one, a new link replaces this one.
+    async fn search(&self) {
+        let candidates = self.transport().with_addresses(|book| book.alternatives(self.peer, &self.address));
+        for address in candidates {
+            match self.handshake(&address).await {
+                Ok(_) => return,
+                Err(failure) => self.report_rejection(&failure).await,
+            }
+        }
+    }
+
+    /// Connects to `address` and verifies that the peer is there, which makes it the peer's preferred address.
+    async fn handshake(&self, address: &str) -> Result<PeerClient<Channel>, LinkError> {
         let connector = self.shared.connector.clone();
-        let mut client = client(self.endpoint.connect_with_connector(connector).await?);
-        let hello = HelloRequest { identity: Some(self.shared.own.clone()), to: self.peer };
+        let mut client = client(endpoint(address)?.connect_with_connector(connector).await?);
+        let identity = Some(self.shared.own.clone());
+        let hello = HelloRequest { identity, to: self.peer, dialed: address.to_owned() };
         let reply = tokio::time::timeout(HELLO_TIMEOUT, client.hello(hello))
             .await
             .map_err(|_| LinkError::Timeout)?
             .map_err(Box::new)?;
         let incarnation = self.check(reply.into_inner().identity).await?;
-        *connected = true;
         self.shared.local.on_handshake(self.peer, incarnation).await;
+        self.shared.local.on_located(self.peer, address.to_owned()).await;
+        if address != self.address {
+            tracing::info!(peer = self.peer, address, "found a peer at a new address");
+        }
+        self.transport().with_addresses(|book| book.record_verified(self.peer, address));
+        Ok(client)
+    }
 
+    fn transport(&self) -> Transport {
+        Transport { shared: Arc::clone(&self.shared) }
+    }
+
+    /// Streams messages to the peer until an error occurs. Returns `Ok` when the queue is closed.
+    async fn stream(&mut self, mut client: PeerClient<Channel>) -> Result<(), LinkError> {
         let (frames, stream) = mpsc::channel(FRAME_BUFFER);
         let first = RaftMessages { identity: Some(self.shared.own.clone()), ..RaftMessages::default() };
         frames.try_send(first).map_err(|_| LinkError::Closed)?;

@@ -76,13 +76,19 @@ fn subject<T>(request: &Request<T>) -> Option<berth_tls::Identity> {
 impl Peer for Service {
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let subject = subject(&request);
-        let HelloRequest { identity, to } = request.into_inner();
+        let source = request.extensions().get::<PeerInfo>().and_then(|peer| peer.address);
+        let HelloRequest { identity, to, dialed } = request.into_inner();
         let shared = &self.transport.shared;
         // A caller from a different cluster epoch is not admitted, but still gets a reply so that it can
         // learn this member's epoch.
         if identity.as_ref().is_none_or(|caller| shared.admission.check_epoch(caller).is_ok()) {
             shared.admission.check_receiver(to).map_err(super::Rejection::to_status)?;
-            self.admit(subject, identity).await?;
+            self.admit(subject, identity.clone()).await?;
+            let (identity, source) = (identity.unwrap_or_default(), source.map(|source| source.ip()));
+            self.transport.with_addresses(|book| book.record_announcement(&identity, source));
+            if super::endpoint(&dialed).is_ok() {
+                shared.local.on_located(to, dialed).await;
+            }
         }
         Ok(Response::new(HelloReply { identity: Some(shared.own.clone()) }))
     }

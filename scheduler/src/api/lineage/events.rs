@@ -64,13 +64,14 @@ impl Events for Api {
             state.event_queue(job).ok_or_else(|| invalid("job", "the spec has no `events` field"))?;
         let events =
             state.trigger_events(job, event_queue.first..event_queue.next).rev().take(LISTED_MAX).cloned();
-        let events = events.map(|TriggerEvent { name, id, data, at, run }| v1::TriggerEventView {
-            name,
-            id,
-            data,
-            at_ms: at.0,
-            run: run.map(|run| run.to_string()).unwrap_or_default(),
-        });
+        let events =
+            events.map(|TriggerEvent { name, id, data, received: at, run, .. }| v1::TriggerEventView {
+                name,
+                id,
+                data,
+                at_ms: at.0,
+                run: run.map(|run| run.to_string()).unwrap_or_default(),
+            });
         let why = state.next_batch(job).map(|batch| match state.event_queue_blocker(job) {
             Some(blocker) => blocker.describe().to_owned(),
             None => format!("a run starts at {}, unless more events arrive", batch.due.rfc3339()),

@@ -98,8 +98,9 @@ impl Change<'_> {
     }
 
     fn remove_expired_tokens(&mut self) {
+        let now = self.state.retention_time(self.now);
         let tokens = &mut self.state.tables.tokens;
-        let is_expired = |token: &Token| token.expires.is_some_and(|at| at <= self.now);
+        let is_expired = |token: &Token| token.expires.is_some_and(|at| at <= now);
         let expired: Vec<_> =
             tokens.iter().filter(|(_, token)| is_expired(token)).map(|(hash, _)| *hash).collect();
         for hash in expired {

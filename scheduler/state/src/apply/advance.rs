@@ -26,7 +26,14 @@ impl Change<'_> {
                 break;
             }
             self.disarm(at, timer);
-            self.handle_timer(timer);
+            match self.state.gap_holding(self.now) {
+                Some(gap)
+                    if at <= gap.to && matches!(timer, Timer::ExpireRun(_) | Timer::ExpireRequest(_)) =>
+                {
+                    self.arm(gap.held_until(), timer);
+                }
+                Some(_) | None => self.handle_timer(timer),
+            }
         }
         Reply::Done
     }

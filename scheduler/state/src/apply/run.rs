@@ -21,7 +21,7 @@ use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskH
 use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
 use crate::State;
@@ -101,10 +101,10 @@ impl Change<'_> {
         // Downstream jobs run once per logical date, so an ad hoc date must differ from every other one, and from
         // scheduled times, which are whole seconds.
         if logical_date.is_none() && self.state.downstream_of(job).next().is_some() {
-            date = self.unique_timestamp();
-            if date.0.is_multiple_of(1000) {
-                date = self.unique_timestamp();
-            }
+            let last = &mut self.state.tables.header.ad_hoc_date;
+            date = date.max(*last + Millis(1));
+            *last = date + Millis(date.0.is_multiple_of(1000).into());
+            date = *last;
         }
         RunRequest { ad_hoc: logical_date.is_none(), ..RunRequest::new(cause, date) }
     }

@@ -1,6 +1,7 @@
 use berth_types::command::TRANSITIONS_MAX;
 use berth_types::job_spec::COUNT_MAX;
 use berth_types::model::Interval;
+use berth_types::time::Millis;
 
 /// Limits of the state machine, identical on all members. Only tests override them, so that they can reach a
 /// limit quickly.
@@ -42,6 +43,8 @@ pub(crate) struct Limits {
     pub(crate) pages: usize,
     /// Maximum number of pending trigger events per job.
     pub(crate) trigger_events: u64,
+    /// Longest time between two commands that does not hold retention. A leader writes one at least every hour.
+    pub(crate) time_gap: Millis,
 }
 
 impl Limits {
@@ -65,5 +68,6 @@ impl Limits {
         audit_events: 10_000,
         pages: 100_000,
         trigger_events: 10_000,
+        time_gap: Millis::from_secs(24 * 3600),
     };
 }

@@ -30,7 +30,14 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("inbox", &EventQueue { first: 1, first_waiting: 2, next: 3, due: Some(at) });
     hashes.add(
         "arrival",
-        &TriggerEvent { name: "n".into(), id: "i".into(), data: "d".into(), at, run: Some(RunId(2)) },
+        &TriggerEvent {
+            name: "n".into(),
+            id: "i".into(),
+            data: "d".into(),
+            at,
+            received: at,
+            run: Some(RunId(2)),
+        },
     );
     hashes.add_all(
         "data-cause",

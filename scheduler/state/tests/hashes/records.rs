@@ -9,11 +9,12 @@ use berth_types::id::{
 };
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
-    Attempt, AttemptState, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header, Interval,
-    Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome, OutcomeKind, Outputs,
-    PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass, RequestRecord, Retention,
-    RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait, SpecRecord, Step, StepRetries,
-    StepState, Stopping, Task, TaskState, Tenant, Timer, Unhealthy, Usage,
+    Attempt, AttemptState, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header,
+    Interval, Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome,
+    OutcomeKind, Outputs, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass,
+    RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait,
+    SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer, Unhealthy,
+    Usage,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::resources::Resources;
@@ -519,5 +520,10 @@ fn a_header() -> Header {
         user_ids: None,
         auth_required: false,
         data_time: Timestamp(0),
+        ad_hoc_date: Timestamp(4),
+        clock: ClockHistory {
+            rewound: Millis(5),
+            gap: Some(TimeGap { from: Timestamp(6), to: Timestamp(7) }),
+        },
     }
 }

@@ -222,6 +222,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SetStopAfter", Some(Invalid)),
         ("berth.v1.Operator/SetRetention", None),
         ("berth.v1.Operator/SetUserIds", Some(Invalid)),
+        ("berth.v1.Operator/ResetClock", None),
         ("berth.v1.Operator/RequireAuth", None),
         ("berth.agent.v1.Agents/Session", None),
         ("berth.v1.Recovery/SaveSnapshot", None),

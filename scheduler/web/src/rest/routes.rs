@@ -106,6 +106,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::PUT, "/v1/cluster/stop-after", "Operator/SetStopAfter"),
     route(Method::PATCH, "/v1/cluster/retention", "Operator/SetRetention"),
     route(Method::PUT, "/v1/cluster/user-ids", "Operator/SetUserIds"),
+    route(Method::POST, "/v1/cluster/reset-clock", "Operator/ResetClock"),
     route(Method::POST, "/v1/cluster/require-auth", "Operator/RequireAuth"),
     route(Method::GET, "/v1/cluster/resume", "Recovery/PlanResume"),
     route(Method::POST, "/v1/cluster/resume", "Recovery/Resume"),

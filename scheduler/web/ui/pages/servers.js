@@ -7,10 +7,12 @@ import { html } from "../ui.js";
 
 const REACHABILITY = { true: "reachable", false: "unreachable", null: "unknown" };
 
+const memberStatus = ({ reachable, healthy }) => (reachable && !healthy ? "unhealthy" : REACHABILITY[reachable]);
+
 const COLUMNS = [
   { name: "Member", width: "7rem", cell: (member) => member.id },
   { name: "Role", cell: ({ role }) => (role === "leader" ? html`<b>${role}</b>` : role) },
-  { name: "Status", cell: (member) => html`<${State} of=${REACHABILITY[member.reachable]} />` },
+  { name: "Status", cell: (member) => html`<${State} of=${memberStatus(member)} />` },
   { name: "Client address", cell: (member) => member.client_address ?? "–" },
   { name: "Peer address", cell: (member) => member.address },
   { name: "Match index", cell: ({ match_index }) => (match_index === null ? "–" : number(match_index)) },

@@ -235,8 +235,8 @@ impl World {
     /// Returns a command of any kind, so that new ones are covered without being listed above.
     fn any_command(&mut self) -> Command {
         match self.any() {
-            // The servers validate specs and choose feature levels before they propose them.
-            Command::Submit(_) | Command::RaiseLevel(_) => Command::Advance,
+            // The servers validate specs and choose feature levels and times before they propose them.
+            Command::Submit(_) | Command::RaiseLevel(_) | Command::ResetClock(_) => Command::Advance,
             command => command,
         }
     }

@@ -1,7 +1,7 @@
 //! The servers' wall clocks. Each server polls its peers' clocks as in production, and occasionally one clock
 //! is set wrong.
 
-use berth_scheduler::clock::{BootTime, Reading};
+use berth_scheduler::clock::{BootTime, Reading, StateTime};
 use berth_types::time::Timestamp;
 
 use crate::runtime::events::{Event, Generation};
@@ -23,6 +23,15 @@ impl Simulation {
         Some(frame.read(server.clocks(self.now)))
     }
 
+    /// Returns a server's cluster time.
+    pub(crate) fn cluster_time(&self, id: u64) -> Option<Timestamp> {
+        let server = &self.servers[usize::try_from(id - 1).expect("ids are small")];
+        let running = server.up.as_ref()?;
+        Some(
+            running.frame.cluster_time(server.clocks(self.now), StateTime::of(&running.views.latest().state)),
+        )
+    }
+
     pub(crate) fn on_clock_poll(&mut self, id: u64, generation: Generation) {
         if self.running(id, generation).is_none() {
             return;
@@ -36,7 +45,10 @@ impl Simulation {
             }
             let (there, back) = (self.network.delay(), self.network.delay());
             let (sent, arrives) = (self.now, self.now + there);
-            let wall = self.server(peer).wall(arrives);
+            let peer_server = self.server(peer);
+            let clocks = peer_server.clocks(arrives);
+            let wall =
+                peer_server.up.as_ref().map_or(clocks.wall, |running| running.frame.steady_wall(clocks));
             let response = Event::ClockResponse { server: id, generation, peer, sent, wall };
             self.events.schedule(arrives + back, response);
         }
@@ -63,7 +75,7 @@ impl Simulation {
         let server = self.server(id);
         let clocks = server.clocks(now);
         if let Some(running) = server.up.as_mut() {
-            let stamped = running.views.latest().state.time();
+            let stamped = StateTime::of(&running.views.latest().state);
             running.frame = running.clock.calibrate(clocks, stamped);
         }
     }

@@ -62,14 +62,14 @@ impl Simulation {
 
     fn leader_now(&mut self, id: u64) -> Now {
         let at = self.now;
-        let reading = self.reading(id);
+        let (reading, cluster_time) = (self.reading(id), self.cluster_time(id));
         let server = self.server(id);
+        let time = reading.map_or(server.wall(at), |reading| reading.time);
         Now {
-            time: reading.map_or(server.wall(at), |reading| reading.time),
+            time,
+            lead: cluster_time.unwrap_or(time).since(time),
             monotonic: Millis(server.monotonic(at)),
-            schedules_suspended: reading
-                .and_then(|reading| reading.skew)
-                .is_some_and(|doubt| doubt.suspends_schedules()),
+            schedules_suspended: reading.is_some_and(|reading| reading.skew == Some(ClockSkew::Unmeasured)),
         }
     }
 
@@ -160,13 +160,13 @@ impl Simulation {
     }
 
     pub(crate) fn propose(&mut self, id: u64, term: u64, request: Request, waiting: Waiter) {
-        let Some(reading) = self.reading(id) else { return };
+        let Some((reading, time)) = self.reading(id).zip(self.cluster_time(id)) else { return };
         if reading.skew == Some(ClockSkew::Unmeasured) {
             return self.reject_as_busy(id, waiting);
         }
         let Some(running) = self.server(id).up.as_mut() else { return };
         let class = request.priority();
-        let entry = request.into_envelope(&running.views.latest().state, term, reading.time);
+        let entry = request.into_envelope(&running.views.latest().state, term, time);
         running.requests += 1;
         running.waiting.insert(running.requests, waiting);
         let data = entry.encode().into();

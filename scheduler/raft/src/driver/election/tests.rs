@@ -240,3 +240,34 @@ fn starved_isolated_leader_steps_down_by_elapsed_time() {
     }
     assert_ne!(cluster.member(leader).status().role, Role::Leader);
 }
+
+#[test]
+fn member_that_sends_but_receives_nothing_is_not_healthy() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, _) = elect(&mut cluster, 5_000);
+    let moved = leader % 3 + 1;
+    let progress = |cluster: &mut Cluster| cluster.member(leader).status().peers.get(&moved).copied();
+    run_until(&mut cluster, 2_000, true, |cluster| progress(cluster).is_some_and(|peer| peer.healthy));
+    cluster.lost = Some(Box::new(move |message| message.to == moved));
+    cluster.run(3_000, &NO_FAULTS, true);
+    for _ in 0..20 {
+        cluster.run(250, &NO_FAULTS, true);
+        assert!(progress(&mut cluster).is_some_and(|peer| !peer.live && !peer.healthy));
+    }
+}
+
+#[test]
+fn member_that_responds_is_not_healthy_while_its_log_is_stuck() {
+    let mut cluster = slow_cluster(1, 3, 5);
+    let (leader, _) = elect(&mut cluster, 5_000);
+    let stuck = leader % 3 + 1;
+    let progress = |cluster: &mut Cluster| cluster.member(leader).status().peers[&stuck];
+    cluster.run(20_000, &NO_FAULTS, false);
+    assert!(progress(&mut cluster).healthy, "an idle log need not advance");
+    cluster.lost = Some(Box::new(move |message| message.to == stuck && !message.entries.is_empty()));
+    cluster.propose();
+    run_until(&mut cluster, 20_000, false, |cluster| !progress(cluster).healthy);
+    assert!(progress(&mut cluster).live);
+    cluster.lost = None;
+    run_until(&mut cluster, 3_000, true, |cluster| progress(cluster).healthy);
+}

@@ -65,7 +65,7 @@ impl State {
         self.times_out_at(run).is_some_and(|at| at <= now)
     }
 
-    fn times_out_at(&self, run: &Run) -> Option<Timestamp> {
+    pub(in crate::apply) fn times_out_at(&self, run: &Run) -> Option<Timestamp> {
         Some(run.started? + self.spec(run.spec).timeout?)
     }
 }

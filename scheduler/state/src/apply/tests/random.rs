@@ -49,6 +49,7 @@ pub(super) enum Step {
     Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
     Fire { job: u8, behind: u64, skip: bool },
     Advance,
+    ResetClock(u64),
 }
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
@@ -84,6 +85,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
         2 => (0u8..8, 0u64..3, any::<bool>()).prop_map(|(job, behind, skip)| Step::Fire { job, behind, skip }),
         3 => Just(Step::Advance),
+        1 => (0u64..200_000).prop_map(Step::ResetClock),
     ]
 }
 
@@ -258,6 +260,11 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Fire { job, behind, skip } => Command::Fire(vec![make_fire(cluster, *job, *behind, *skip)?]),
         Step::Advance => Command::Advance,
+        Step::ResetClock(lead) => {
+            let reply = cluster.execute(Command::ResetClock(cluster.now - Millis(*lead)));
+            cluster.now = cluster.state.time();
+            return Some(reply);
+        }
     };
     Some(cluster.execute(command))
 }
@@ -439,6 +446,7 @@ proptest! {
 }
 
 const TINY: Limits = Limits {
+    time_gap: Millis(u64::MAX),
     transitions: 3,
     records: 60,
     summaries_per_job: 2,

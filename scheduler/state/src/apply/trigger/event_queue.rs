@@ -124,8 +124,7 @@ impl Change<'_> {
         if self.state.is_frozen() || self.check_run_limits().is_err() {
             return self.set_due(job, Some(self.now + Millis::from_secs(1)));
         }
-        // Event timestamps are strictly increasing, so they can be slightly ahead of the clock.
-        if batch.due > self.now.max(self.state.tables.header.data_time) {
+        if batch.due > self.now {
             return self.set_due(job, Some(batch.due));
         }
         self.set_due(job, None);
@@ -141,7 +140,7 @@ impl Change<'_> {
             .restore()
             .filter(|_| self.state.has_run(id))
             .map_or(Timestamp::MAX, |restore| restore.as_of);
-        let later = events().skip(1).filter(|event| event.at > until).count() as u64;
+        let later = events().skip(1).filter(|event| event.received > until).count() as u64;
         let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
         let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
         self.request_run(job, RunRequest { params, ..request });
@@ -259,10 +258,10 @@ impl Change<'_> {
             .links
             .trigger_events
             .extend((!name.is_empty()).then(|| (job, name.clone(), id.clone())));
-        self.state
-            .tables
-            .trigger_events
-            .insert((job, number), TriggerEvent { name, id, data: data.to_owned(), at, run: None });
+        self.state.tables.trigger_events.insert(
+            (job, number),
+            TriggerEvent { name, id, data: data.to_owned(), at, received: self.now, run: None },
+        );
         self.recheck_event_queue(job);
     }
 

@@ -6,10 +6,11 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Fire, FireDecision};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{MISFIRE_GRACE, Schedule};
-use berth_types::model::{Cursor, Job, RunCause, Superseded, Timer};
+use berth_types::model::{Cursor, Job, OutcomeKind, RunCause, Superseded, Timer};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
+use crate::State;
 use crate::apply::Change;
 use crate::apply::run::{ALL_DATES, RunRequest, run_id};
 use crate::injected_bugs::{Bug, is_injected};
@@ -106,7 +107,7 @@ impl Change<'_> {
             }
             last = decision.logical_date;
             left = left.map(|left| left.saturating_sub(decision.count));
-            if let Some(decision) = self.without_adopted(fire.job, cursor.generation, decision, before) {
+            if let Some(decision) = self.without_fired(fire.job, decision, before) {
                 self.decide(fire.job, cursor.generation, decision, following);
             }
             before = decision.logical_date;
@@ -120,21 +121,18 @@ impl Change<'_> {
     }
 
     /// Adjusts a run-or-skip decision to exclude the scheduled times that had already fired before the
-    /// cluster was restored from a backup. Returns `None` if the decision's latest scheduled time is one of
-    /// them.
-    fn without_adopted(
+    /// cluster was restored from a backup or its clock was reset. Returns `None` if the decision's latest
+    /// scheduled time is one of them.
+    fn without_fired(
         &self,
         job: JobHandle,
-        generation: u64,
         decision: FireDecision,
         before: Timestamp,
     ) -> Option<FireDecision> {
-        if self.state.restore().is_none() {
+        if self.state.restore().is_none() && self.state.tables.header.clock.rewound == Millis(0) {
             return Some(decision);
         }
-        let has_fired = |logical_date| {
-            self.state.has_run(run_id(self.state, job, RunCause::Schedule { generation }, logical_date))
-        };
+        let has_fired = |logical_date| self.state.has_fired(job, logical_date);
         let earlier = self.state.tables.outcomes.range((job, before)..(job, decision.logical_date));
         let fired = earlier.filter(|((_, at), _)| *at > before && has_fired(*at)).count();
         let count = decision.count.saturating_sub(u32::try_from(fired).unwrap_or(u32::MAX)).max(1);
@@ -156,7 +154,7 @@ impl Change<'_> {
                 break;
             }
             let before = std::mem::replace(&mut last, logical_date);
-            let Some(decision) = self.without_adopted(fire.job, fire.generation, decision, before) else {
+            let Some(decision) = self.without_fired(fire.job, decision, before) else {
                 continue;
             };
             let runs = self.has_active_schedule(fire.job) && logical_date + MISFIRE_GRACE >= self.now;
@@ -224,6 +222,15 @@ impl Change<'_> {
         let longest = following.map_or(jitter, |following| jitter.min(following.since(logical_date)));
         let seed = run_id(self.state, job, RunCause::Schedule { generation: 0 }, Timestamp(0));
         Millis(longest.0.saturating_mul(Millis(STEPS - 1).jitter(seed.0).0) / STEPS)
+    }
+}
+
+impl State {
+    /// Returns true if a job's schedule has created a run for this time.
+    pub(in crate::apply) fn has_fired(&self, job: JobHandle, logical_date: Timestamp) -> bool {
+        let id = run_id(self, job, RunCause::Schedule { generation: 0 }, logical_date);
+        let outcome = self.tables.outcomes.get(&(job, logical_date));
+        self.has_run(id) || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Run(id))
     }
 }
 
