@@ -1,5 +1,7 @@
 //! The public gRPC API. `authorize` admits each request. The handler then validates the fields, and reads a view or
 //! proposes a command. Services are grouped by resource; `render` converts state records to API messages.
+//!
+//! `shares` runs the handlers for clients off the async runtime's threads, so they may compute for a while.
 
 mod agents;
 mod authorize;
@@ -13,10 +15,11 @@ mod pagination;
 mod render;
 mod request_span;
 mod runs;
+mod shares;
 mod tasks;
 mod tenants;
 
-use std::sync::Arc;
+use std::sync::Mutex;
 
 use berth_proto::convert::status::{detail, from_invalid, to_status};
 use berth_proto::convert::{Error, ErrorKind};
@@ -25,8 +28,6 @@ use berth_state::State;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId, TenantHandle};
 use berth_types::model::TenantScope;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::auth::Scope;
@@ -34,31 +35,20 @@ use crate::raft_log::Log;
 
 pub use authorize::Subsystems;
 pub use request_span::{RequestSpanLayer, RequestSpanService};
+pub use shares::{SharesLayer, SharesService};
 pub use tasks::broker::ExecBroker;
 
 /// All services for clients and agents. Each is implemented in a submodule.
 #[derive(Debug)]
 pub struct Api {
     auth: authorize::Authorizer,
-    /// Queue that serializes spec parsing, because large specs need a lot of memory.
-    parsing: BlockingQueue,
-    /// Queue for placement explanations, which scan every node.
-    explaining: BlockingQueue,
-    /// Queue for placement previews, which scan every node and all queued tasks.
-    planning: BlockingQueue,
-    /// Queue for lineage traces and batches, which may read every window of a dataset.
-    tracing: BlockingQueue,
+    /// Held while a large spec is parsed, which needs a lot of memory.
+    parsing: Mutex<()>,
 }
 
 impl Api {
     pub fn new(parts: Subsystems) -> Api {
-        Api {
-            auth: authorize::Authorizer::new(parts),
-            parsing: BlockingQueue::new(),
-            explaining: BlockingQueue::new(),
-            planning: BlockingQueue::new(),
-            tracing: BlockingQueue::new(),
-        }
+        Api { auth: authorize::Authorizer::new(parts), parsing: Mutex::default() }
     }
 }
 
@@ -123,24 +113,4 @@ fn failed(error: &ErrorDetail) -> Status {
 
 fn error_status(error: ErrorCode, message: impl Into<String>) -> Status {
     to_status(&detail(error, message))
-}
-
-/// Runs CPU-heavy work on the blocking thread pool, one request at a time. Other requests wait for their
-/// turn, unless the client cancels them.
-#[derive(Debug)]
-struct BlockingQueue(Arc<Semaphore>);
-
-impl BlockingQueue {
-    fn new() -> BlockingQueue {
-        BlockingQueue(Arc::new(Semaphore::new(1)))
-    }
-
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-        let permit = Arc::clone(&self.0).acquire_owned().await;
-        let done = spawn_blocking(move || {
-            let _permit = permit;
-            work()
-        });
-        done.await.map_err(|error| error_status(ErrorCode::Internal, error.to_string()))
-    }
 }

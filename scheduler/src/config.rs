@@ -35,7 +35,7 @@ pub struct Config {
     pub leader: leader::Config,
     /// Raft timeouts and limits.
     pub raft: Settings,
-    /// The per-tenant submission rate limit.
+    /// The per-tenant rate limit for writes.
     pub rate_limit: RateLimit,
     /// Path of the notification channels file. If unset, the channels defined there cannot be used.
     pub channels: Option<PathBuf>,

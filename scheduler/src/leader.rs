@@ -10,6 +10,7 @@
 //! thread or socket, so the server ([`runner`]) and the simulation run the same code.
 
 mod assignments;
+mod calendar;
 mod delayed_reports;
 mod lease;
 mod outcomes;

@@ -39,7 +39,7 @@ pub const DIR: &str = "task-logs";
 #[derive(Debug, Clone)]
 pub struct Config {
     pub limits: Limits,
-    /// The amount of log data that each tenant may ingest per second. Excess output stays on the nodes until
+    /// The amount of log data that each top-level tenant may ingest per second. Excess output stays on the nodes until
     /// it can be ingested.
     pub rate: Weight,
     /// Path of the `berth-search` binary, which need not exist yet. Without it, searches scan the chunks.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_daemon::metrics::Registry;
 use berth_raft::metrics::{Durations, Metrics};
+use berth_state::shares::SharedResource;
 use berth_state::{State, due};
 use berth_types::encoding::level;
 use berth_types::id::NotificationHandle;
@@ -147,6 +148,7 @@ impl Collector for SchedulerCollector {
             "Unix time at which the first certificate of a registered node expires, or 0 if none has one";
         gauge(e, "node_certificate_expiry_timestamp_seconds", help, first_node_expiry(&view.state))?;
         capacity(e, &view.state)?;
+        shares(e, &view.state)?;
         let help = "Time from run creation to the first placement of a task without dependencies, in seconds";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }
@@ -196,6 +198,17 @@ fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
         )?;
     }
     Ok(())
+}
+
+/// Encodes the use of the state memory, which tenants share.
+fn shares(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
+    let help = "Estimated memory of all tenants' jobs and unfinished runs";
+    gauge(encoder, "state_memory_used_bytes", help, state.state_memory_used())?;
+    gauge(encoder, "state_memory_bytes", "The value of `berth operator state-memory`", state.state_memory())?;
+    let shares = state.index().tenants.values().map(|tenant| state.share(*tenant, SharedResource::Memory));
+    let nearly_full = shares.filter(|share| share.room <= share.held / 4).count();
+    let help = "Tenants that hold at least 80% of their share of the state memory";
+    gauge(encoder, "nearly_full_tenants", help, count(nearly_full))
 }
 
 fn count(number: usize) -> u64 {

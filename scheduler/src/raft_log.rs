@@ -97,10 +97,11 @@ impl Request {
     /// Returns the proposal's priority, which also determines how it is batched.
     pub fn priority(&self) -> Priority {
         match (self.origin, &self.command) {
-            (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => {
-                Priority::Submission
-            }
-            (Origin::Client, _) => Priority::Control,
+            (
+                Origin::Client | Origin::Operator,
+                Command::Submit(_) | Command::Upload(_) | Command::Emit(_),
+            ) => Priority::Submission,
+            (Origin::Client | Origin::Operator, _) => Priority::Control,
             (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Priority::BatchTrigger,
             (Origin::Agent | Origin::Leader, _) => Priority::Urgent,
         }
@@ -109,8 +110,8 @@ impl Request {
     /// Builds the log entry for a proposal in `term` at the cluster time `time`, based on this state.
     pub fn into_envelope(self, state: &State, term: u64, time: Timestamp) -> Envelope {
         let header = state.tables().header;
-        let audit_event =
-            (self.origin == Origin::Client).then(|| audit::event_for(state, &self.command)).flatten();
+        let is_audited = matches!(self.origin, Origin::Client | Origin::Operator);
+        let audit_event = is_audited.then(|| audit::event_for(state, &self.command)).flatten();
         Envelope {
             feature_level: header.feature_level,
             cluster_epoch: header.cluster_epoch,
@@ -133,7 +134,7 @@ pub struct Log {
     views: Views,
     clocks: Clocks,
     disk_space: watch::Receiver<DiskSpace>,
-    /// Per-tenant submission limits. Used only on the leader.
+    /// Per-tenant rate limits for writes. Used only on the leader.
     rate_limiter: Arc<RateLimiter>,
     /// Limits the number of requests waiting for a leader.
     waiting: Arc<Semaphore>,
@@ -141,7 +142,7 @@ pub struct Log {
 
 impl Log {
     /// Creates the handle. `disk_space` reports this member's free space. `rate_limit` is the default
-    /// per-tenant submission limit, which applies while this member is the leader.
+    /// per-tenant limit for writes, which applies while this member is the leader.
     pub fn new(
         node: NodeHandle<Arc<Applied>>,
         views: Views,
@@ -373,7 +374,7 @@ impl Log {
             // expiring.
             return Ok((view.applied.index, Reply::Done));
         }
-        if let Some(rejection) = self.check_admission(&view.state, &request.command) {
+        if let Some(rejection) = self.check_admission(&view.state, &request) {
             return Err(rejection);
         }
         let timed_out = |_| {
@@ -399,7 +400,8 @@ impl Log {
     }
 
     /// Runs the leader's admission checks, before the state machine sees the command.
-    fn check_admission(&self, state: &State, command: &Command) -> Option<ErrorDetail> {
+    fn check_admission(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
+        let command = &request.command;
         if !self.disk_space().admits(command) {
             return Some(detail(
                 ErrorCode::DiskFull,
@@ -410,22 +412,28 @@ impl Log {
         if let Some(rejection) = feature_level::check_command(state, command) {
             return Some(rejection);
         }
-        if let Command::Emit(emit) = command {
-            return self.check_rate_limit(state, &emit.tenant);
+        if let Some(rejection) = self.check_rate_limit(state, request) {
+            return Some(rejection);
         }
         let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
-        self.check_rate_limit(state, tenant).or_else(|| match spec {
+        match spec {
             Some(spec) => admission::check_spec(state, spec),
             None => admission::check_start(state, tenant, job),
-        })
+        }
     }
 
-    fn check_rate_limit(&self, state: &State, tenant: &str) -> Option<ErrorDetail> {
-        // Skip the limit for an unknown tenant. The state machine will reject the command.
-        let handle = state.tenant_named(tenant)?;
-        let wait = self.rate_limiter.admit(state, handle, std::time::Instant::now()).err()?;
+    fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
+        let payer = state.payer(request.origin, &request.command);
+        // No flood of writes may keep an operator from acting.
+        if payer.is_none() && request.origin != Origin::Client {
+            return None;
+        }
+        let wait =
+            self.rate_limiter.admit(state, payer, &request.command, std::time::Instant::now()).err()?;
+        let sender = payer
+            .map_or_else(|| request.actor.clone(), |tenant| format!("tenant {}", state.tenant(tenant).name));
         let message =
-            format!("tenant {tenant} exceeded its submission rate limit; retry in {} ms", wait.as_millis());
+            format!("{sender} exceeded its rate limit for writes; retry in {} ms", wait.as_millis());
         let retry_after_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
         Some(ErrorDetail { retry_after_ms, ..detail(ErrorCode::Overloaded, message) })
     }

@@ -98,19 +98,24 @@ fn cluster_summary(status: &StatusReply) -> String {
             units::bytes(retention.used_bytes),
         )
     });
+    let state_memory = (status.state_memory_bytes > 0).then(|| {
+        let [limit, used] = [status.state_memory_bytes, status.state_memory_used_bytes].map(units::bytes);
+        format!("\njobs and unfinished runs may use {limit} on each server ({used} used)")
+    });
     let user_ids = status.user_ids.as_ref().map(|ids| {
         let last = u64::from(ids.first) + u64::from(ids.count).saturating_sub(1);
         format!("\nnew runs are assigned user IDs from {} to {last}", ids.first)
     });
     format!(
         "cluster {}: nodes ready {}, runs active {}, tasks running {}, waiting {}\nby default, \
-         tasks keep running for {stop_after} on a disconnected node{}{}{}",
+         tasks keep running for {stop_after} on a disconnected node{}{}{}{}",
         status.cluster_id,
         status.nodes_ready,
         status.active_runs,
         status.tasks_running,
         status.tasks_waiting,
         retention.unwrap_or_default(),
+        state_memory.unwrap_or_default(),
         user_ids.unwrap_or_default(),
         maintenance.unwrap_or_default()
     )

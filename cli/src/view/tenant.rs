@@ -71,6 +71,7 @@ pub(crate) fn show(tenant: &TenantView) -> String {
             "submissions",
             policy.submissions_per_second.map(|max| format!("at most {max} per second")).unwrap_or_default(),
         ),
+        ("overcommit", if policy.memory_overcommit { "memory".to_owned() } else { String::new() }),
         ("placements", format!("{} so far", tenant.placements)),
         ("notify", labels::notify(&tenant.notify)),
     ]);
@@ -86,7 +87,19 @@ pub(crate) fn show(tenant: &TenantView) -> String {
             .map(|all| all.get(name).map_or_else(|| "none".to_owned(), |&amount| units::exact(name, amount)));
         table.row([name.clone(), used, limit, guarantee, borrowing, lending]);
     }
-    format!("{text}\n{}", table.render())
+    format!("{text}\n{}{}", table.render(), shares(tenant))
+}
+
+fn shares(tenant: &TenantView) -> String {
+    if tenant.shares.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["ON THE SERVERS", "HELD", "SHARE"]).right([1, 2]);
+    for share in &tenant.shares {
+        let amount = |amount: u64| if share.is_bytes { units::bytes(amount) } else { amount.to_string() };
+        table.row([share.resource.clone(), amount(share.held), amount(share.limit)]);
+    }
+    format!("\n{}", table.render())
 }
 
 pub(crate) fn usage(usage: &TenantUsageReply) -> String {

@@ -19,5 +19,5 @@ mod wall_clock;
 mod plan;
 
 pub use diagnostic::{Part, ScheduleDiagnostic, warnings};
-pub use plan::{CompiledSchedule, ScheduleCache, depends_on_owner};
+pub use plan::{CompiledSchedule, ScheduleCache, SearchBudget, depends_on_owner};
 pub use zone::{ClockChange, FireTime, day_in, find as time_zone, offsets};

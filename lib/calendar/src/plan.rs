@@ -123,8 +123,36 @@ impl CompiledSchedule {
     }
 }
 
-/// The cache is cleared when it reaches this size.
-const CACHE_ENTRIES_MAX: usize = 100_000;
+/// Bounds the work of a request that searches schedules repeatedly. Once it is exhausted, nothing is found any more.
+#[derive(Debug, Default)]
+pub struct SearchBudget {
+    evaluations: u64,
+}
+
+impl SearchBudget {
+    const EVALUATIONS_MAX: u64 = 5 * EVALUATIONS_MAX as u64;
+
+    /// Like [`CompiledSchedule::new`]. Returns `None` if the schedule is invalid or the budget is exhausted.
+    pub fn compile(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> Option<CompiledSchedule> {
+        if self.is_exhausted() {
+            None
+        } else {
+            CompiledSchedule::compile(when, owner, &mut self.evaluations).ok()
+        }
+    }
+
+    /// Like [`CompiledSchedule::next_after`]. Also returns `None` if the budget is exhausted.
+    pub fn next_after(&mut self, schedule: &CompiledSchedule, after: Timestamp) -> Option<Timestamp> {
+        if self.is_exhausted() { None } else { Some(schedule.search(after, &mut self.evaluations)?.at) }
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.evaluations >= Self::EVALUATIONS_MAX
+    }
+}
+
+/// The cache is cleared when its schedules have this many patterns and exceptions in total.
+const CACHE_PATTERNS_MAX: usize = 200_000;
 /// The cache is cleared at this interval, so that a server picks up new time zone data without a restart.
 const CACHE_TTL: Millis = Millis::from_secs(86_400);
 /// The number of results memoized per schedule.
@@ -136,6 +164,8 @@ const MEMO_SIZE: usize = 4;
 pub struct ScheduleCache {
     /// Cache entries, keyed by the hash of the schedule.
     entries: HashMap<u128, CacheEntry>,
+    /// The number of patterns and exceptions in `entries`.
+    patterns: usize,
     /// When the cache is next cleared.
     expires_at: Timestamp,
     evaluations: u64,
@@ -157,10 +187,13 @@ impl ScheduleCache {
         } else {
             hash::of(when)
         };
-        self.entries.entry(key).or_insert_with(|| CacheEntry {
-            plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
-            memo: [(Timestamp::MAX, None); MEMO_SIZE],
-            next: 0,
+        self.entries.entry(key).or_insert_with(|| {
+            self.patterns += when.patterns.len() + when.except.len();
+            CacheEntry {
+                plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
+                memo: [(Timestamp::MAX, None); MEMO_SIZE],
+                next: 0,
+            }
         })
     }
 }
@@ -176,8 +209,9 @@ impl Calendar for ScheduleCache {
         owner: ScheduleOwner<'_>,
         after: Timestamp,
     ) -> Option<Timestamp> {
-        if self.entries.len() >= CACHE_ENTRIES_MAX || after >= self.expires_at {
+        if self.patterns >= CACHE_PATTERNS_MAX || after >= self.expires_at {
             self.entries.clear();
+            self.patterns = 0;
             self.expires_at = after + CACHE_TTL;
         }
         let entry = self.entry(when, owner);

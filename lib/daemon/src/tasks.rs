@@ -149,6 +149,14 @@ impl Tasks {
         self.spawn(name, on_failure, async move { stop.run_until_cancelled(work).await });
     }
 
+    /// Runs short, blocking work on the runtime's thread pool. [`Tasks::shutdown`] waits for it.
+    pub fn spawn_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.tracker.spawn_blocking(work)
+    }
+
     /// Spawns an OS thread for blocking work. An error starts a graceful shutdown, and a panic aborts the
     /// process. Linux truncates the name to 15 bytes.
     ///

@@ -13,7 +13,7 @@ use crate::shape::amount::Amount;
 use crate::shape::job::NotifyList;
 use crate::shape::number::IntIn;
 use crate::shape::standalone::parse_amount;
-use crate::shape::text::Name;
+use crate::shape::text::{Flag, Name};
 use crate::syntax::source::{self, Span};
 use crate::syntax::tree::Node;
 use crate::syntax::yaml;
@@ -49,8 +49,10 @@ object! {
         optional max_running: IntIn<0, COUNT_MAX>;
         /// Maximum number of queued tasks.
         optional max_queued: IntIn<0, COUNT_MAX>;
-        /// Rate limit for submissions.
+        /// Rate limit for submissions and all other writes.
         optional submissions_per_second: IntIn<1, COUNT_MAX>, aka "rate";
+        /// Whether the memory limit counts what tasks request instead of their `memory_max`.
+        optional memory_overcommit: Flag;
         /// Default notification channels for jobs that do not set `notify`.
         optional notify: NotifyList;
     }
@@ -123,5 +125,6 @@ fn tenant(fields: &TenantFields) -> Option<TenantInTree> {
     tenant.policy.running_max = count(&fields.max_running);
     tenant.policy.queued_max = count(&fields.max_queued);
     tenant.policy.submissions_per_second = count(&fields.submissions_per_second);
+    tenant.policy.memory_overcommit = fields.memory_overcommit.value().is_some_and(|allowed| allowed.0);
     Some(tenant)
 }

@@ -151,7 +151,7 @@ codes! {
     /// Several runs match the name.
     AmbiguousRun = "E407", "ambiguous run ID",
         "Use a longer prefix of the run ID.";
-    /// The cluster has reached its maximum number of jobs, runs or nodes.
+    /// The cluster has reached one of its limits, or the tenant has used up its share of one.
     Full = "E408", "cluster limit reached",
         "Delete objects that are no longer needed; the message names the limit.";
     /// The object's current state does not allow the operation. For example, a node cannot be removed while

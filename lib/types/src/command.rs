@@ -174,6 +174,10 @@ pub enum Command {
     },
     /// Changes the retention of finished runs.
     SetRetention(RetentionUpdate),
+    /// Sets the memory that all tenants' jobs and unfinished runs may use on each server.
+    SetStateMemory {
+        bytes: u64,
+    },
     /// Sets the UID range for new runs.
     SetUserIds(UserIds),
     /// Sets cluster time to a wall-clock time that an operator has confirmed.
@@ -259,6 +263,7 @@ canonical!(enum Command {
     41: ControlBatch { 1: id, 2: action },
     50: SetRetention(change),
     55: ResetClock(time),
+    56: SetStateMemory { 1: bytes },
     60: SetUserIds(ids),
     61: DeleteVolume { 1: tenant, 2: volume },
     62: Upload(part),

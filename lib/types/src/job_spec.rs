@@ -292,6 +292,19 @@ pub enum ExecutorKind {
 
 canonical!(enum ExecutorKind { 1: Exec, 2: Docker, 3: Fake, 4: Transfer });
 
+impl TaskSpec {
+    /// Returns the bytes of memory that the kernel lets the task use beyond its request. A task without any memory
+    /// limit counts as larger than every node.
+    pub fn memory_burst(&self) -> u64 {
+        const UNLIMITED: u64 = 1 << 50;
+        let request = self.resources.get(crate::resources::MEMORY).copied().unwrap_or(0);
+        match self.memory_max.unwrap_or(request) {
+            0 => UNLIMITED,
+            max => max.saturating_sub(request),
+        }
+    }
+}
+
 impl JobSpec {
     /// Returns the spec without its tenant and job names, so that otherwise identical jobs can share it.
     #[must_use]

@@ -53,7 +53,7 @@ pub use task::{
     RUN_OUTPUT_BYTES_MAX, Task, TaskState, Usage,
 };
 pub use tenant::{
-    DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,
+    Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,
     TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;

@@ -74,7 +74,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::UnknownNode(_) => ErrorCode::UnknownNode,
         Rejection::NeverFits { .. } => ErrorCode::NeverFits,
         Rejection::Invalid(_) => ErrorCode::Invalid,
-        Rejection::Full { .. } => ErrorCode::Full,
+        Rejection::Full { .. } | Rejection::OverShare { .. } => ErrorCode::Full,
         // Only agents get these rejections. Both map to `StaleEpoch`, which makes the agent open a new
         // session.
         Rejection::StaleEpoch | Rejection::ReportMissing { .. } => ErrorCode::StaleEpoch,

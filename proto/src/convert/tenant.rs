@@ -104,6 +104,7 @@ fn policy_from_proto(policy: v1::TenantPolicy) -> Result<TenantPolicy, Error> {
         queued_max: policy.max_queued,
         submissions_per_second: policy.submissions_per_second,
         weight_thousandths: narrow(policy.weight_thousandths, 999, "weight_thousandths")?,
+        memory_overcommit: policy.memory_overcommit,
     })
 }
 
@@ -137,5 +138,6 @@ pub fn policy_to_proto(policy: &TenantPolicy) -> v1::TenantPolicy {
         max_queued: policy.queued_max,
         submissions_per_second: policy.submissions_per_second,
         weight_thousandths: policy.weight_thousandths,
+        memory_overcommit: policy.memory_overcommit,
     }
 }

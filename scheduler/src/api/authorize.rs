@@ -14,6 +14,7 @@ use berth_types::command::reply::Reply;
 use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::AuditEvent;
 use futures_util::future::BoxFuture;
+use ring::digest::{SHA256, digest};
 use tonic::{Request, Status};
 use tracing::Span;
 use tracing::field::display;
@@ -186,6 +187,14 @@ impl Authorized<'_> {
         }
     }
 
+    /// Returns the key under which the state caches the reply to the caller's request. Each tenant has its own key
+    /// space, so that it cannot block another's requests by using their keys first.
+    pub(super) fn scoped_key(&self, key: RequestId) -> RequestId {
+        let Some(tenant) = self.caller_scope().top() else { return key };
+        let hash = digest(&SHA256, &[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat());
+        RequestId(u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+    }
+
     /// Proposes a command on behalf of the caller and waits for its reply.
     pub(super) async fn write(
         &self,
@@ -194,6 +203,7 @@ impl Authorized<'_> {
     ) -> Result<(u64, Reply), Status> {
         let span = Span::current();
         span.record("key", key.map(display));
+        let key = key.map(|key| self.scoped_key(key));
         let written = self.grant.write(&self.server.log, self.deadlines, key, command).await;
         let (index, reply) = written.map_err(|error| failed(&error))?;
         span.record("run", run_logging::run_of_reply(&reply).map(display));

@@ -2,8 +2,6 @@
 
 mod backfill;
 
-use std::sync::Arc;
-
 use berth_proto::v1::batches_server::Batches;
 use berth_proto::v1::{self, BackfillMode, ErrorCode};
 use berth_state::State;
@@ -31,14 +29,12 @@ impl Batches for Api {
         let key = required_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
         let job = find_job(&view.state, admitted.scope(), &request.job)?;
-        if let Some(id) = backfill::find_existing(&view.state, job, key).filter(|_| !request.dry_run) {
-            return self.batch_reply(&admitted, view, id).await;
+        if let Some(id) =
+            backfill::find_existing(&view.state, job, admitted.scoped_key(key)).filter(|_| !request.dry_run)
+        {
+            return batch_reply(&admitted, &view, id);
         }
-        let select = {
-            let (view, request) = (Arc::clone(&view), request.clone());
-            move || backfill::select(&view.state, job, &request)
-        };
-        let selection = self.tracing.run(select).await??;
+        let selection = backfill::select(&view.state, job, &request)?;
         let note = selection.note();
         let command = BackfillRequest {
             rerun: request.mode() == BackfillMode::All,
@@ -51,7 +47,7 @@ impl Batches for Api {
         let mut response = if request.dry_run || command.logical_dates.is_empty() {
             reply(&view, render::planned_backfill(&command))
         } else {
-            self.start_batch(&admitted, key, Command::Backfill(command)).await?
+            start_batch(&admitted, key, Command::Backfill(command)).await?
         };
         if let (Some(batch), Some(note)) = (&mut response.get_mut().batch, note) {
             batch.note = format!("{note}\n{}", batch.note).trim_end().to_owned();
@@ -65,7 +61,7 @@ impl Batches for Api {
         let scope = allowed_tenants(admitted.caller_scope(), &admitted.read(false).await?.state)?;
         let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, scope);
-        self.start_batch(&admitted, key, Command::Repair(request)).await
+        start_batch(&admitted, key, Command::Repair(request)).await
     }
 
     async fn plan_repair(&self, request: Request<v1::PlanRepairRequest>) -> BatchResult {
@@ -75,16 +71,13 @@ impl Batches for Api {
         let allowed = allowed_tenants(&scope, &view.state)?;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, allowed);
         let now = admitted.server.log.time().time;
-        let plan = move || {
-            let plan = RepairPlan::new(&view.state, &request, now).map_err(rejection_status)?;
-            Ok(reply(&view, render::planned_repair(&view.state, &scope, &request, &plan)))
-        };
-        self.tracing.run(plan).await?
+        let plan = RepairPlan::new(&view.state, &request, now).map_err(rejection_status)?;
+        Ok(reply(&view, render::planned_repair(&view.state, &scope, &request, &plan)))
     }
 
     async fn get(&self, request: Request<v1::GetBatchRequest>) -> BatchResult {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
-        self.batch_reply(&admitted, admitted.read(request.stale_ok).await?, request.id).await
+        batch_reply(&admitted, admitted.read(request.stale_ok).await?.as_ref(), request.id)
     }
 
     async fn list(
@@ -100,22 +93,18 @@ impl Batches for Api {
             return Err(invalid("tenant", "must be set with a job name"));
         }
         let (view, scope) = (admitted.read(stale_ok).await?, admitted.scope().clone());
-        let list = move || {
-            let state = &view.state;
-            let batches = state.tables().batches.iter().rev().filter(|(_, batch)| {
-                can_see_tenant(&scope, state, batch.tenant)
-                    && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
-                    && (kind.is_empty() || batch.work.as_str() == kind)
-            });
-            let batches: Vec<_> =
-                batches.map(|(id, batch)| render::batch_summary(state, *id, batch)).collect();
-            // Batches outlive their job, so an unknown job is an error only if it has none.
-            if batches.is_empty() && !job.is_empty() {
-                find_job(state, &scope, &job)?;
-            }
-            Ok(Response::new(v1::ListBatchesReply { batches, as_of_index: view.applied.index }))
-        };
-        self.tracing.run(list).await?
+        let state = &view.state;
+        let batches = state.tables().batches.iter().rev().filter(|(_, batch)| {
+            can_see_tenant(&scope, state, batch.tenant)
+                && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
+                && (kind.is_empty() || batch.work.as_str() == kind)
+        });
+        let batches: Vec<_> = batches.map(|(id, batch)| render::batch_summary(state, *id, batch)).collect();
+        // Batches outlive their job, so an unknown job is an error only if it has none.
+        if batches.is_empty() && !job.is_empty() {
+            find_job(state, &scope, &job)?;
+        }
+        Ok(Response::new(v1::ListBatchesReply { batches, as_of_index: view.applied.index }))
     }
 
     async fn control(&self, request: Request<v1::ControlBatchRequest>) -> BatchResult {
@@ -135,28 +124,21 @@ impl Batches for Api {
         }
         let key = parse_idempotency_key(&request.idempotency_key)?;
         admitted.write(key, Command::ControlBatch { id, action }).await?;
-        self.batch_reply(&admitted, admitted.read(true).await?, id).await
+        batch_reply(&admitted, admitted.read(true).await?.as_ref(), id)
     }
 }
 
-impl Api {
-    async fn start_batch(&self, admitted: &Authorized<'_>, key: RequestId, command: Command) -> BatchResult {
-        match admitted.write(Some(key), command).await? {
-            (_, Reply::BatchStarted { id }) => {
-                self.batch_reply(admitted, admitted.read(true).await?, id).await
-            }
-            (_, other) => Err(unexpected(&other)),
-        }
+async fn start_batch(admitted: &Authorized<'_>, key: RequestId, command: Command) -> BatchResult {
+    match admitted.write(Some(key), command).await? {
+        (_, Reply::BatchStarted { id }) => batch_reply(admitted, admitted.read(true).await?.as_ref(), id),
+        (_, other) => Err(unexpected(&other)),
     }
+}
 
-    async fn batch_reply(&self, admitted: &Authorized<'_>, view: Arc<View>, id: u64) -> BatchResult {
-        let scope = admitted.caller_scope().clone();
-        let report = move || {
-            let batch = find_batch(&view.state, &scope, id)?;
-            Ok(reply(&view, render::batch(&view.state, &scope, id, batch)))
-        };
-        self.tracing.run(report).await?
-    }
+fn batch_reply(admitted: &Authorized<'_>, view: &View, id: u64) -> BatchResult {
+    let scope = admitted.caller_scope();
+    let batch = find_batch(&view.state, scope, id)?;
+    Ok(reply(view, render::batch(&view.state, scope, id, batch)))
 }
 
 fn reply(view: &View, batch: v1::BatchView) -> Response<v1::BatchReply> {

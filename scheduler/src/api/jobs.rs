@@ -15,11 +15,12 @@ use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::upload::{Bytes, UploadPart};
 use berth_types::time::Timestamp;
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use super::lineage::facts;
-use super::{Api, error_status, find_tenant, invalid, malformed, parse_idempotency_key, render, unexpected};
+use super::{
+    Api, error_status, failed, find_tenant, invalid, malformed, parse_idempotency_key, render, unexpected,
+};
 use crate::auth::{Resource, Scope};
 use crate::notifier;
 use crate::raft_log::admission;
@@ -48,6 +49,9 @@ impl Jobs for Api {
         }
         if request.as_of_ms.is_some_and(|time| Timestamp(time) > Timestamp::LATEST) {
             return Err(invalid("as_of_ms", "must not be later than the year 9999"));
+        }
+        if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
+            return Err(failed(&error));
         }
         let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
             Some(spec) => {
@@ -100,13 +104,9 @@ impl Jobs for Api {
             violations.extend(admission::data::violations(&view.state, &spec, resolved_data));
         }
         if spec.notify.iter().any(|rules| !rules.is_empty()) {
-            let file = admitted.server.channels.clone();
-            let warnings = spawn_blocking(move || notifier::spec_warnings(&spec, file.as_deref())).await;
+            let warnings = notifier::spec_warnings(&spec, admitted.server.channels.as_deref());
             violations.extend(
-                warnings
-                    .unwrap_or_default()
-                    .into_iter()
-                    .map(|(index, reason)| admission::unknown_channel(index, reason)),
+                warnings.into_iter().map(|(index, reason)| admission::unknown_channel(index, reason)),
             );
         }
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
@@ -114,7 +114,7 @@ impl Jobs for Api {
 
     async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
         let (_, request) = self.auth.admit(request, |_| Resource::Visible)?;
-        spec_text::parse(&self.parsing, request).await.map(Response::new)
+        spec_text::parse(&self.parsing, request).map(Response::new)
     }
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {

@@ -28,32 +28,26 @@ impl Lineage for Api {
     ) -> Result<Response<v1::ListDatasetsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.scope().clone());
-        let list = move || {
-            let state = &view.state;
-            let datasets = state.with_upstream(visible_datasets(state, &scope).into_iter()).into_iter();
-            let datasets = datasets.filter(|dataset| {
-                can_see_dataset(&scope, state, *dataset) && state.dataset(*dataset).job.is_some()
-            });
-            let datasets = datasets.map(|dataset| render::dataset(state, dataset)).collect();
-            Response::new(v1::ListDatasetsReply { datasets, as_of_index: view.applied.index })
-        };
-        self.tracing.run(list).await
+        let state = &view.state;
+        let datasets = state.with_upstream(visible_datasets(state, &scope).into_iter()).into_iter();
+        let datasets = datasets.filter(|dataset| {
+            can_see_dataset(&scope, state, *dataset) && state.dataset(*dataset).job.is_some()
+        });
+        let datasets = datasets.map(|dataset| render::dataset(state, dataset)).collect();
+        Ok(Response::new(v1::ListDatasetsReply { datasets, as_of_index: view.applied.index }))
     }
 
     async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
         let now = admitted.server.log.time().time;
-        let trace = move || {
-            let (state, datasets) = (&view.state, visible_datasets(&view.state, &scope));
-            let (vertices, run) = resolve_subject(state, &scope, &datasets, request, now)?;
-            Ok(Response::new(v1::TraceReply {
-                suggestions: run.map(|run| subject::suggestions(state, &datasets, run)).unwrap_or_default(),
-                as_of_index: view.applied.index,
-                ..render::graph(state, &scope, &Graph::around(state, &vertices))
-            }))
-        };
-        self.tracing.run(trace).await?
+        let (state, datasets) = (&view.state, visible_datasets(&view.state, &scope));
+        let (vertices, run) = resolve_subject(state, &scope, &datasets, request, now)?;
+        Ok(Response::new(v1::TraceReply {
+            suggestions: run.map(|run| subject::suggestions(state, &datasets, run)).unwrap_or_default(),
+            as_of_index: view.applied.index,
+            ..render::graph(state, &scope, &Graph::around(state, &vertices))
+        }))
     }
 
     async fn accept(&self, request: Request<v1::AcceptRequest>) -> Result<Response<v1::AcceptReply>, Status> {

@@ -196,6 +196,16 @@ impl Operator for Api {
         Ok(Response::new(v1::SetRetentionReply { index }))
     }
 
+    async fn set_state_memory(
+        &self,
+        request: Request<v1::SetStateMemoryRequest>,
+    ) -> Result<Response<v1::SetStateMemoryReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let command = Command::SetStateMemory { bytes: request.bytes };
+        let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
+        Ok(Response::new(v1::SetStateMemoryReply { index }))
+    }
+
     async fn set_user_ids(
         &self,
         request: Request<v1::SetUserIdsRequest>,
@@ -321,6 +331,8 @@ impl Operator for Api {
                 .map(|until| until.0),
             stop_after_s: header.stop_after_s,
             retention: Some(retention(&view.state)),
+            state_memory_bytes: view.state.state_memory(),
+            state_memory_used_bytes: view.state.state_memory_used(),
             user_ids: Some(user_ids(&view.state)),
         }))
     }
@@ -372,7 +384,7 @@ fn retention(state: &State) -> v1::RetentionView {
         succeeded_ms: retention.succeeded.0,
         failed_ms: retention.failed.0,
         bytes: retention.bytes,
-        used_bytes: state.index().history.total().bytes,
+        used_bytes: state.finished_run_memory(),
     }
 }
 

@@ -15,6 +15,7 @@ use berth_types::time::Timestamp;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
+use super::authorize::Authorized;
 use super::jobs::NOTE_BYTES_MAX;
 use super::{
     Api, ReplyStream, allowed_tenants, error_status, invalid, pagination, parse_idempotency_key, render,
@@ -22,6 +23,9 @@ use super::{
 use crate::auth::{Resource, Scope};
 use list::{Cursor, FoundRun, RunFilter, find_run_by_prefix};
 use watch::Selection;
+
+/// Maximum number of tasks examined for one page. A page of a filtered list can therefore be short, or even empty.
+const TASKS_SCANNED_MAX: usize = 250_000;
 
 #[tonic::async_trait]
 impl Runs for Api {
@@ -73,18 +77,23 @@ impl Runs for Api {
         let sizes = steps.into_iter().filter_map(|step| Some((step, state.tables().steps.get(step)?.size)));
         let matches_state =
             |view: &v1::TaskView| request.states.is_empty() || request.states.contains(&view.state);
-        let tasks = indexes_from(sizes, request.index, &request.page_token)
+        let mut indexes = indexes_from(sizes, request.index, &request.page_token);
+        let tasks = (indexes.by_ref().take(TASKS_SCANNED_MAX))
             .map(|(step, index)| (step, state.step(step).task(index)))
             .filter(|(_, task)| !request.failed_only || has_failed(state, *task))
             .filter_map(|(step, task)| Some((step, render::task(state, step, task, request.with_outputs)?)))
             .filter(|(_, view)| matches_state(view));
         let size = pagination::size(request.page_size);
-        let (tasks, next_page_token) = pagination::paginate(
+        let (tasks, mut next_page_token) = pagination::paginate(
             tasks,
             size,
             |(_, view)| view.clone(),
             |(step, view)| format!("{step}/{}", view.index),
         );
+        if next_page_token.is_empty() {
+            next_page_token =
+                indexes.next().map(|(step, index)| format!("{step}/{index}")).unwrap_or_default();
+        }
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -95,7 +104,7 @@ impl Runs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
-        let run = resolve_run(&view.state, &request.run, admitted.scope(), key)?;
+        let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         let command = if request.force {
             Command::KillRun { run }
         } else {
@@ -112,7 +121,7 @@ impl Runs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
-        let run = resolve_run(&view.state, &request.run, admitted.scope(), key)?;
+        let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
             for name in &request.from {
                 find_steps(&view.state, handle, name)?;
@@ -143,7 +152,7 @@ impl Runs for Api {
             return Err(invalid("note", "must be at most 1,000 bytes"));
         }
         let view = admitted.read(false).await?;
-        let run = resolve_run(&view.state, &request.run, admitted.scope(), key)?;
+        let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
             find_steps(&view.state, handle, &request.task)?;
         }
@@ -173,12 +182,17 @@ impl Runs for Api {
 }
 
 /// Resolves the ID of the run that a request modifies.
-fn resolve_run(state: &State, run: &str, scope: &Scope, key: Option<RequestId>) -> Result<RunId, Status> {
-    match find_run_by_prefix(state, run, scope) {
+fn resolve_run(
+    state: &State,
+    run: &str,
+    admitted: &Authorized<'_>,
+    key: Option<RequestId>,
+) -> Result<RunId, Status> {
+    match find_run_by_prefix(state, run, admitted.scope()) {
         Ok(found) => Ok(found.id(state)),
         // This may be a retry of a request whose run has since been deleted. The original reply still
         // applies.
-        Err(error) => find_replayed_run(state, run, key).ok_or(error),
+        Err(error) => find_replayed_run(state, run, key.map(|key| admitted.scoped_key(key))).ok_or(error),
     }
 }
 

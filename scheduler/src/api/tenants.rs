@@ -88,7 +88,7 @@ impl Tenants for Api {
     ) -> Result<Response<v1::GetTenantReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.name))?;
         let view = admitted.read(request.stale_ok).await?;
-        let tenant = Some(render::tenant(&view.state, find_tenant(&view.state, &request.name)?));
+        let tenant = Some(render::tenant_with_shares(&view.state, find_tenant(&view.state, &request.name)?));
         Ok(Response::new(v1::GetTenantReply { tenant, as_of_index: view.applied.index }))
     }
 

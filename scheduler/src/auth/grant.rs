@@ -2,8 +2,8 @@
 
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail};
-use berth_types::command::Command;
 use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Origin};
 use berth_types::id::RequestId;
 
 use super::{Action, Caller, Denied, Resource, Role, Scope};
@@ -57,7 +57,8 @@ impl Grant {
             return Err(detail(ErrorCode::Internal, "cannot write with a read-only grant"));
         }
         let (actor, from) = (self.caller.subject.clone(), self.caller.from.clone());
-        log.write(deadlines, Request { key, actor, origin: self.caller.origin, command, from }).await
+        let origin = if self.caller.role == Role::Operator { Origin::Operator } else { self.caller.origin };
+        log.write(deadlines, Request { key, actor, origin, command, from }).await
     }
 }
 

@@ -97,6 +97,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Operator/SetMaintenance", Action::Operate),
     ("berth.v1.Operator/SetStopAfter", Action::Operate),
     ("berth.v1.Operator/SetRetention", Action::Operate),
+    ("berth.v1.Operator/SetStateMemory", Action::Operate),
     ("berth.v1.Operator/SetUserIds", Action::Operate),
     ("berth.v1.Operator/ResetClock", Action::Operate),
     ("berth.v1.Operator/RequireAuth", Action::Operate),

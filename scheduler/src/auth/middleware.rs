@@ -44,6 +44,14 @@ pub struct Access {
 }
 
 impl Access {
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub(crate) fn action(&self) -> Action {
+        self.action
+    }
+
     /// Checks whether the caller may perform the request's action on a resource.
     ///
     /// # Errors

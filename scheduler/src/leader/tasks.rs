@@ -1,7 +1,6 @@
 //! Leader tasks: the commands that the leader proposes on its own, such as placing tasks, firing schedules
 //! and declaring nodes lost.
 
-use berth_calendar::ScheduleCache;
 use berth_planner::explain::AWAITING_RESUME;
 use berth_planner::placement::Planner;
 use berth_raft::entry::EntryId;
@@ -12,6 +11,7 @@ use berth_types::id::NodeHandle;
 use berth_types::model::{NodeState, Restore};
 use berth_types::time::{Millis, Timestamp};
 
+use super::calendar::SharedCalendar;
 use super::disconnection::Disconnections;
 use super::lease::Leases;
 use super::pass_size::PassSize;
@@ -65,7 +65,7 @@ pub(super) struct LeaderTasks {
     pub(super) leases: Leases,
     pub(super) disconnections: Disconnections,
     planner: Planner,
-    plans: ScheduleCache,
+    calendar: SharedCalendar,
     states: [ProposalState; LEADER_TASKS.len()],
     /// Set if the last placement pass placed nothing and no events have occurred since.
     nothing_fits: bool,
@@ -88,7 +88,7 @@ impl LeaderTasks {
             leases: Leases::new(config, &view.state, now.monotonic),
             disconnections: Disconnections::new(config.lease, &view.state, now.monotonic),
             planner: Planner::new(&view.state),
-            plans: ScheduleCache::default(),
+            calendar: SharedCalendar::default(),
             states: [ProposalState::Idle; LEADER_TASKS.len()],
             nothing_fits: false,
             pass_size: PassSize::new(now.monotonic),
@@ -213,7 +213,9 @@ impl LeaderTasks {
             LeaderTask::Place => self.preempt(view, now).or_else(|| self.place(view, now)),
             LeaderTask::Fire => self.fire(view, now),
             LeaderTask::SetIntervals => {
-                let intervals = due::intervals(&view.state, &mut self.plans);
+                let intervals = self
+                    .calendar
+                    .evaluate(&view.state, now.monotonic, |calendar| due::intervals(&view.state, calendar));
                 (!intervals.is_empty()).then_some(Command::SetIntervals(intervals))
             }
             LeaderTask::Advance => is_advance_due(&view.state, now).then_some(Command::Advance),
@@ -287,7 +289,9 @@ impl LeaderTasks {
         if now.schedules_suspended {
             return None;
         }
-        let fires: Vec<Fire> = due::fires(&view.state, &mut self.plans, now.time, TRANSITIONS_MAX);
+        let fires: Vec<Fire> = self.calendar.evaluate(&view.state, now.monotonic, |calendar| {
+            due::fires(&view.state, calendar, now.time, TRANSITIONS_MAX)
+        });
         (!fires.is_empty()).then_some(Command::Fire(fires))
     }
 }

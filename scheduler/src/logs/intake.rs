@@ -14,6 +14,7 @@ use berth_proto::agent::{LogBatch, LogBatchReceipt, LogPart, LogParts, PartRecei
 use berth_proto::codec;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_state::State;
+use berth_types::id::TenantHandle;
 use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, Semaphore};
@@ -32,8 +33,8 @@ const BURST: Duration = Duration::from_secs(10);
 /// node resends them later. No secret is this long.
 const DEFERRED_BYTES_MAX: usize = 256 << 10;
 
-/// The time at which each tenant's token bucket is full again.
-type Buckets = BTreeMap<String, Instant>;
+/// The time at which each top-level tenant's token bucket is full again.
+type Buckets = BTreeMap<TenantHandle, Instant>;
 
 #[derive(Debug)]
 pub(crate) struct Intake {
@@ -131,7 +132,9 @@ impl Intake {
                 receipts[position].accepted_bytes = Some(part.data.len() as u64);
                 continue;
             };
-            let full_at = buckets.entry(tenant.to_owned()).or_insert(instant);
+            let full_at = buckets
+                .entry(state.index().quotas.top(state.job(state.run(run).job).tenant))
+                .or_insert(instant);
             if *full_at > instant + BURST {
                 throttled_tenants.insert(tenant);
                 continue;

@@ -12,6 +12,7 @@ use berth_logstore::chunk::Weight;
 use berth_logstore::index::{IndexRequest, Process};
 use berth_logstore::results::SearchResults;
 use berth_logstore::search;
+use berth_types::id::TenantHandle;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -30,8 +31,8 @@ pub(crate) struct Searcher {
     /// The indexing process, if it is running. The lock is held for the duration of a search, so that
     /// searches use at most one core.
     index: Arc<Mutex<Option<Process>>>,
-    /// Per-tenant locks, acquired first so that one tenant's searches cannot starve the others.
-    tenant_locks: std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
+    /// A lock per top-level tenant, acquired first so that one tenant's searches cannot starve the others.
+    tenant_locks: std::sync::Mutex<BTreeMap<Option<TenantHandle>, Weak<Mutex<()>>>>,
     unindexed: Gauge,
 }
 
@@ -49,7 +50,7 @@ impl Searcher {
     /// the queue.
     pub(crate) async fn find<T: Send + 'static>(
         &self,
-        tenant: &str,
+        tenant: Option<TenantHandle>,
         request: IndexRequest,
         render: impl FnOnce(&Catalog, &IndexRequest, &SearchResults) -> T + Send + 'static,
     ) -> Option<T> {
@@ -101,11 +102,11 @@ impl Searcher {
         self.unindexed.set(unindexed.map(i64::from).sum());
     }
 
-    fn tenant_lock(&self, tenant: &str) -> Arc<Mutex<()>> {
+    fn tenant_lock(&self, tenant: Option<TenantHandle>) -> Arc<Mutex<()>> {
         let mut tenant_locks = self.tenant_locks.lock().unwrap_or_else(PoisonError::into_inner);
         tenant_locks.retain(|_, tenant_lock| tenant_lock.strong_count() > 0);
-        let tenant_lock = tenant_locks.get(tenant).and_then(Weak::upgrade).unwrap_or_default();
-        tenant_locks.insert(tenant.to_owned(), Arc::downgrade(&tenant_lock));
+        let tenant_lock = tenant_locks.get(&tenant).and_then(Weak::upgrade).unwrap_or_default();
+        tenant_locks.insert(tenant, Arc::downgrade(&tenant_lock));
         tenant_lock
     }
 }

@@ -3,7 +3,7 @@
 //! The notifications of one job and channel are sent in order: each waits until all earlier ones are delivered or abandoned.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::State;
@@ -13,7 +13,8 @@ use berth_types::time::Timestamp;
 
 /// Maximum number of concurrent deliveries.
 const IN_FLIGHT_MAX: usize = 256;
-/// Maximum number of concurrent deliveries per channel.
+/// Maximum number of concurrent deliveries per channel. A top-level tenant that has none in flight may exceed it, so
+/// that it does not wait behind the backlog of another.
 const PER_CHANNEL_MAX: usize = 8;
 
 /// The deliveries that have started and whose results are not yet committed.
@@ -30,6 +31,10 @@ impl InFlight {
         state: &State,
         now: Timestamp,
     ) -> Vec<(NotificationHandle, Arc<Notification>)> {
+        let top = |notification: &Notification| {
+            state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
+        };
+        let mut served: BTreeSet<_> = self.notifications.values().map(|sent| top(sent)).collect();
         let mut started = Vec::new();
         let oldest = LazyCell::new(|| oldest_pending(state));
         for handle in state.index().notifications_due(now) {
@@ -41,7 +46,9 @@ impl InFlight {
             let is_next = || {
                 Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
             };
-            if sent < PER_CHANNEL_MAX && !self.notifications.contains_key(&handle) && is_next() {
+            let has_slot = sent < PER_CHANNEL_MAX || !served.contains(&top(notification));
+            if has_slot && !self.notifications.contains_key(&handle) && is_next() {
+                served.insert(top(notification));
                 self.by_channel.insert(notification.channel.clone(), sent + 1);
                 self.notifications.insert(handle, Arc::clone(notification));
                 started.push((handle, Arc::clone(notification)));
@@ -93,7 +100,8 @@ fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
 #[cfg(test)]
 mod tests {
     use berth_state::Tables;
-    use berth_types::model::{NotificationEvent, NotificationState};
+    use berth_types::id::TenantHandle;
+    use berth_types::model::{NotificationEvent, NotificationState, Tenant};
 
     use super::*;
 
@@ -157,5 +165,18 @@ mod tests {
     fn skips_notification_that_is_not_due() {
         let state = outbox(["quick"]);
         assert!(InFlight::default().start_due(&state, Timestamp(0)).is_empty());
+    }
+
+    #[test]
+    fn backlog_of_one_tenant_does_not_delay_another() {
+        let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
+        tables.tenants.insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        let other = Notification { tenant: "good".to_owned(), ..test_notification("ops") };
+        tables.notifications.insert(NotificationHandle(100), Arc::new(other));
+        let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
+        assert_eq!(
+            (started.len(), started[PER_CHANNEL_MAX].0),
+            (PER_CHANNEL_MAX + 1, NotificationHandle(100))
+        );
     }
 }

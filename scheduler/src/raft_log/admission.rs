@@ -14,6 +14,7 @@ use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec};
+use berth_types::resources::MEMORY;
 
 use crate::clock;
 
@@ -31,7 +32,6 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     let mut violations = queued(state, tenant, spec, &misfits);
     violations.extend(misfits.iter().map(never_fits));
     violations.extend(unknown_names(state, spec));
-    violations.extend(schedule::errors(spec));
     violations.extend(schedule::lint(spec, clock::now().wall));
     violations.extend(upstream::warnings(state, tenant, spec, clock::now().wall));
     if let Some((index, message)) = find_after_error(state, tenant, spec) {
@@ -77,15 +77,18 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
 }
 
-/// Rejects a spec whose schedule is invalid or whose tasks cannot run on any node. The state machine enforces
-/// quotas. These checks run only on the leader, because nodes come and go, members may have different time
-/// zone data, and log replay must not depend on either.
-pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
+/// Rejects a spec whose schedule is invalid. This can be expensive, so the server that received the request does it
+/// on the tenant's threads. The state machine cannot, because members may have different time zone data.
+pub(crate) fn check_schedule(spec: &JobSpec) -> Option<ErrorDetail> {
     let errors = schedule::errors(spec);
-    if let Some(first) = errors.first() {
-        let (code, message) = (first.code.clone(), format!("{}: {}", first.path, first.message));
-        return Some(ErrorDetail { code, violations: errors, ..detail(ErrorCode::Invalid, message) });
-    }
+    let first = errors.first()?;
+    let (code, message) = (first.code.clone(), format!("{}: {}", first.path, first.message));
+    Some(ErrorDetail { code, violations: errors, ..detail(ErrorCode::Invalid, message) })
+}
+
+/// Rejects a spec whose tasks cannot run on any node. The state machine enforces quotas. These checks run only on
+/// the leader, because nodes come and go, and log replay must not depend on them.
+pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
     if let Some(violation) = forbidden(state, spec) {
         let message = violation.message.clone();
         return Some(ErrorDetail { violations: vec![violation], ..detail(ErrorCode::NeverFits, message) });
@@ -125,7 +128,11 @@ fn never_fits(misfit: &UnschedulableTask) -> FieldViolation {
         Obstacle::Limit { resource, .. } => (
             format!("resources.{resource}"),
             Severity::Error,
-            "request fewer resources, or ask an operator to raise the limit",
+            if resource == MEMORY {
+                "lower `memory` or `memory_max`, or ask an operator to raise the limit"
+            } else {
+                "request fewer resources, or ask an operator to raise the limit"
+            },
         ),
         Obstacle::Nodes(_) => {
             ("resources".to_owned(), Severity::Error, "request fewer resources, or add a larger node")
@@ -154,7 +161,7 @@ fn queued(
         if !task.after.is_empty() || misfits.iter().any(|misfit| misfit.task == index) {
             continue;
         }
-        for excess in quota.excesses(&task.resources) {
+        for excess in quota.excesses(task) {
             let position = match explain::tasks_ahead(state, owner, spec.priority) {
                 0 => "first".to_owned(),
                 1 => "behind 1 other task of this tenant".to_owned(),

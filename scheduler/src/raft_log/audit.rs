@@ -116,6 +116,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::ResetClock(time) => {
             audit_event("", "reset clock", "", changed("time", state.time().rfc3339(), time.rfc3339()))
         }
+        Command::SetStateMemory { bytes } => {
+            audit_event("", "set state memory", "", changed("bytes", state.state_memory(), *bytes))
+        }
         Command::SetUserIds(ids) => {
             let before = state.user_ids();
             let lines =

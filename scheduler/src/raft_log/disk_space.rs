@@ -87,6 +87,7 @@ impl DiskSpace {
             | Command::SetStopAfter { .. }
             | Command::RaiseLevel(_)
             | Command::SetRetention(_)
+            | Command::SetStateMemory { .. }
             | Command::SetUserIds(_)
             | Command::ResetClock(_)
             | Command::DeleteVolume { .. }

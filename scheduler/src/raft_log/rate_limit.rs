@@ -1,13 +1,20 @@
-//! Per-tenant rate limit for submissions, so that one tenant cannot monopolize the log.
+//! Per-tenant rate limit for writes, so that one tenant cannot monopolize the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_state::State;
+use berth_types::command::{Command, Submit};
+use berth_types::encoding::stored;
 use berth_types::id::TenantHandle;
+use berth_types::model::SpecRecord;
 
-/// A tenant's submission rate limit.
+/// The limit on the size of a top-level tenant's commands in KiB, as estimated once they are decoded. Every member
+/// spends time on a command in proportion to it.
+const KIB_LIMIT: RateLimit = RateLimit { per_second: 32 << 10, burst: 128 << 10 };
+
+/// A tenant's rate limit for writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
     /// The sustained rate. At least 1.
@@ -24,14 +31,29 @@ impl Default for RateLimit {
     }
 }
 
+/// What a limit counts. The tenant is `None` for the commands that belong to no tenant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Meter {
+    Writes(Option<TenantHandle>),
+    Kibibytes(Option<TenantHandle>),
+}
+
+/// What one write adds to one meter.
+#[derive(Debug, Clone, Copy)]
+struct Charge {
+    meter: Meter,
+    limit: RateLimit,
+    units: u32,
+}
+
 /// Rate limiter using the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A). It stores a theoretical
-/// arrival time for each tenant that has submitted. Each submission advances that time by one interval. A
-/// submission is rejected if it would move the time further into the future than the burst allows.
+/// arrival time for each meter. Each write advances that time by one interval per unit. A write is rejected if it
+/// would move the time further into the future than the burst allows.
 #[derive(Debug)]
 pub struct RateLimiter {
     /// The limit for tenants that have none of their own.
     default: RateLimit,
-    arrival_times: Mutex<BTreeMap<TenantHandle, Instant>>,
+    arrival_times: Mutex<BTreeMap<Meter, Instant>>,
 }
 
 impl RateLimiter {
@@ -39,33 +61,38 @@ impl RateLimiter {
         RateLimiter { default: limit, arrival_times: Mutex::default() }
     }
 
-    /// Counts a submission against its tenant and each ancestor that has a limit.
+    /// Counts a write against its tenant, its top-level tenant, and each ancestor that has a limit of its own.
     ///
     /// # Errors
-    /// Returns the retry delay if a limit is exceeded. The submission is then not counted.
-    pub fn admit(&self, state: &State, tenant: TenantHandle, now: Instant) -> Result<(), Duration> {
-        let limits = state.index().quotas.path(tenant).filter_map(|(owner, _)| {
-            let own = state
-                .tenant(owner)
-                .policy
-                .submissions_per_second
-                .map(|per_second| RateLimit { per_second, burst: per_second });
-            Some((owner, own.or((owner == tenant).then_some(self.default))?))
-        });
-        self.count(limits, now)
-    }
-
-    fn count(
+    /// Returns the retry delay if a limit is exceeded. The write is then not counted.
+    pub fn admit(
         &self,
-        limits: impl IntoIterator<Item = (TenantHandle, RateLimit)>,
+        state: &State,
+        payer: Option<TenantHandle>,
+        command: &Command,
         now: Instant,
     ) -> Result<(), Duration> {
+        let quotas = &state.index().quotas;
+        let top = payer.map(|tenant| quotas.top(tenant));
+        let ancestors = payer.into_iter().flat_map(|tenant| quotas.path(tenant).skip(1));
+        let owners = std::iter::once(payer).chain(ancestors.map(|(tenant, _)| Some(tenant)));
+        let writes = owners.filter_map(|owner| {
+            let own = owner.and_then(|owner| state.tenant(owner).policy.submissions_per_second);
+            let own = own.map(|per_second| RateLimit { per_second, burst: per_second });
+            let limit = own.or((owner == payer || owner == top).then_some(self.default))?;
+            Some(Charge { meter: Meter::Writes(owner), limit, units: 1 })
+        });
+        let kib = u32::try_from(size_of_command(command) >> 10).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
+        self.count(writes.chain([Charge { meter: Meter::Kibibytes(top), limit: KIB_LIMIT, units: kib }]), now)
+    }
+
+    fn count(&self, charges: impl IntoIterator<Item = Charge>, now: Instant) -> Result<(), Duration> {
         let mut arrival_times = self.arrival_times.lock().unwrap_or_else(PoisonError::into_inner);
-        let updated = limits.into_iter().map(|(tenant, limit)| {
+        let updated = charges.into_iter().map(|Charge { meter, limit, units }| {
             let step = Duration::from_secs(1) / limit.per_second.max(1);
-            let next = arrival_times.get(&tenant).map_or(now, |at| now.max(*at)) + step;
+            let next = arrival_times.get(&meter).map_or(now, |at| now.max(*at)) + step * units;
             let wait = next.duration_since(now).saturating_sub(step * limit.burst);
-            if wait.is_zero() { Ok((tenant, next)) } else { Err(wait) }
+            if wait.is_zero() { Ok((meter, next)) } else { Err(wait) }
         });
         let updated: Vec<_> = updated.collect::<Result<_, _>>()?;
         arrival_times.extend(updated);
@@ -73,36 +100,71 @@ impl RateLimiter {
     }
 }
 
+/// Estimates the memory of a decoded command in bytes.
+fn size_of_command(command: &Command) -> u64 {
+    if let Command::Submit(Submit { spec: Some(spec), params, .. }) = command {
+        return SpecRecord::memory_of(spec) + stored::footprint(params);
+    }
+    stored::footprint(command)
+}
+
 #[cfg(test)]
 mod tests {
+    use berth_state::forecast::simulate;
+    use berth_types::command::TenantInTree;
+    use berth_types::time::Timestamp;
+
     use super::*;
 
     const ONE: TenantHandle = TenantHandle(1);
     const OTHER: TenantHandle = TenantHandle(2);
 
+    fn write(tenant: TenantHandle, limiter: &RateLimiter) -> Charge {
+        Charge { meter: Meter::Writes(Some(tenant)), limit: limiter.default, units: 1 }
+    }
+
+    #[test]
+    fn child_tenants_do_not_multiply_the_default_limit() {
+        let child = |name| TenantInTree { parent: "top".into(), ..TenantInTree::new(name) };
+        let tenants = vec![TenantInTree::new("top"), child("a"), child("b"), TenantInTree::new("good")];
+        let mut state = State::new();
+        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
+        let admits = |name| limiter.admit(&state, state.tenant_named(name), &Command::Advance, now).is_ok();
+        assert_eq!(["a", "a", "b", "b", "top", "good"].map(admits), [true, true, true, false, false, true]);
+    }
+
+    #[test]
+    fn large_writes_count_by_their_size() {
+        let (state, limiter, now) = (State::new(), RateLimiter::new(RateLimit::default()), Instant::now());
+        let large = Command::DeleteTenant { name: "x".repeat(1 << 20) };
+        let admits = |_: &u32| limiter.admit(&state, Some(TenantHandle(0)), &large, now).is_ok();
+        assert_eq!((0..1_000).take_while(admits).count(), 128);
+    }
+
     #[test]
     fn limits_each_tenant_independently() {
         let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
         for _ in 0..3 {
-            assert_eq!(limiter.count([(ONE, limiter.default)], now), Ok(()));
+            assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
         }
-        assert_eq!(limiter.count([(ONE, limiter.default)], now), Err(Duration::from_millis(100)));
+        assert_eq!(limiter.count([write(ONE, &limiter)], now), Err(Duration::from_millis(100)));
         assert_eq!(
-            limiter.count([(ONE, limiter.default)], now + Duration::from_millis(40)),
+            limiter.count([write(ONE, &limiter)], now + Duration::from_millis(40)),
             Err(Duration::from_millis(60))
         );
-        assert_eq!(limiter.count([(OTHER, limiter.default)], now), Ok(()));
+        assert_eq!(limiter.count([write(OTHER, &limiter)], now), Ok(()));
         let later = now + Duration::from_millis(100);
-        assert_eq!(limiter.count([(ONE, limiter.default)], later), Ok(()));
-        assert!(limiter.count([(ONE, limiter.default)], later).is_err());
+        assert_eq!(limiter.count([write(ONE, &limiter)], later), Ok(()));
+        assert!(limiter.count([write(ONE, &limiter)], later).is_err());
     }
 
     #[test]
     fn idle_time_restores_at_most_the_burst() {
         let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
-        assert_eq!(limiter.count([(ONE, limiter.default)], now), Ok(()));
+        assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
         let later = now + Duration::from_secs(3600);
-        let accepted = (0..100).filter(|_| limiter.count([(ONE, limiter.default)], later).is_ok()).count();
+        let accepted = (0..100).filter(|_| limiter.count([write(ONE, &limiter)], later).is_ok()).count();
         assert_eq!(accepted, 3);
     }
 }

@@ -35,16 +35,22 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
-use crate::api::{Api, RequestSpanLayer, Subsystems};
+use crate::api::{Api, RequestSpanLayer, SharesLayer, Subsystems};
 use crate::auth::{AccessLayer, EpochLayer, Identify, LeaderProxyLayer};
 
 /// The router with its middleware stack.
 pub(super) type ApiRouter = Router<
     Stack<
-        LeaderProxyLayer,
-        Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
+        SharesLayer,
+        Stack<
+            LeaderProxyLayer,
+            Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
+        >,
     >,
 >;
+
+/// Maximum size of a message to the `Tasks` service, in bytes. A server buffers several for each `exec` stream.
+const TASKS_MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn routes(
     subsystems: Subsystems,
@@ -60,6 +66,7 @@ pub(super) fn routes(
         .build_v1()
         .expect("the services were generated from these descriptors");
     let epoch = EpochLayer::new(subsystems.keys.clone());
+    let shares = SharesLayer::new(log.views(), tasks.clone());
     let api = Arc::new(Api::new(subsystems));
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
@@ -68,6 +75,7 @@ pub(super) fn routes(
         .layer(epoch)
         .layer(AccessLayer::new(identify))
         .layer(leader_proxy)
+        .layer(shares)
         .add_service(health_service)
         .add_service(reflection)
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
@@ -87,7 +95,9 @@ pub(super) fn routes(
         .add_service(LogSegmentsServer::from_arc(Arc::clone(&api)))
         .add_service(SearchServer::from_arc(Arc::clone(&api)))
         .add_service(UpgradesServer::from_arc(Arc::clone(&api)))
-        .add_service(TasksServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            TasksServer::from_arc(Arc::clone(&api)).max_decoding_message_size(TASKS_MESSAGE_BYTES_MAX),
+        )
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))
         .add_service(RecoveryServer::from_arc(Arc::clone(&api)))
         .add_service(JoinServer::from_arc(Arc::clone(&api)))

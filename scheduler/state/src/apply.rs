@@ -49,6 +49,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         return Applied { reply, events: Vec::new(), at };
     }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
+    let payer = state.payer(envelope.origin, &envelope.command);
 
     let mut change = Change {
         now: state.tables.header.time,
@@ -62,15 +63,20 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         state,
     };
     change.advance_clock(envelope.time);
+    let compaction = change.state.next_to_compact().map(|(at, _)| at);
     match change.dispatch(envelope.command) {
         Ok(reply) => {
             change.open_steps();
             change.process_work_items();
+            change.rearm_compaction(compaction);
             if let Some(audit_event) = envelope.audit_event {
-                change.record_audit_event(audit_event, envelope.from);
+                change.record_audit_event(audit_event, envelope.from, payer);
             }
             if let Some((key, fingerprint)) = envelope.request.zip(fingerprint) {
-                change.cache_reply(key, fingerprint, &reply);
+                change.cache_reply(
+                    key,
+                    RequestRecord { fingerprint, reply: reply.clone(), at: change.now, payer },
+                );
             }
             Applied { reply, events: change.events, at: change.now }
         }
@@ -156,6 +162,7 @@ impl Change<'_> {
             Command::MarkTask(mark) => self.mark_task(&mark),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
+            Command::SetStateMemory { bytes } => self.set_state_memory(bytes),
             Command::SetUserIds(ids) => self.set_user_ids(ids),
             Command::ResetClock(time) => Ok(self.reset_clock(time)),
             Command::Upload(part) => self.store_upload_part(part),
@@ -206,11 +213,5 @@ impl Change<'_> {
     /// Charges `changes` transitions to the Raft log entry's budget, saturating at zero.
     fn spend_saturating(&mut self, changes: usize) {
         self.budget = self.budget.saturating_sub(changes);
-    }
-
-    fn cache_reply(&mut self, key: RequestId, fingerprint: u128, reply: &Reply) {
-        let record = RequestRecord { fingerprint, reply: reply.clone(), at: self.now };
-        self.state.tables.requests.insert(key, record);
-        self.retain_reply(key);
     }
 }

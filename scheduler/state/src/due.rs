@@ -80,6 +80,7 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
         | Timer::Resume(_)
         | Timer::RetryStep(_)
         | Timer::WorkItems
+        | Timer::Postponed(_)
         | Timer::EventQueue(_)
         | Timer::Timeout(_)
         | Timer::QueueTimeout(_)

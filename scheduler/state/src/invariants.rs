@@ -12,6 +12,7 @@ use berth_types::model::transition::Phased;
 use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer};
 
 use crate::State;
+use crate::shares::Memory;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -284,11 +285,9 @@ fn outbox_is_bounded(state: &State) -> Check {
 
 fn audit_log_is_bounded(state: &State) -> Check {
     let tables = &state.tables;
-    let (limit, known) = (
-        state.limits.audit_events,
-        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log]
-            .map(crate::table::ColdTable::len),
-    );
+    let limit = state.limits.audit_bytes;
+    let known = [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log]
+        .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
     let fits = known.iter().all(|known| *known <= limit);
     ensure("the audit log is bounded", fits, || format!("{known:?}, limit {limit}"))
 }

@@ -7,7 +7,7 @@
 //!                           State (replicated tables + derived index)
 //!                             │
 //!                             v
-//!        queries: admission, due, outcomes, assignment, outputs, event_queue, lineage, metering, quota, forecast
+//!        queries: admission, due, outcomes, assignment, outputs, event_queue, lineage, metering, quota, shares, forecast
 //! ```
 //!
 //! [`apply`] maps `(state, command)` to `(state, reply, events)`, and [`invariants`] lists what must hold afterwards.
@@ -30,6 +30,7 @@ pub mod metering;
 pub mod outcomes;
 pub mod outputs;
 pub mod quota;
+pub mod shares;
 
 pub mod injected_bugs;
 #[cfg(any(test, feature = "testing"))]

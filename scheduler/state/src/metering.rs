@@ -4,7 +4,7 @@
 //! for all whole seconds since the previous command.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 
 use berth_types::id::{StepHandle, TenantHandle};
 use berth_types::model::{TenantDay, USAGE_RETENTION_DAYS};
@@ -47,15 +47,21 @@ pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
         for (tenant, account) in quotas.accounts() {
             let is_owed = owed.contains(&tenant);
             if is_owed || account.tree.running > 0 {
+                retain_new_resources(state, (day, tenant), &account.tree);
                 update_day(state, (day, tenant), |record| count(record, &account.tree, is_owed, &seconds));
             }
         }
     }
     let retained = (day_of(state.retention_time(now)) + 1).saturating_sub(USAGE_RETENTION_DAYS);
-    let old: Vec<_> =
-        state.tables.tenant_days.range(..(retained, TenantHandle(0))).map(|(key, _)| *key).collect();
+    delete_days(state, ..(retained, TenantHandle(0)));
+}
+
+/// Deletes the usage records in a range of `(day, tenant)`.
+pub(crate) fn delete_days(state: &mut State, range: impl RangeBounds<(u64, TenantHandle)>) {
+    let old: Vec<_> = state.tables.tenant_days.range(range).map(|(key, _)| *key).collect();
     for key in old {
-        state.tables.tenant_days.remove(&key);
+        let used = state.tables.tenant_days.remove(&key).map(|day| day.used).unwrap_or_default();
+        used.into_keys().for_each(|resource| state.release_resource(resource));
     }
 }
 
@@ -69,6 +75,15 @@ pub(crate) fn count_preemption(state: &mut State, victim: TenantHandle) {
 /// Returns the number of days since the Unix epoch.
 pub(crate) fn day_of(time: Timestamp) -> u64 {
     time.0 / 1000 / DAY_S
+}
+
+/// Keeps the names of the resources that are about to be added to a day's record.
+fn retain_new_resources(state: &mut State, key: (u64, TenantHandle), balance: &Balance) {
+    for (resource, _) in balance.used.iter() {
+        if !state.tables.tenant_days.get(&key).is_some_and(|day| day.used.contains_key(&resource)) {
+            state.retain_resource(resource);
+        }
+    }
 }
 
 fn update_day(state: &mut State, key: (u64, TenantHandle), f: impl FnOnce(&mut TenantDay)) {

@@ -4,7 +4,9 @@
 use std::fmt;
 
 use berth_types::id::{ResourceHandle, TenantHandle};
-use berth_types::resources::{self, NamedResources, Resources};
+use berth_types::job_spec::TaskSpec;
+use berth_types::model::Claim;
+use berth_types::resources::{self, MEMORY, Resources};
 
 use crate::{QuotaTree, State};
 
@@ -70,9 +72,9 @@ impl<'a> Quota<'a> {
         limit.into_iter().chain(borrowing).min_by_key(|(max, _)| *max)
     }
 
-    /// Returns the first limit that would be exceeded by starting `tasks` more tasks, each requesting
-    /// `request`.
-    pub fn excess(self, request: &Resources, tasks: u32) -> Option<Excess<'a>> {
+    /// Returns the first limit that would be exceeded by starting `tasks` more tasks, each with this
+    /// claim.
+    pub fn excess(self, claim: Claim<'_>, tasks: u32) -> Option<Excess<'a>> {
         let mut has_limits = !self.quotas.unlent().is_empty();
         for (owner, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
             let (tenant, used) = (self.state.tenant(owner), account.tree.running);
@@ -85,30 +87,64 @@ impl<'a> Quota<'a> {
             }
             has_limits |= !tenant.limit.is_empty() || !tenant.policy.borrowing_limit.is_empty();
         }
-        request.iter().filter(|_| has_limits).find_map(|(resource, requested)| {
-            self.check_resource(
-                self.state.resource_name(resource),
-                Some(resource),
-                requested.saturating_mul(tasks.into()),
-            )
+        if !has_limits {
+            return None;
+        }
+        let by_request = claim.resources.iter().find_map(|(resource, requested)| {
+            let name = self.state.resource_name(resource);
+            self.check_resource(name, Some(resource), requested.saturating_mul(tasks.into()))
+        });
+        by_request.or_else(|| {
+            let memory_max = amount(claim.resources, self.handle(MEMORY)).saturating_add(claim.burst);
+            self.check_memory_max(memory_max.saturating_mul(tasks.into()))
         })
     }
 
-    /// Returns every requested resource that does not fit on top of current usage.
-    pub fn excesses(self, requested: &'a NamedResources) -> impl Iterator<Item = Excess<'a>> {
-        requested
-            .iter()
-            .filter_map(move |(name, &requested)| self.check_resource(name, self.handle(name), requested))
+    /// Returns every resource of a task that does not fit on top of current usage.
+    pub fn excesses(self, task: &'a TaskSpec) -> Vec<Excess<'a>> {
+        let requests = task.resources.iter();
+        let mut excesses: Vec<_> = requests
+            .filter_map(|(name, &requested)| self.check_resource(name, self.handle(name), requested))
+            .collect();
+        if excesses.iter().all(|excess| excess.resource != MEMORY) {
+            excesses.extend(self.check_memory_max(memory_max(task)));
+        }
+        excesses
     }
 
-    /// Returns the first requested resource that would exceed a limit even if nothing else were running.
-    pub fn never_fits(self, requested: &'a NamedResources) -> Option<Excess<'a>> {
+    /// Returns the first resource of a task that would exceed a limit even if nothing else were running.
+    pub fn never_fits(self, task: &'a TaskSpec) -> Option<Excess<'a>> {
         self.quotas.path(self.tenant).find_map(|(tenant, _)| {
-            requested.iter().find_map(|(name, &requested)| {
+            let by_request = task.resources.iter().find_map(|(name, &requested)| {
                 let limit = Quota { tenant, ..self }.limit(name).filter(|(max, _)| requested > *max)?;
                 Some(self.new_excess(Some(tenant), limit.0, limit.1, name, requested))
+            });
+            by_request.or_else(|| {
+                let limit = self.memory_max_limit(tenant).filter(|limit| memory_max(task) > *limit)?;
+                Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max(task)))
             })
         })
+    }
+
+    /// Checks the memory that the kernel lets tasks use against the limits of the tenant and all its ancestors.
+    fn check_memory_max(self, requested: u64) -> Option<Excess<'a>> {
+        self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits).find_map(
+            |(tenant, account)| {
+                let limit = self.memory_max_limit(tenant)?;
+                let burst = u64::try_from(account.tree.burst).unwrap_or(u64::MAX);
+                let used = amount(&account.tree.used, self.handle(MEMORY)).saturating_add(burst);
+                (used.saturating_add(requested) > limit).then(|| Excess {
+                    used,
+                    ..self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, requested)
+                })
+            },
+        )
+    }
+
+    /// Returns a tenant's memory limit, unless an operator has allowed its tasks to use more than they request.
+    fn memory_max_limit(self, tenant: TenantHandle) -> Option<u64> {
+        let tenant = self.state.tenant(tenant);
+        tenant.limit.get(MEMORY).copied().filter(|_| !tenant.policy.memory_overcommit)
     }
 
     /// Checks one resource against the limits of the tenant and all its ancestors. The part of a tenant's
@@ -159,6 +195,11 @@ impl<'a> Quota<'a> {
     fn handle(self, resource: &str) -> Option<ResourceHandle> {
         self.state.index().resources.get(resource).copied()
     }
+}
+
+/// Returns the bytes of memory that the kernel lets a task use.
+fn memory_max(task: &TaskSpec) -> u64 {
+    task.resources.get(MEMORY).copied().unwrap_or(0).saturating_add(task.memory_burst())
 }
 
 /// Returns the amount of `resource` in `all`, or 0 if `resource` is `None`. That happens when a limit names a

@@ -32,7 +32,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 pub use affinity::Affinity;
-pub(crate) use history::RunEnd;
+pub(crate) use history::{ATTEMPT_BYTES, RunEnd, TASK_BYTES};
 pub use history::{Details, History};
 pub use identity::CertificateStatus;
 pub(crate) use index::tenant_of;
@@ -89,14 +89,6 @@ impl State {
         self.tables.header.time
     }
 
-    /// Returns the number of steps, tasks and attempts in unfinished runs.
-    pub(crate) fn active_records(&self) -> u64 {
-        let all = self.tables.steps.len() + self.tables.tasks.len() + self.tables.attempts.len();
-        // Sixteen scheduled times take about as much memory as one record.
-        let all = all + self.index.interval_times / 16;
-        (all as u64).saturating_sub(self.index.history.total().records)
-    }
-
     /// Returns the retention settings for finished runs.
     pub fn retention(&self) -> Retention {
         self.tables.header.retention.unwrap_or(Retention::DEFAULT)
@@ -108,7 +100,7 @@ impl State {
     }
 
     /// Returns the next finished run to compact to a summary, and when to do so. If finished runs exceed
-    /// their memory limit, the oldest successful runs are compacted first.
+    /// their memory limit, the tenant that holds the most loses its oldest successful runs first.
     pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
         let (retention, history) = (self.retention(), &self.index.history);
         let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
@@ -116,9 +108,8 @@ impl State {
         let by_age = by_age.into_iter().filter_map(|(failed, duration)| {
             history.first(failed).map(|(ended, run)| (held_until.max(ended + duration), run))
         });
-        let over_limit = history.total().bytes > retention.bytes;
-        let by_size = over_limit.then(|| history.first(false).or_else(|| history.first(true))).flatten();
-        by_age.chain(by_size.map(|(ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
+        let by_size = self.index.ledger.finished.victim(retention.bytes);
+        by_age.chain(by_size.map(|(_, ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
     }
 
     /// Returns a hash of all tables, which is identical on all members after the same entry.

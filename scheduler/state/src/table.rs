@@ -205,3 +205,21 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
         self.hash
     }
 }
+
+/// Increments a reference count. Returns true if this is the first reference.
+pub(crate) fn retain<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: K) -> bool {
+    let count = counts.entry(key).or_default();
+    *count += 1;
+    *count == 1
+}
+
+/// Decrements a reference count. Returns true if this was the last reference.
+pub(crate) fn release<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: K) -> bool {
+    match counts.get_mut(&key) {
+        Some(count) if *count > 1 => {
+            *count -= 1;
+            false
+        }
+        Some(_) | None => counts.remove(&key).is_some(),
+    }
+}

@@ -3,3 +3,4 @@
 mod access;
 mod certificates;
 mod joining;
+mod noisy_neighbor;

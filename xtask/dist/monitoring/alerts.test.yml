@@ -43,6 +43,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_nearly_full_tenants{cluster="healthy"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_nearly_full_tenants{cluster="faulty"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthTenantNearShare",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_disk_shortage_level{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_disk_shortage_level{cluster="faulty"}', values: 1x60 }
     promql_expr_test:

@@ -89,6 +89,14 @@ groups:
           summary: Server {{ $labels.instance }} is overloaded and rejecting requests.
           runbook: docs/alerts/BerthOverloaded.md
 
+      - alert: BerthTenantNearShare
+        expr: berth_scheduler_nearly_full_tenants > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A tenant has nearly used up its share of the state memory on {{ $labels.instance }}.
+          runbook: docs/alerts/BerthTenantNearShare.md
+
       - alert: BerthClockSkew
         expr: berth_scheduler_skewed_clocks > 0
         for: 5m

@@ -16,7 +16,7 @@ use crate::session::Session;
 /// Shows who changed what, when and from which address, with a diff of each change.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The servers retain the latest 10,000 audit events in each of three categories: (1) access, \
+    after_help = "The servers retain about 20,000 audit events in each of three categories: (1) access, \
             tenants, nodes and servers; (2) jobs and secrets; (3) runs."
 )]
 pub(crate) struct Audit {

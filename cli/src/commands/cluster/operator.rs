@@ -93,6 +93,12 @@ pub(crate) enum Operator {
         #[arg(long, group = "retention", value_name = "BYTES", value_parser = parse_bytes)]
         memory: Option<u64>,
     },
+    /// Set the memory that jobs and unfinished runs may use on each server; tenants' shares derive from it
+    StateMemory {
+        /// Memory for all tenants together (e.g. 4Gi); use at most a third of the smallest server's memory
+        #[arg(value_name = "BYTES", value_parser = parse_bytes)]
+        bytes: u64,
+    },
     /// Set the range from which each new run is assigned its own user ID
     UserIds {
         /// First user ID in the range
@@ -206,6 +212,11 @@ impl Operator {
                     })
                 };
                 session.output.data(|| "retention updated; see `berth operator status`\n".to_owned(), json)
+            }
+            Operator::StateMemory { bytes } => {
+                client.set_state_memory(bytes).await?;
+                let text = "state memory updated; `berth tenant show` lists a tenant's shares\n";
+                session.output.data(|| text.to_owned(), || json!({ "bytes": bytes }))
             }
             Operator::UserIds { first, count } => {
                 client.set_user_ids(first, count).await?;

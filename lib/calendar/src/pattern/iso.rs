@@ -72,6 +72,11 @@ impl Interval {
         // Binary-search the possible range.
         let mut low = (elapsed - 2 * DAY_MS).checked_div(self.period(31)).unwrap_or(0).max(0);
         let mut high = (elapsed + 2 * DAY_MS).checked_div(self.period(28)).unwrap_or(0).max(0) + 1;
+        if self.months == 0 && self.days == 0 && self.millis > 0 {
+            // A period of elapsed time always has the same length, so there is nothing to search.
+            low = (elapsed.div_euclid(self.millis) + 1).max(0);
+            high = low;
+        }
         while low < high {
             let middle = i64::midpoint(low, high);
             if self.nth(middle).is_none_or(|(at, _)| at > after) {

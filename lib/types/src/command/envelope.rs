@@ -86,11 +86,13 @@ impl Envelope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// A client, through the public API.
+    /// A client other than an operator, through the public API.
     Client,
+    /// An operator, through the public API. Its commands use capacity that tenants cannot take.
+    Operator,
     Agent,
     /// One of the leader's background tasks.
     Leader,
 }
 
-canonical!(enum Origin { 1: Client, 2: Agent, 3: Leader });
+canonical!(enum Origin { 1: Client, 2: Agent, 3: Leader, 4: Operator });

@@ -90,6 +90,12 @@ pub enum Rejection {
     Invalid(String),
     #[error("{what}: the limit is {limit}")]
     Full { what: String, limit: u64 },
+    /// The tenant holds as much of a shared resource as it may. The amounts are formatted for display.
+    #[error(
+        "cannot allocate {resource}: tenant `{tenant}` holds {held} and its share is {share}; delete what it \
+         no longer needs, or ask an operator for more capacity"
+    )]
+    OverShare { tenant: String, resource: String, held: String, share: String },
     #[error("the node has registered again with a newer epoch")]
     StaleEpoch,
     #[error("gap in the report sequence: expected report {expected}")]
@@ -179,6 +185,7 @@ canonical!(enum Rejection {
     20: NodeRemoved(name),
     21: JobBusy { 1: job, 2: runs },
     22: JobHasDownstream(what),
+    25: OverShare { 1: tenant, 2: resource, 3: held, 4: share },
     30: RunNotFinished(id),
     31: NothingFailed(id),
     32: FilesUnavailable { 1: run, 2: node, 3: from },

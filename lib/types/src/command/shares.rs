@@ -81,6 +81,7 @@ impl TenantInTree {
             ("max running", terms.running_max.map(|max| max.to_string())),
             ("max queued", terms.queued_max.map(|max| max.to_string())),
             ("submissions per second", terms.submissions_per_second.map(|max| max.to_string())),
+            ("memory overcommit", terms.memory_overcommit.then(|| "allowed".to_owned())),
             ("notify", Some(if notify.is_empty() { "none".to_owned() } else { notify.join(", ") })),
         ];
         let amounts = self.amounts().into_iter().flat_map(|(what, amounts)| {

@@ -61,6 +61,16 @@ pub fn level_of<T: Stored>(value: &T) -> u32 {
     to.required_level
 }
 
+/// Estimates the heap memory of a value in bytes, from its encoding: each list item and each non-empty string costs a
+/// fixed amount on top of its encoded size. Unlike `size_of`, the result is the same in every release, so the state
+/// machine can base decisions on it.
+pub fn footprint<T: Stored>(value: &T) -> u64 {
+    const ITEM_BYTES: u64 = 48;
+    let mut to = Writer::new(u32::MAX);
+    value.write(&mut to);
+    to.bytes.len() as u64 + to.items * ITEM_BYTES
+}
+
 /// Decodes a value that occupies all of `bytes`.
 ///
 /// # Errors
@@ -151,12 +161,14 @@ pub struct Writer {
     pub bytes: Vec<u8>,
     level: u32,
     required_level: u32,
+    /// The number of list items and non-empty strings so far. See [`footprint`].
+    items: u64,
 }
 
 impl Writer {
     /// Creates a writer for readers at feature level `level`.
     pub fn new(level: u32) -> Writer {
-        Writer { bytes: Vec::new(), level, required_level: 0 }
+        Writer { bytes: Vec::new(), level, required_level: 0, items: 0 }
     }
 
     /// Returns the lowest feature level that can decode the output so far.
@@ -193,8 +205,16 @@ impl Writer {
         Fields { to: self, start, width, present: 0 }
     }
 
+    /// Starts a list of `length` items.
     fn length(&mut self, length: usize) {
+        self.items += length as u64;
         self.number(length as u64);
+    }
+
+    fn string(&mut self, text: &str) {
+        self.items += u64::from(!text.is_empty());
+        self.number(text.len() as u64);
+        self.bytes.extend_from_slice(text.as_bytes());
     }
 }
 

@@ -157,9 +157,11 @@ pub struct AuditRecord {
     /// The client's address, or `local`. Empty if unknown.
     pub from: String,
     pub audit_event: AuditEvent,
+    /// The tenant whose share of the audit log holds the record, or `None` for the operators' share.
+    pub payer: Option<TenantHandle>,
 }
 
-canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event });
+canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event, 5: payer });
 
 #[cfg(test)]
 mod tests {

@@ -36,6 +36,9 @@ pub struct Header {
     pub data_time: Timestamp,
     /// The most recent logical date that was assigned to an ad hoc run of a job with downstream jobs.
     pub ad_hoc_date: Timestamp,
+    /// The memory in bytes that all tenants' jobs and unfinished runs may use on each server. `None` until an operator
+    /// sets it.
+    pub state_memory: Option<u64>,
 }
 
 canonical!(Header {
@@ -49,6 +52,7 @@ canonical!(Header {
     20: clock,
     21: ad_hoc_date,
     40: data_time,
+    45: state_memory,
     50: retention,
     60: user_ids,
     61: auth_required,
@@ -150,9 +154,11 @@ pub struct RequestRecord {
     pub reply: Reply,
     /// The state machine's time when the command was applied.
     pub at: Timestamp,
+    /// The tenant whose share of the cache holds the record, or `None` for the operators' share.
+    pub payer: Option<TenantHandle>,
 }
 
-canonical!(RequestRecord { 1: fingerprint, 2: reply, 3: at });
+canonical!(RequestRecord { 1: fingerprint, 2: reply, 3: at, 4: payer });
 
 /// The cluster-wide retention policy for the details of finished runs: their steps, tasks, attempts, outputs
 /// and parameters. Only a summary remains afterwards.
@@ -162,8 +168,8 @@ pub struct Retention {
     pub succeeded: Millis,
     /// The retention period for unsuccessful runs.
     pub failed: Millis,
-    /// The memory budget for the details of all finished runs, in bytes. Successful runs are evicted first,
-    /// oldest first.
+    /// The memory budget for the details of all finished runs, in bytes. Above it, runs of the tenant that uses
+    /// the most are evicted: successful runs first, oldest first.
     pub bytes: u64,
 }
 
@@ -175,7 +181,7 @@ impl Retention {
     pub const DEFAULT: Retention = Retention {
         succeeded: Millis::from_secs(7 * DAY),
         failed: Millis::from_secs(30 * DAY),
-        bytes: 1 << 30,
+        bytes: 256 << 20,
     };
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
-use crate::encoding::stored::{Error, Reader, Stored, Writer};
+use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Recurrence};
+use crate::job_spec::{Count, JobSpec, Recurrence, TaskSpec};
 use crate::model::FailureStreak;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -202,21 +202,36 @@ pub struct SpecRecord {
     pub classes: Digested<Vec<ClassHandle>>,
     /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
     pub key: u128,
+    /// The result of [`SpecRecord::memory_of`]. Derived from `spec`.
+    pub memory: u64,
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, memory });
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
         let output_edges = output_edges_of(&spec).into_iter().collect();
-        SpecRecord { spec, users, dependents, output_edges, classes: classes.into(), key }
+        let memory = SpecRecord::memory_of(&spec);
+        SpecRecord { spec, users, dependents, output_edges, classes: classes.into(), key, memory }
+    }
+
+    /// Estimates the memory in bytes that a server needs for a spec, including the request classes and resource
+    /// names that are interned for it.
+    pub fn memory_of(spec: &JobSpec) -> u64 {
+        const SPEC_BYTES: u64 = 1024;
+        const TASK_BYTES: u64 = 1536;
+        // A class is stored in its table and in an index, and so is a resource name.
+        let interned =
+            |task: &TaskSpec| 2 * (stored::footprint(&task.resources) + stored::footprint(&task.constraints));
+        let tasks = spec.tasks.iter().map(|task| TASK_BYTES + interned(task));
+        SPEC_BYTES + stored::footprint(spec) + tasks.sum::<u64>()
     }
 }
 
-/// `dependents`, `output_edges` and `key` are not stored, because they are derived from the spec.
+/// `dependents`, `output_edges`, `key` and `memory` are not stored, because they are derived from the spec.
 impl Stored for SpecRecord {
     fn write(&self, to: &mut Writer) {
         self.spec.write(to);
@@ -240,8 +255,8 @@ impl Stored for SpecRecord {
 }
 
 #[cfg(any(test, feature = "fixtures"))]
-impl crate::encoding::stored::sampled::Sampled for SpecRecord {
-    fn sample(from: &mut crate::encoding::stored::sampled::Random) -> SpecRecord {
+impl stored::sampled::Sampled for SpecRecord {
+    fn sample(from: &mut stored::sampled::Random) -> SpecRecord {
         let mut spec = JobSpec::sample(from);
         for (position, task) in (0u16..).zip(&mut spec.tasks) {
             task.after.retain(|upstream| *upstream < position);

@@ -37,6 +37,8 @@ pub struct Run {
     pub files: Option<FileLocation>,
     /// The total size of the outputs of the run's tasks.
     pub output_bytes: u32,
+    /// The sum of [`crate::model::Outputs::memory`] over the run's tasks.
+    pub output_memory: u64,
     /// Explicit parameter values. `None` if all parameters use their defaults.
     pub params: Option<Arc<Values>>,
     /// Set if an upstream job has since succeeded again for the same logical date.
@@ -95,6 +97,7 @@ canonical!(Run {
     24: pinned,
     25: interval,
     26: ad_hoc,
+    30: output_memory,
     40: target,
     60: user,
 });

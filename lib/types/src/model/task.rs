@@ -313,6 +313,13 @@ impl Outputs {
         u32::try_from(lines.map(|text| text + "=\n".len()).sum::<usize>()).unwrap_or(u32::MAX)
     }
 
+    /// Estimates the memory that the outputs use, in bytes. For short values, it is many times [`Outputs::bytes`].
+    pub fn memory(&self) -> u64 {
+        const MAP_BYTES: u64 = 640;
+        const KEY_BYTES: u64 = 96;
+        MAP_BYTES + self.0.len() as u64 * KEY_BYTES + crate::encoding::stored::footprint(self)
+    }
+
     /// Returns the values of `key`, or `None` if the task did not write it. A single empty value, written as
     /// `key=`, is an empty list.
     pub fn get(&self, key: &str) -> Option<&[String]> {

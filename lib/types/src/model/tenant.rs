@@ -53,11 +53,26 @@ pub struct RequestClass {
     /// Whether the tasks use the run directory.
     pub uses_run_dir: bool,
     pub constraints: Vec<Constraint>,
+    /// See [`Claim::burst`].
+    pub burst: u64,
 }
 
-canonical!(RequestClass { 1: resources, 2: executor, 3: uses_run_dir, 4: constraints });
+canonical!(RequestClass { 1: resources, 2: executor, 3: uses_run_dir, 4: constraints, 5: burst });
+
+/// What one task counts toward its tenant's quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Claim<'a> {
+    pub resources: &'a Resources,
+    /// The bytes of memory that the kernel lets the task use beyond its request. Nodes do not reserve them, but a
+    /// tenant's memory limit counts them.
+    pub burst: u64,
+}
 
 impl RequestClass {
+    pub fn claim(&self) -> Claim<'_> {
+        Claim { resources: &self.resources, burst: self.burst }
+    }
+
     /// Returns the first constraint that the node does not satisfy.
     pub fn unmet_by(&self, node: &Node) -> Option<&Constraint> {
         self.constraints.iter().find(|constraint| !constraint.matches(&node.name, &node.facts.attributes))
@@ -80,9 +95,12 @@ pub struct TenantPolicy {
     pub running_max: Option<u32>,
     /// New runs are rejected if they would raise the number of pending tasks above this.
     pub queued_max: Option<u32>,
+    /// The rate limit for all writes.
     pub submissions_per_second: Option<u32>,
     /// The fractional part of the weight, from 0 to 999.
     pub weight_thousandths: u32,
+    /// If true, the tenant's memory limit counts what its tasks request instead of what they may use.
+    pub memory_overcommit: bool,
 }
 
 canonical!(TenantPolicy {
@@ -93,6 +111,7 @@ canonical!(TenantPolicy {
     5: queued_max,
     6: submissions_per_second,
     7: weight_thousandths,
+    8: memory_overcommit,
 });
 
 /// The usage of a tenant's subtree over one UTC day, accumulated in whole seconds.

@@ -2,6 +2,7 @@
 
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use crate::model::WorkItem;
 use crate::time::Timestamp;
 
 /// A deferred action. The timer table is ordered by `(due time, timer)`.
@@ -56,6 +57,8 @@ pub enum Timer {
     ExpireDetails,
     /// Continues killing the attempts of a run when there were too many for one log entry.
     Kill(RunHandle),
+    /// Enqueues a work item again that could not create runs because its tenant had used up its share.
+    Postponed(WorkItem),
 }
 
 canonical!(enum Timer {
@@ -80,6 +83,7 @@ canonical!(enum Timer {
     31: Missing { 1: job, 2: logical_date },
     40: WorkItems,
     41: EventQueue(job),
+    45: Postponed(work_item),
     50: ExpireDetails,
     51: CompactArray { 1: step, 2: from },
 });

@@ -31,7 +31,7 @@ impl ReservedCapacity {
         {
             let step = state.step(other);
             let (request, tasks) = (state.request_of(step), reservation.tasks(state.placed_together(step)));
-            reserved.quotas.allocate(state.tenant_of_step(step), &request.times(tasks), tasks.into());
+            reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
             reservation
                 .nodes
                 .iter()
@@ -42,7 +42,7 @@ impl ReservedCapacity {
 
     pub(super) fn excess<'a>(&'a self, state: &'a State, step: &Step) -> Option<Excess<'a>> {
         let quota = Quota::of(state, state.tenant_of_step(step)).within(&self.quotas, &self.cluster);
-        quota.excess(state.request_of(step), state.placed_together(step))
+        quota.excess(state.claim_of(step), state.placed_together(step))
     }
 
     /// Returns whether reservations contribute to the usage that exceeds the quota in `excess`.

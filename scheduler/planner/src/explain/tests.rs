@@ -416,13 +416,16 @@ fn detects_unschedulable_tasks_before_submission() {
     hungry.resources.insert("memory".into(), 1 << 30);
     let mut graphic = test_task("graphic", &[]);
     graphic.resources.insert("gpu".into(), 2000);
-    let tasks = vec![
+    let mut tasks = vec![
         test_task("fine", &[]),
         hungry,
         cpu(64_000, test_task("wide", &[])),
         graphic,
         docker(test_task("boxed", &[])),
     ];
+    for task in &mut tasks {
+        task.resources.entry("memory".into()).or_insert(1 << 20);
+    }
     let spec = JobSpec { tenant: "acme".into(), ..test_job("j", tasks) };
     assert_eq!(unschedulable_tasks(&cluster.state, &spec).len(), 1, "without nodes only limits count");
     cluster.node("n1");

@@ -144,7 +144,7 @@ impl<'a> ClusterModel<'a> {
 
     /// Returns the first limit that the next task or gang would exceed.
     pub(super) fn excess(&self, pending: &PendingStep<'_>) -> Option<Excess<'_>> {
-        self.quota(pending.group.tenant).excess(pending.request, pending.group.gang_size)
+        self.quota(pending.group.tenant).excess(pending.group.claim(), pending.group.gang_size)
     }
 
     pub(super) fn quota(&self, tenant: TenantHandle) -> Quota<'_> {
@@ -254,7 +254,7 @@ impl<'a> ClusterModel<'a> {
 
     /// Charges `tasks` tasks to the tenant's quota.
     pub(super) fn charge(&mut self, pending: &PendingStep<'_>, tasks: u32) {
-        self.quotas.allocate(pending.group.tenant, &pending.request.times(tasks), tasks.into());
+        self.quotas.allocate(pending.group.tenant, pending.group.claim(), tasks);
     }
 }
 

@@ -367,7 +367,7 @@ mod tests {
     fn d1_borrowed_share_uses_dominant_resource() {
         let amounts = |cpu, gpu| Resources::from_iter([(ResourceHandle(0), cpu), (ResourceHandle(1), gpu)]);
         for (used, per_mille) in [(amounts(3, 7), 200), (amounts(3, 3), 100), (amounts(1, 2), 0)] {
-            let balance = Balance { guarantee: amounts(2, 5), used, running: 1 };
+            let balance = Balance { guarantee: amounts(2, 5), used, running: 1, burst: 0 };
             assert_eq!(Share::borrowed(&balance, &amounts(10, 10), 1), Share::new(per_mille, 1000));
         }
     }

@@ -138,7 +138,8 @@ impl Planner {
         let Some(attempt) = state.tables().attempts.get(attempt) else { return };
         let Some(step) = state.step_of(attempt.task) else { return };
         touch(&mut self.demand, step);
-        if self.demand.has_unbound() && state.class(attempt.class).uses_run_dir {
+        // The attempt's own class may be gone, if it has ended and its run was retried with another spec.
+        if self.demand.has_unbound() && state.class(state.step_class(state.step(step))).uses_run_dir {
             self.demand.touch_unbound(state.step(step).run);
         }
     }

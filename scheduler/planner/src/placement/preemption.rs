@@ -204,7 +204,7 @@ fn reassign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, reserva
     let tasks = reservation.tasks(pending.group.gang_size);
     let fits = tasks <= pending.remaining
         && tasks as usize == reservation.nodes.len()
-        && model.quota(pending.group.tenant).excess(pending.request, tasks).is_none()
+        && model.quota(pending.group.tenant).excess(pending.group.claim(), tasks).is_none()
         && reservation.nodes.iter().all(|node| {
             let node = model.hosts.slot(*node).filter(|node| model.eligible(pending).contains(*node));
             node.inspect(|node| model.assign(pending, *node))

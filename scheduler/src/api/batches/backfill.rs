@@ -1,8 +1,9 @@
 //! Selects the logical dates of a backfill, based on the state at the time of the request.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
-use berth_calendar::CompiledSchedule;
+use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::v1::{BackfillMode, BackfillRequest};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
@@ -93,13 +94,15 @@ fn dates_in_range(
             run can trigger it; use `berth job run JOB --as-of TIME`";
         return Err(invalid("job", message));
     }
-    let mut schedules = Vec::new();
+    let (mut schedules, mut budget) = (Vec::new(), SearchBudget::default());
     for source in state.scheduled_sources(job) {
         let source = state.job(source);
         let owner = ScheduleOwner { tenant: &state.tenant(source.tenant).name, job: &source.name };
         if let Some(schedule) = &state.spec(source.spec).schedule {
-            let compiled = CompiledSchedule::new(&schedule.when, owner);
-            schedules.push(compiled.map_err(|_| invalid("job", "the schedule is invalid"))?);
+            let compiled = budget.compile(&schedule.when, owner);
+            schedules.push(
+                compiled.ok_or_else(|| invalid("job", "a schedule is invalid or has too many exceptions"))?,
+            );
         }
     }
     let history = state.tables().outcomes.range((job, Timestamp(0))..=(job, Timestamp::MAX));
@@ -109,7 +112,7 @@ fn dates_in_range(
             history; use `berth job run JOB --as-of TIME`";
         return Err(invalid("job", message));
     }
-    let mut dates = common_times(&schedules, from, until).ok_or_else(too_many_dates)?;
+    let mut dates = common_times(&schedules, from..=until, &mut budget).ok_or_else(too_many_dates)?;
     if spec.schedule.is_none() {
         dates.extend(history.filter(|date| (from..=until).contains(date)));
     }
@@ -120,13 +123,17 @@ fn dates_in_range(
 /// scan.
 fn common_times(
     schedules: &[CompiledSchedule],
-    mut from: Timestamp,
-    until: Timestamp,
+    range: RangeInclusive<Timestamp>,
+    budget: &mut SearchBudget,
 ) -> Option<BTreeSet<Timestamp>> {
+    let (mut from, until) = range.into_inner();
     let mut times = BTreeSet::new();
     for _ in 0..=SCANNED_MAX {
-        let next = schedules.iter().map(|schedule| Some(schedule.next_after(from - Millis(1))?.at));
+        let next = schedules.iter().map(|schedule| budget.next_after(schedule, from - Millis(1)));
         let next = next.collect::<Option<BTreeSet<Timestamp>>>().unwrap_or_default();
+        if budget.is_exhausted() {
+            break;
+        }
         let Some(&latest) = next.last().filter(|latest| **latest <= until) else { return Some(times) };
         from = latest;
         if next.len() == 1 {
@@ -159,7 +166,12 @@ mod tests {
             CompiledSchedule::new(&when, ScheduleOwner { tenant: "acme", job: "load" }).unwrap()
         };
         let schedules: Vec<_> = periods.iter().map(compile).collect();
-        let times = common_times(&schedules, Timestamp(24 * HOUR_MS), Timestamp(48 * HOUR_MS)).unwrap();
+        let times = common_times(
+            &schedules,
+            Timestamp(24 * HOUR_MS)..=Timestamp(48 * HOUR_MS),
+            &mut SearchBudget::default(),
+        )
+        .unwrap();
         times.iter().map(|time| time.0 / HOUR_MS - 24).collect()
     }
 

@@ -1,23 +1,31 @@
 //! Parses spec text for clients in other languages, so that there is only one parser (`docs/adr/0037`).
 
+use std::sync::{Mutex, PoisonError};
+
 use berth_proto::convert::job_spec;
 use berth_proto::v1::{self};
 use berth_spec::{Diagnostic, Severity};
 use tonic::Status;
 
-use crate::api::{BlockingQueue, invalid};
+use crate::api::invalid;
 
 /// Maximum length of the spec's file name, which the report repeats in each diagnostic.
 const NAME_BYTES_MAX: usize = 4_096;
 
-pub(in crate::api) async fn parse(
-    queue: &BlockingQueue,
+/// Texts above this size are parsed one at a time.
+const LARGE_BYTES: usize = 64 << 10;
+
+pub(in crate::api) fn parse(
+    parsing: &Mutex<()>,
     request: v1::ParseRequest,
 ) -> Result<v1::ParseReply, Status> {
     if request.name.len() > NAME_BYTES_MAX {
         return Err(invalid("name", "must be at most 4,096 bytes"));
     }
-    queue.run(move || reply(request)).await
+    // A waiting request occupies one of its tenant's few threads, so no tenant can make this queue long.
+    let _turn =
+        (request.text.len() > LARGE_BYTES).then(|| parsing.lock().unwrap_or_else(PoisonError::into_inner));
+    Ok(reply(request))
 }
 
 fn reply(request: v1::ParseRequest) -> v1::ParseReply {

@@ -1,8 +1,10 @@
 //! The `Search` service: searches the log store. Each query is restricted to the caller's scope.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use berth_daemon::tasks::OnFailure;
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::index::IndexRequest;
@@ -14,6 +16,7 @@ use berth_logstore::search::{Context, Hits};
 use berth_proto::v1::search_server::Search;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::time::Timestamp;
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::api::{Api, Subsystems, error_status, invalid, pagination};
@@ -33,10 +36,12 @@ const GROUPS_MAX: usize = 50;
 impl Search for Api {
     async fn find(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::FindReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let Subsystems { log, task_logs, .. } = admitted.server;
+        let Subsystems { log, task_logs, tasks, .. } = admitted.server;
         let query = Query::parse(&request.query, log.time().time.0);
         let mut query = query.map_err(|error| error_status(ErrorCode::Invalid, error.to_string()))?;
-        let queue_key = admitted.scope().top().unwrap_or_default();
+        let state = &log.latest().state;
+        let caller = admitted.caller_scope().top().and_then(|tenant| state.tenant_named(tenant));
+        let queue_key = caller.map(|tenant| state.index().quotas.top(tenant));
         if *admitted.scope() != Scope::Everything {
             query.require(Field::Tenant, admitted.scope().names());
         }
@@ -63,13 +68,19 @@ impl Search for Api {
         };
         let search_request =
             IndexRequest { query, results: SearchResults::new(size + 1, first), timeout: TIME_LIMIT };
-        let found =
-            task_logs.searcher.find(queue_key, search_request, move |catalog, search_request, tally| {
+        let (searcher, (sender, found)) = (Arc::clone(&task_logs.searcher), oneshot::channel());
+        // The search has its own task. If this handler took the index's lock, it would keep it from the others while it
+        // waits for a thread behind its tenant's other requests.
+        tasks.spawn_until_stop("search", OnFailure::Log, async move {
+            let reply = searcher.find(queue_key, search_request, move |catalog, search_request, tally| {
                 options.reply(catalog, &search_request.query, tally)
             });
+            // A send error means that the client is gone.
+            let _ = sender.send(reply.await);
+        });
         let busy =
             || error_status(ErrorCode::Overloaded, "this server is busy with other searches; retry later");
-        found.await.map(Response::new).ok_or_else(busy)
+        found.await.ok().flatten().map(Response::new).ok_or_else(busy)
     }
 }
 

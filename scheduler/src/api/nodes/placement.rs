@@ -23,18 +23,8 @@ impl Placement for Api {
             return Ok(Response::new(v1::WhyReply::default()));
         };
         let steps = find_steps(&view.state, run, &request.task)?;
-        let file = admitted.server.providers.clone();
-        self.explaining
-            .run(move || {
-                Response::new(render::why(
-                    &view.state,
-                    &scope,
-                    &Provider::valid_names(file.as_deref()),
-                    run,
-                    steps,
-                ))
-            })
-            .await
+        let providers = Provider::valid_names(admitted.server.providers.as_deref());
+        Ok(Response::new(render::why(&view.state, &scope, &providers, run, steps)))
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanReply>, Status> {
@@ -45,14 +35,14 @@ impl Placement for Api {
         let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
         let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
         let now = admitted.server.log.time().time;
-        let file = admitted.server.providers.clone();
+        let providers = Provider::valid_names(admitted.server.providers.as_deref());
         let facts = facts::resolve(&view.state, admitted.server.vault.as_deref(), &spec)?;
-        let reply = self.planning.run(move || match dry_run::simulate_run(&view.state, spec, facts, now) {
-            Ok((state, run)) => render::plan(&state, &scope, &Provider::valid_names(file.as_deref()), run),
+        let reply = match dry_run::simulate_run(&view.state, spec, facts, now) {
+            Ok((state, run)) => render::plan(&state, &scope, &providers, run),
             Err(rejection) => {
                 v1::PlanReply { rejection: from_rejection(&rejection).message, ..Default::default() }
             }
-        });
-        reply.await.map(Response::new)
+        };
+        Ok(Response::new(reply))
     }
 }

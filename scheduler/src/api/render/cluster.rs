@@ -6,6 +6,7 @@ use berth_proto::convert::tenant::policy_to_proto;
 use berth_proto::convert::{self, ProtoEnum, facts, notify};
 use berth_proto::v1;
 use berth_state::State;
+use berth_state::shares::SharedResource;
 use berth_tls::Fingerprint;
 use berth_types::id::{NodeHandle, NotificationHandle, ResourceHandle, TenantHandle};
 use berth_types::model::{
@@ -142,8 +143,19 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
         policy: Some(policy_to_proto(&tenant.policy)),
         running: state.index().quotas.account(handle).tree.running,
         queued: state.queued_in_subtree(handle),
+        shares: Vec::new(),
         notify: notify::to_proto(&tenant.notify),
     }
+}
+
+/// Renders a tenant with its current usage and its shares.
+pub(in crate::api) fn tenant_with_shares(state: &State, handle: TenantHandle) -> v1::TenantView {
+    let shares = SharedResource::ALL.map(|resource| {
+        let share = state.share(handle, resource);
+        let (resource, is_bytes) = (resource.as_str().to_owned(), resource.is_bytes());
+        v1::ShareView { resource, held: share.held, limit: share.limit(), is_bytes }
+    });
+    v1::TenantView { shares: shares.into(), ..tenant(state, handle) }
 }
 
 pub(in crate::api) fn tenant_usage(state: &State, handle: TenantHandle, sum: &TenantDay) -> v1::TenantUsage {

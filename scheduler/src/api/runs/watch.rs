@@ -1,6 +1,7 @@
 //! Watches runs: sends the current runs first, then every change. It reports a gap if changes are no longer available.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::raft_log::views::{View, Views};
 const MARK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of events rendered per batch.
 const EVENT_BATCH_MAX: usize = 256;
+/// Maximum number of runs that a watch holds for its initial snapshot. It looks up the rest when these are sent.
+const RUN_BATCH_MAX: usize = 4_096;
 
 /// The runs that a watch includes.
 #[derive(Debug, Clone)]
@@ -62,12 +65,13 @@ impl Selection {
         job.is_some_and(|job| self.includes_job(state, job))
     }
 
-    /// Returns the active runs for the initial snapshot, oldest first.
-    fn active(&self, state: &State) -> VecDeque<RunHandle> {
-        let active = state.index().active_runs.iter().filter(|(job, _)| self.includes_job(state, *job));
-        let mut runs: Vec<RunHandle> = active.map(|(_, run)| *run).collect();
+    /// Returns the first batch of active runs in a range of handles, oldest first.
+    fn active(&self, state: &State, handles: &Range<RunHandle>) -> VecDeque<RunHandle> {
+        let active = state.index().active_runs.iter();
+        let selected = active.filter(|(job, run)| handles.contains(run) && self.includes_job(state, *job));
+        let mut runs: Vec<RunHandle> = selected.map(|(_, run)| *run).collect();
         runs.sort_unstable();
-        runs.into()
+        runs.iter().copied().take(RUN_BATCH_MAX).collect()
     }
 }
 
@@ -97,6 +101,19 @@ struct Watch {
 struct InitialSnapshot {
     as_of: EventId,
     runs: VecDeque<RunHandle>,
+    /// The handles of the runs that follow `runs`.
+    rest: Range<RunHandle>,
+}
+
+impl InitialSnapshot {
+    fn next_run(&mut self, state: &State, selection: &Selection) -> Option<RunHandle> {
+        if self.runs.is_empty() && !self.rest.is_empty() {
+            self.runs = selection.active(state, &self.rest);
+            let last = self.runs.get(RUN_BATCH_MAX - 1);
+            self.rest.start = last.map_or(self.rest.end, |last| RunHandle(last.0 + 1));
+        }
+        self.runs.pop_front()
+    }
 }
 
 impl Watch {
@@ -148,7 +165,8 @@ impl Watch {
         let (state, as_of) = (&view.state, view.last_event());
         self.seen = Some(as_of);
         let Some(run) = self.selection.run else {
-            self.initial = Some(InitialSnapshot { as_of, runs: self.selection.active(state) });
+            let rest = RunHandle(0)..RunHandle(state.tables().header.next.run);
+            self.initial = Some(InitialSnapshot { as_of, runs: VecDeque::new(), rest });
             return;
         };
         let detailed = state.run_with_id(run).map(|handle| render::run_with_steps(state, handle));
@@ -164,7 +182,7 @@ impl Watch {
         let state = &view.state;
         // Skip runs that no longer exist. The client learns of their removal from the events that follow.
         let exists = |run: &RunHandle| state.tables().runs.get(*run).is_some_and(|record| !record.compacting);
-        while let Some(run) = initial.runs.pop_front() {
+        while let Some(run) = initial.next_run(state, &self.selection) {
             if exists(&run) {
                 return Some(snapshot(as_of, render::run_with_steps(state, run)));
             }

@@ -53,7 +53,7 @@ impl Audit for Api {
 }
 
 fn view_of(index: u64, record: &AuditRecord) -> v1::AuditEventView {
-    let AuditRecord { at, by, from, audit_event } = record.clone();
+    let AuditRecord { at, by, from, audit_event, .. } = record.clone();
     v1::AuditEventView {
         index,
         at_ms: at.0,

@@ -1,6 +1,6 @@
 //! Validates a spec's data and event declarations by registering the spec in a copy of the state.
 
-use berth_calendar::CompiledSchedule;
+use berth_calendar::SearchBudget;
 use berth_planner::dry_run;
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
@@ -124,13 +124,11 @@ fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
 /// twice.
 fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     const SAMPLES: usize = 40;
-    let plan = CompiledSchedule::new(
-        &spec.schedule.as_ref()?.when,
-        ScheduleOwner { tenant: &spec.tenant, job: &spec.name },
-    )
-    .ok()?;
-    let (grid, next) = (state.grid(dataset_of(state, spec)?), |after| Some(plan.next_after(after)?.at));
-    let times = std::iter::successors(next(state.time()), |at| next(*at)).take(SAMPLES);
+    let (mut budget, owner) =
+        (SearchBudget::default(), ScheduleOwner { tenant: &spec.tenant, job: &spec.name });
+    let plan = budget.compile(&spec.schedule.as_ref()?.when, owner)?;
+    let (grid, first) = (state.grid(dataset_of(state, spec)?), budget.next_after(&plan, state.time()));
+    let times = std::iter::successors(first, |at| budget.next_after(&plan, *at)).take(SAMPLES);
     let numbers: Vec<u32> = times.map(|at| grid.before(at)).collect();
     let pair = numbers.windows(2).find(|pair| pair[1] != pair[0] + 1)?;
     let (number, problem) = if pair[0] == pair[1] {

@@ -11,20 +11,16 @@ use super::violation;
 
 /// Returns the errors that make the schedule invalid.
 pub(super) fn errors(spec: &JobSpec) -> Vec<FieldViolation> {
-    let Some(schedule) = &spec.schedule else { return Vec::new() };
-    match plan(spec, &schedule.when) {
-        Ok(_) => Vec::new(),
-        Err(diagnostics) => diagnostics
-            .into_iter()
-            .map(|diagnostic| to_violation(&schedule.when, diagnostic, Severity::Error))
-            .collect(),
-    }
+    spec.schedule.as_ref().and_then(|schedule| plan(spec, &schedule.when).err()).unwrap_or_default()
 }
 
-/// Returns warnings about a schedule that is valid but probably unintended.
+/// Returns the errors of an invalid schedule, or warnings about a valid one that is probably unintended.
 pub(super) fn lint(spec: &JobSpec, now: Timestamp) -> Vec<FieldViolation> {
     let Some(schedule) = &spec.schedule else { return Vec::new() };
-    let Ok(plan) = plan(spec, &schedule.when) else { return Vec::new() };
+    let plan = match plan(spec, &schedule.when) {
+        Ok(plan) => plan,
+        Err(errors) => return errors,
+    };
     let warn = |diagnostic| to_violation(&schedule.when, diagnostic, Severity::Warning);
     let mut violations: Vec<FieldViolation> = warnings(&schedule.when).into_iter().map(warn).collect();
     if plan.next_after(Timestamp(0)).is_some() && plan.next_after(now).is_none() {
@@ -36,8 +32,10 @@ pub(super) fn lint(spec: &JobSpec, now: Timestamp) -> Vec<FieldViolation> {
     violations
 }
 
-fn plan(spec: &JobSpec, when: &Recurrence) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
+fn plan(spec: &JobSpec, when: &Recurrence) -> Result<CompiledSchedule, Vec<FieldViolation>> {
+    let error = |diagnostic| to_violation(when, diagnostic, Severity::Error);
     CompiledSchedule::new(when, ScheduleOwner { tenant: &spec.tenant, job: &spec.name })
+        .map_err(|diagnostics| diagnostics.into_iter().map(error).collect())
 }
 
 fn to_violation(

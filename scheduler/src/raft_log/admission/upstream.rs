@@ -1,6 +1,6 @@
 //! Warnings about job dependencies (`after`) that are valid but probably unintended.
 
-use berth_calendar::CompiledSchedule;
+use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
@@ -24,13 +24,13 @@ pub(super) fn warnings(
     if after.join != JoinPolicy::SameRun || after.on != UpstreamResult::Succeeded || after.jobs.len() < 2 {
         return None;
     }
-    let mut plans = Vec::new();
+    let (mut plans, mut budget) = (Vec::new(), SearchBudget::default());
     for name in &after.jobs {
         let upstream = state.spec(state.job(state.job_named(tenant, name)?).spec);
         let owner = ScheduleOwner { tenant: &spec.tenant, job: name };
-        plans.push(CompiledSchedule::new(&upstream.schedule.as_ref()?.when, owner).ok()?);
+        plans.push(budget.compile(&upstream.schedule.as_ref()?.when, owner)?);
     }
-    if share_scheduled_time(&plans, now)? {
+    if share_scheduled_time(&plans, now, &mut budget)? {
         return None;
     }
     let message = format!(
@@ -43,13 +43,17 @@ pub(super) fn warnings(
 }
 
 /// Returns whether the schedules have a scheduled time in common, or `None` if one of them runs out of
-/// scheduled times during the search.
-fn share_scheduled_time(plans: &[CompiledSchedule], now: Timestamp) -> Option<bool> {
+/// scheduled times during the search, or the budget does.
+fn share_scheduled_time(
+    plans: &[CompiledSchedule],
+    now: Timestamp,
+    budget: &mut SearchBudget,
+) -> Option<bool> {
     let mut latest = now;
     for _ in 0..ITERATIONS_MAX {
         let before = latest;
         for plan in plans {
-            latest = plan.next_after(latest - Millis(1))?.at;
+            latest = budget.next_after(plan, latest - Millis(1))?;
         }
         if latest == before {
             return Some(true);

@@ -14,11 +14,13 @@ use berth_types::model::{
 use berth_types::name::{NameKind, is_secret_name};
 
 use super::Change;
+use crate::State;
+use crate::shares::{Holder, Memory, SharedResource};
 
 /// Actor name recorded for requests from root on a server's host.
 const ROOT: &str = "root";
-/// Maximum number of tokens per cluster.
-const TOKENS_MAX: usize = 10_000;
+/// Maximum number of cluster-wide tokens. Tenants' tokens do not count toward it.
+const CLUSTER_TOKENS_MAX: usize = 10_000;
 
 impl Change<'_> {
     pub(super) fn create_token(&mut self, spec: TokenSpec) -> Result<Reply, Rejection> {
@@ -59,10 +61,8 @@ impl Change<'_> {
                 self.state.token_name(tenant, &spec.name)
             )));
         }
+        self.check_room_for_token(tenant)?;
         let tokens = &mut self.state.tables.tokens;
-        if tokens.len() >= TOKENS_MAX {
-            return Err(Rejection::Full { what: "tokens per cluster".into(), limit: TOKENS_MAX as u64 });
-        }
         if tokens.get(&spec.hash).is_some() {
             return Err(Rejection::Invalid("another token already has the same secret value".into()));
         }
@@ -77,6 +77,20 @@ impl Change<'_> {
         };
         tokens.insert(spec.hash, token);
         Ok(Reply::Done)
+    }
+
+    fn check_room_for_token(&self, tenant: Option<TenantHandle>) -> Result<(), Rejection> {
+        if let Some(tenant) = tenant {
+            return self.state.check_share(tenant, SharedResource::Tokens, 1);
+        }
+        let cluster_wide = self.state.tables.tokens.iter().filter(|(_, token)| token.tenant.is_none());
+        if cluster_wide.count() >= CLUSTER_TOKENS_MAX {
+            return Err(Rejection::Full {
+                what: "cluster-wide tokens".into(),
+                limit: CLUSTER_TOKENS_MAX as u64,
+            });
+        }
+        Ok(())
     }
 
     pub(super) fn revoke_token(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
@@ -109,9 +123,6 @@ impl Change<'_> {
     }
 }
 
-/// Maximum number of secrets per cluster.
-const SECRETS_MAX: usize = 10_000;
-
 impl Change<'_> {
     pub(super) fn set_secret(
         &mut self,
@@ -128,9 +139,8 @@ impl Change<'_> {
         }
         let secrets = &self.state.tables.secrets;
         let existing = secrets.get(&(tenant, name.clone()));
-        if existing.is_none() && secrets.len() >= SECRETS_MAX {
-            return Err(Rejection::Full { what: "secrets per cluster".into(), limit: SECRETS_MAX as u64 });
-        }
+        let (added, charged) = (u64::from(existing.is_none()), existing.map_or(0, Secret::memory));
+        self.state.check_share(tenant, SharedResource::Secrets, added)?;
         let version = existing.map_or(0, |secret| secret.version) + 1;
         let before =
             existing.into_iter().flat_map(|secret| iter::once(&secret.ciphertext).chain(&secret.previous));
@@ -142,45 +152,61 @@ impl Change<'_> {
             by: self.actor.clone(),
             previous: earlier,
         };
+        self.state.check_share(tenant, SharedResource::Memory, secret.memory().saturating_sub(charged))?;
         if let Some((connection, store)) = name.strip_prefix(CONNECTION_PREFIX).zip(store) {
             self.atomically(|change| change.set_store(tenant, connection.to_owned(), store))?;
         }
+        let index = &mut self.state.index;
+        index.ledger.secrets.add(&index.quotas, Some(tenant), added);
+        index.refund(tenant, charged);
+        index.charge(tenant, secret.memory());
         self.state.tables.secrets.insert((tenant, name), secret);
         Ok(Reply::Done)
     }
 
     pub(super) fn delete_secret(&mut self, tenant: &str, name: String) -> Result<Reply, Rejection> {
         let tenant = self.state.resolve_tenant(tenant)?;
-        match self.state.tables.secrets.remove(&(tenant, name.clone())) {
-            Some(_) => Ok(Reply::Done),
-            None => Err(Rejection::UnknownSecret(name)),
-        }
+        let secret = self
+            .state
+            .tables
+            .secrets
+            .remove(&(tenant, name.clone()))
+            .ok_or(Rejection::UnknownSecret(name))?;
+        let index = &mut self.state.index;
+        index.ledger.secrets.sub(&index.quotas, Some(tenant), 1);
+        index.refund(tenant, secret.memory());
+        Ok(Reply::Done)
     }
 
     pub(super) fn reencrypt_secrets(&mut self, values: Vec<ReencryptedValue>) -> Reply {
         for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
             let Some(tenant) = self.state.tenant_named(&tenant) else { continue };
             self.state.tables.secrets.update(&(tenant, name), |secret| {
+                self.state.index.refund(tenant, secret.memory());
                 let all = iter::once(&mut secret.ciphertext).chain(&mut secret.previous);
                 all.filter(|old| hash::of(&**old) == replaces).for_each(|old| old.clone_from(&ciphertext));
+                self.state.index.charge(tenant, secret.memory());
             });
         }
         Reply::Done
     }
 
-    /// Appends an audit event, evicting the oldest event of the same kind if the log is full.
-    pub(super) fn record_audit_event(&mut self, audit_event: AuditEvent, from: String) {
-        let tables = &mut self.state.tables;
-        let audit_events = match audit_event.kind {
+    /// Appends an audit event. If the log of its kind is full, the payer that holds the most loses its oldest events.
+    pub(super) fn record_audit_event(&mut self, audit_event: AuditEvent, from: String, payer: Holder) {
+        let State { tables, index, limits } = &mut *self.state;
+        let log = match audit_event.kind {
             AuditEventKind::Rule => &mut tables.admin_audit_log,
             AuditEventKind::Work => &mut tables.job_audit_log,
             AuditEventKind::Run => &mut tables.run_audit_log,
         };
-        let record = AuditRecord { at: self.now, by: self.actor.clone(), from, audit_event };
-        audit_events.insert(self.entry.index, record);
-        if audit_events.len() > self.state.limits.audit_events {
-            let oldest = audit_events.iter().next().map(|(index, _)| *index);
-            oldest.and_then(|oldest| audit_events.remove(&oldest));
+        let cache = index.ledger.audit(audit_event.kind);
+        let record = AuditRecord { at: self.now, by: self.actor.clone(), from, audit_event, payer };
+        cache.insert(&index.quotas, payer, self.entry.index, record.memory());
+        log.insert(self.entry.index, record);
+        while let Some(oldest) = cache.victim(limits.audit_bytes)
+            && let Some(record) = log.remove(&oldest)
+        {
+            cache.remove(&index.quotas, record.payer, &oldest);
         }
     }
 }

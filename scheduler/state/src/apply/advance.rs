@@ -69,6 +69,7 @@ impl Change<'_> {
             Timer::ExpireRequest(request) => self.delete_cached_reply(request),
             // Pending work items are processed at the end of every command.
             Timer::WorkItems => {}
+            Timer::Postponed(work_item) => self.enqueue_work(work_item),
             Timer::EventQueue(job) => self.recheck_event_queue(job),
             Timer::RetryStep(step) => self.continue_retry(step),
             Timer::CompactArray { step, from } => self.compact_step(step, from),

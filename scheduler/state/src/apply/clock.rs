@@ -16,7 +16,10 @@ impl Change<'_> {
         let now = before.max(stamp - clock.rewound);
         if self.state.is_gap_until(now) {
             let from = self.state.gap_holding(before).map_or(before, |earlier| earlier.from);
-            self.set_gap(Some(TimeGap { from, to: now }));
+            // The gap postpones compaction even if the command is rejected.
+            let compaction = self.state.next_to_compact().map(|(at, _)| at);
+            self.state.tables.header.clock.gap = Some(TimeGap { from, to: now });
+            self.rearm_compaction(compaction);
         }
         self.set_time(now);
     }
@@ -26,13 +29,9 @@ impl Change<'_> {
         if time < self.now {
             self.rewind(time);
         }
-        self.set_gap(None);
+        self.state.tables.header.clock.gap = None;
         self.set_time(time);
         Reply::Done
-    }
-
-    fn set_gap(&mut self, gap: Option<TimeGap>) {
-        self.update_history(|state| state.tables.header.clock.gap = gap);
     }
 
     fn set_time(&mut self, now: Timestamp) {

@@ -14,7 +14,7 @@ mod start;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use berth_types::id::{DatasetHandle, RunHandle};
+use berth_types::id::{DatasetHandle, RunHandle, TenantHandle};
 use berth_types::model::{
     Materialization, Run, RunState, RunWait, Stale, StaleCause, Timer, Window, WorkItem,
 };
@@ -24,6 +24,8 @@ use super::Change;
 use crate::lineage::ALL_WINDOWS;
 
 const EDGES_PER_TRANSITION: usize = 16;
+/// The interval at which a postponed work item is retried.
+const POSTPONEMENT: Millis = Millis::from_secs(5);
 
 impl Change<'_> {
     pub(super) fn process_work_items(&mut self) {
@@ -31,12 +33,13 @@ impl Change<'_> {
             let must_wait = match work_item {
                 WorkItem::EventQueue(_) | WorkItem::MarkReaders(_) => false,
                 // After a restore, wait until the attempts reported by agents show which runs already exist.
-                WorkItem::Wake { .. } | WorkItem::Check(_) | WorkItem::Admit(_) | WorkItem::Dispatch(_) => {
-                    self.state.is_frozen()
-                }
-                WorkItem::Batch(_) | WorkItem::Start(_) | WorkItem::StartQueued(_) => {
-                    self.state.is_frozen() || self.check_run_limits().is_err()
-                }
+                WorkItem::Wake { .. }
+                | WorkItem::Check(_)
+                | WorkItem::Admit(_)
+                | WorkItem::Dispatch(_)
+                | WorkItem::Batch(_)
+                | WorkItem::Start(_)
+                | WorkItem::StartQueued(_) => self.state.is_frozen(),
             };
             if must_wait {
                 // Round up, so that all commands within the same second arm the same timer.
@@ -59,6 +62,20 @@ impl Change<'_> {
             }
             self.open_steps();
         }
+    }
+
+    /// Postpones a work item that creates runs, and returns true, if its tenant has no room for them. The item leaves
+    /// the queue meanwhile, so that it does not hold up those of other tenants.
+    pub(super) fn postpone_if_full(&mut self, tenant: TenantHandle, work_item: WorkItem) -> bool {
+        let is_full = self.state.check_room_for_run(tenant).is_err();
+        if is_full {
+            // Round up, so that postponing an item repeatedly arms one timer.
+            self.arm(
+                Timestamp((self.now.0 / POSTPONEMENT.0 + 1) * POSTPONEMENT.0),
+                Timer::Postponed(work_item),
+            );
+        }
+        is_full
     }
 
     /// Re-evaluates all pending time windows of a dataset after its job, or its links to other datasets, have

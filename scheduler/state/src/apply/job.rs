@@ -12,14 +12,14 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::{self, JobSpec, Schedule, Values};
-use berth_types::model::{Job, PastSchedule, RunCause, Stopping, Timer};
+use berth_types::model::{Job, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
 use berth_types::time::Timestamp;
 
 use super::Change;
 use super::run::RunRequest;
 use crate::quota::Quota;
+use crate::shares::SharedResource;
 
-const JOBS_MAX: u64 = 1_000_000;
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
 const SUPERSEDED_MAX: usize = 64;
@@ -48,7 +48,7 @@ impl Change<'_> {
                 ));
             }
             self.check_fits_limit(tenant, spec)?;
-            self.check_name_limits(spec)?;
+            self.check_room_for_spec(tenant, spec)?;
             self.check_after(tenant, spec)?;
             self.check_upload(spec)?;
             self.check_volume_limit(tenant, spec)?;
@@ -66,7 +66,8 @@ impl Change<'_> {
             return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
         }
         if submit.start.is_some() {
-            existing.map_or_else(|| self.check_run_limits(), |job| self.check_run_capacity(job))?;
+            existing
+                .map_or_else(|| self.state.check_room_for_run(tenant), |job| self.check_run_capacity(job))?;
             let registered = || existing.map(|job| self.state.spec(self.state.job(job).spec));
             let spec = submit
                 .spec
@@ -89,7 +90,7 @@ impl Change<'_> {
         }
         let pinned = submit.spec.is_some();
         let (job, changed) = match (existing, submit.spec.take()) {
-            (None, Some(spec)) => (self.add_job(tenant, &spec)?, true),
+            (None, Some(spec)) => (self.add_job(tenant, &spec), true),
             (Some(job), Some(spec)) => (job, self.update_job(job, &spec)),
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
@@ -155,35 +156,19 @@ impl Change<'_> {
         }
     }
 
-    /// Rejects a spec that introduces too many resource names or distinct resource requests. Both are
-    /// interned and never freed.
-    fn check_name_limits(&self, spec: &JobSpec) -> Result<(), Rejection> {
-        self.check_resource_name_limit(spec.tasks.iter().flat_map(|task| task.resources.keys()))?;
-        let limit = self.state.limits.classes;
-        if self.state.tables.classes.len() + self.state.new_classes(spec) > limit {
-            Err(Rejection::Full { what: "distinct task resource requests".into(), limit: limit as u64 })
-        } else {
-            Ok(())
-        }
-    }
-
-    pub(super) fn check_resource_name_limit<'a>(
-        &self,
-        names: impl Iterator<Item = &'a String>,
-    ) -> Result<(), Rejection> {
-        let limit = self.state.limits.resources;
-        if self.state.tables.resources.len() + self.state.new_resources(names) > limit {
-            Err(Rejection::Full { what: "distinct resource names".into(), limit: limit as u64 })
-        } else {
-            Ok(())
-        }
+    /// Rejects a new or changed spec that exceeds the tenant's share of memory or of request classes.
+    fn check_room_for_spec(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        let state = &*self.state;
+        state.check_share(tenant, SharedResource::Classes, state.new_classes(tenant, spec))?;
+        let is_unchanged =
+            || state.job_named(tenant, &spec.name).is_some_and(|job| state.spec_of(job) == *spec);
+        state
+            .check_share(tenant, SharedResource::Memory, SpecRecord::memory_of(spec))
+            .or_else(|rejection| if is_unchanged() { Ok(()) } else { Err(rejection) })
     }
 
     /// Adds a job. The stored spec omits the tenant and job name, so that jobs can share it.
-    fn add_job(&mut self, tenant: TenantHandle, spec: &Arc<JobSpec>) -> Result<JobHandle, Rejection> {
-        if self.state.tables.jobs.len() as u64 >= JOBS_MAX {
-            return Err(Rejection::Full { what: "jobs per cluster".into(), limit: JOBS_MAX });
-        }
+    fn add_job(&mut self, tenant: TenantHandle, spec: &Arc<JobSpec>) -> JobHandle {
         let handle = JobHandle(self.state.tables.header.next.job);
         self.state.tables.header.next.job += 1;
         let record = Job {
@@ -207,11 +192,12 @@ impl Change<'_> {
             evicted_until: None,
         };
         self.state.tables.jobs.insert(handle, record);
+        self.state.index.charge_job(&self.state.tables, handle);
         self.state.index.jobs.insert((tenant, spec.name.clone()), handle);
         self.state.index.add_dependencies(tenant, handle, spec.after.as_ref());
         self.begin_schedule(handle, spec.schedule.as_ref(), self.now);
         self.emit(StateEvent::JobApplied { job: handle, version: 1 });
-        Ok(handle)
+        handle
     }
 
     /// Enables a job, and creates a new version if the spec differs. Returns true if anything changed.
@@ -231,6 +217,7 @@ impl Change<'_> {
         if old_after != spec.after {
             self.state.tables.joins.remove(&handle);
         }
+        self.state.index.refund_job(&self.state.tables, handle);
         let after = if same_spec { before } else { self.replace_spec(before, spec) };
         let now = self.now;
         let version = self.state.tables.jobs.update(handle, |job| {
@@ -241,6 +228,7 @@ impl Change<'_> {
             job.version
         });
         self.replace_schedule(handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
+        self.state.index.charge_job(&self.state.tables, handle);
         self.wake_job(handle);
         self.emit(StateEvent::JobApplied { job: handle, version });
         true
@@ -285,7 +273,7 @@ impl Change<'_> {
     fn check_fits_limit(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
         let quota = Quota::of(self.state, tenant);
         for task in &spec.tasks {
-            if let Some(excess) = quota.never_fits(&task.resources) {
+            if let Some(excess) = quota.never_fits(task) {
                 return Err(Rejection::NeverFits {
                     tenant: excess.tenant.to_owned(),
                     task: task.name.clone(),

@@ -43,7 +43,6 @@ impl Change<'_> {
         if reused.is_none() && state.tables.nodes.len() as u64 >= NODES_MAX {
             return Err(Rejection::Full { what: "nodes per cluster".into(), limit: NODES_MAX });
         }
-        self.check_resource_name_limit(registration.facts.capacity.keys())?;
         let capacity = self.state.intern_resources(&registration.facts.capacity);
         let epoch = NodeEpoch(self.entry.index);
         if let Some(before) = replaced {
@@ -67,6 +66,8 @@ impl Change<'_> {
         let (epoch, now) = (NodeEpoch(self.entry.index), self.now);
         let unhealthy = registration.facts.unhealthy.clone();
         let recovery = self.initial_recovery_state();
+        let previous = self.state.node(handle).capacity.clone();
+        self.state.release_resources(&previous);
         let changed = self.state.tables.nodes.update(handle, |node| {
             let node = Arc::make_mut(node);
             if node.journal != registration.journal {

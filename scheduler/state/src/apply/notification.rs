@@ -247,23 +247,23 @@ impl Change<'_> {
     pub(super) fn enqueue_notification(&mut self, notification: Notification) -> NotificationHandle {
         let handle = NotificationHandle(self.state.tables.header.next.notification);
         self.state.tables.header.next.notification += 1;
-        self.state.index.notifications.insert((notification.state, handle));
+        self.state.index.add_notification(handle, &notification);
         self.state.tables.notifications.insert(handle, Arc::new(notification));
-        while self.state.tables.notifications.len() > self.state.limits.notifications {
-            self.evict_notification();
-        }
+        self.evict_notification();
         handle
     }
 
-    /// Evicts one notification, starting with the oldest delivered one. If all are pending, evicts the one
-    /// with the longest backoff, since it has failed most often.
+    /// If the outbox is over its limit, evicts a notification of the tenant that has the most, starting with the
+    /// oldest delivered one. If all are pending, evicts the one with the longest backoff, since it has failed most often.
     fn evict_notification(&mut self) {
-        let notifications = &mut self.state.index.notifications;
+        let candidates =
+            || self.state.index.ledger.notifications.candidates(self.state.limits.notifications as u64);
         let settled =
-            notifications.get_min().filter(|(state, _)| !matches!(state, NotificationState::Waiting { .. }));
-        let evicted = settled.or_else(|| notifications.get_max()).copied().expect("the outbox is not empty");
-        notifications.remove(&evicted);
-        self.state.tables.notifications.remove(&evicted.1);
+            candidates().next().filter(|(state, _)| !matches!(state, NotificationState::Waiting { .. }));
+        let Some((_, handle)) = settled.or_else(|| candidates().next_back()) else { return };
+        if let Some(notification) = self.state.tables.notifications.remove(&handle) {
+            self.state.index.remove_notification(handle, &notification);
+        }
     }
 
     /// Records the results of delivery attempts.
@@ -332,12 +332,12 @@ impl Change<'_> {
     }
 
     fn update_notification(&mut self, handle: NotificationHandle, change: impl FnOnce(&mut Notification)) {
-        let notifications = &mut self.state.index.notifications;
+        let index = &mut self.state.index;
         self.state.tables.notifications.update(&handle, |notification| {
-            notifications.remove(&(notification.state, handle));
+            index.remove_notification(handle, notification);
             let notification = Arc::make_mut(notification);
             change(notification);
-            notifications.insert((notification.state, handle));
+            index.add_notification(handle, notification);
         });
     }
 }

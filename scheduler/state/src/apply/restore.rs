@@ -22,6 +22,9 @@ use berth_types::time::Timestamp;
 use super::Change;
 use crate::Tables;
 
+/// Maximum number of attempts that nodes can report after a restore.
+const RECOVERED_MAX: u64 = 10_000_000;
+
 /// Maximum number of nodes listed in the error message.
 const LISTED_NODES_MAX: usize = 10;
 
@@ -158,7 +161,7 @@ impl Change<'_> {
         let record = self.state.tables.nodes.get(node).filter(|record| record.epoch == epoch);
         let are_missing = record.ok_or(Rejection::StaleEpoch)?.recovery == RecoveryState::Missing;
         let Some(restore) = self.state.restore().filter(|_| are_missing) else { return Ok(Reply::Done) };
-        let limit = self.state.limits.records;
+        let limit = RECOVERED_MAX;
         if self.state.tables.recovered.len() as u64 >= limit {
             return Err(Rejection::Full { what: "recovered attempts".into(), limit });
         }

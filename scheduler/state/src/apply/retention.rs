@@ -7,17 +7,20 @@ use berth_types::command::RetentionUpdate;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::model::{DoneTask, Retention, RunState, RunSummary, Step, Timer};
-use berth_types::time::Millis;
+use berth_types::model::{DoneTask, RequestRecord, Retention, RunState, RunSummary, Step, Timer};
+use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
+use crate::Details;
+use crate::shares::STATE_MEMORY_MIN;
 use crate::state::{DETAILS_RETENTION_MIN, RunEnd};
-use crate::{Details, State};
 
 /// Retention of a run summary, measured from the end of the run.
 pub(crate) const SUMMARY_RETENTION: Millis = Millis::from_secs(90 * 24 * 3600);
 /// Retention of cached replies to requests with an idempotency key.
 pub(crate) const REPLY_RETENTION: Millis = Millis::from_secs(24 * 3600);
+/// Evicting more than one entry lets a cache shrink gradually after its capacity was lowered.
+const EVICTIONS_PER_INSERT: usize = 2;
 
 impl Change<'_> {
     /// Updates the retention settings for finished runs. Fields that are `None` are left unchanged.
@@ -33,45 +36,40 @@ impl Change<'_> {
                 "retention of run details must be at least {DETAILS_RETENTION_MIN}"
             )));
         }
-        self.update_history(|state| state.tables.header.retention = Some(retention));
+        self.state.tables.header.retention = Some(retention);
         Ok(Reply::Done)
     }
 
-    /// Adds a finished run to the history, which retains its details until they expire.
-    pub(super) fn retain_run(&mut self, handle: RunHandle) {
-        let run = self.state.run(handle);
-        let Some(end) = RunEnd::of(run) else { return };
-        let details = Details::of(&self.state.tables, run);
-        self.update_history(|state| state.index.history.insert(end, handle, details));
-        self.schedule_array_compaction(handle, end);
+    /// Sets the capacity from which tenants' shares are derived. A lower value deletes nothing at once.
+    pub(super) fn set_state_memory(&mut self, bytes: u64) -> Result<Reply, Rejection> {
+        if bytes < STATE_MEMORY_MIN {
+            return Err(Rejection::Invalid("the state memory must be at least 1Mi".into()));
+        }
+        self.state.tables.header.state_memory = Some(bytes);
+        Ok(Reply::Done)
     }
 
-    /// Reverses [`Change::retain_run`] when the run is retried or compacted.
-    pub(super) fn remove_from_history(&mut self, handle: RunHandle) {
-        let Some(end) = RunEnd::of(self.state.run(handle)) else { return };
-        self.update_history(|state| state.index.history.remove(end, handle));
-    }
-
-    /// Applies a change that may affect which run is compacted next, and re-arms the timer if needed.
-    pub(super) fn update_history(&mut self, change: impl FnOnce(&mut State)) {
-        let next = |state: &State| state.next_to_compact().map(|(at, _)| at);
-        let before = next(self.state);
-        change(self.state);
-        let after = next(self.state);
-        if before != after {
-            before.into_iter().for_each(|at| self.disarm(at, Timer::ExpireDetails));
-            after.into_iter().for_each(|at| self.arm(at, Timer::ExpireDetails));
+    /// Moves the compaction timer if the command has changed when the next run is compacted. `before` is that time
+    /// at the start of the command.
+    pub(super) fn rearm_compaction(&mut self, before: Option<Timestamp>) {
+        let after = self.state.next_to_compact().map(|(at, _)| at);
+        if let Some(at) = before.filter(|_| before != after) {
+            self.disarm(at, Timer::ExpireDetails);
+        }
+        // The timer may have fired in this command without finishing its work.
+        if let Some(at) =
+            after.filter(|at| self.state.tables.timers.get(&(*at, Timer::ExpireDetails)).is_none())
+        {
+            self.arm(at, Timer::ExpireDetails);
         }
     }
 
     /// Compacts the runs whose retention period has expired, or whose detailed records exceed the size limit.
     pub(super) fn compact_expired_runs(&mut self) {
-        while let Some((at, run)) = self.state.next_to_compact() {
-            if at > self.now || !self.try_spend() {
-                // Re-arm the timer for the remaining runs, because it was disarmed when it fired.
-                self.arm(at, Timer::ExpireDetails);
-                return;
-            }
+        while let Some((at, run)) = self.state.next_to_compact()
+            && at <= self.now
+            && self.try_spend()
+        {
             self.compact_run(run);
         }
     }
@@ -82,7 +80,7 @@ impl Change<'_> {
         let Some(run) = self.state.tables.runs.get(handle).cloned() else { return };
         let RunState::Ended { reason, at } = run.state.clone() else { return };
         if !run.compacting {
-            self.remove_from_history(handle);
+            self.state.index.refund_run(&self.state.tables, handle);
             self.state.tables.runs.update(handle, |run| run.compacting = true);
             self.state.index.runs.remove(&run.id);
             self.state.index.runs_of_job.remove(&(run.job, run.created, handle));
@@ -167,6 +165,8 @@ impl Change<'_> {
         self.state.tables.summaries.insert(id, summary);
         self.state.index.summaries_of_job.insert((job, created, id));
         self.state.index.summaries_by_age.insert((created, id));
+        let (tenant, index) = (self.state.job(job).tenant, &mut self.state.index);
+        index.ledger.summaries.insert(&index.quotas, Some(tenant), (created, id), 1);
         self.arm(ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
         let surplus =
             self.state.index.summaries_of(job).count().saturating_sub(self.state.limits.summaries_per_job);
@@ -174,9 +174,11 @@ impl Change<'_> {
         for id in oldest {
             self.delete_summary(id);
         }
-        if self.state.tables.summaries.len() > self.state.limits.summaries {
-            let oldest = self.state.index.summaries_by_age.get_min().map(|(_, id)| *id);
-            self.delete_summary(oldest.expect("the summary table is not empty"));
+        for _ in 0..EVICTIONS_PER_INSERT {
+            let Some((_, id)) = self.state.index.ledger.summaries.victim(self.state.cache_capacity()) else {
+                break;
+            };
+            self.delete_summary(id);
         }
     }
 
@@ -184,31 +186,39 @@ impl Change<'_> {
         if let Some(summary) = self.state.tables.summaries.remove(&id) {
             self.state.index.summaries_of_job.remove(&(summary.job, summary.created, id));
             self.state.index.summaries_by_age.remove(&(summary.created, id));
+            let (tenant, index) = (self.state.job(summary.job).tenant, &mut self.state.index);
+            index.ledger.summaries.remove(&index.quotas, Some(tenant), &(summary.created, id));
             self.disarm(summary.ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
             self.purge_deleted_job(summary.job);
         }
     }
 
-    /// Arms the expiry timer for a cached reply, evicting the oldest reply if the cache is full.
-    pub(super) fn retain_reply(&mut self, key: RequestId) {
-        self.state.index.requests_by_age.insert((self.now, key));
-        self.arm(self.now + REPLY_RETENTION, Timer::ExpireRequest(key));
-        if self.state.tables.requests.len() > self.state.limits.requests {
-            let oldest = self.state.index.requests_by_age.get_min().map(|(_, key)| *key);
-            self.delete_cached_reply(oldest.expect("the reply cache is not empty"));
+    /// Caches the reply to a request until it expires or is evicted.
+    pub(super) fn cache_reply(&mut self, key: RequestId, record: RequestRecord) {
+        let index = &mut self.state.index;
+        index.ledger.replies.insert(&index.quotas, record.payer, (record.at, key), 1);
+        self.arm(record.at + REPLY_RETENTION, Timer::ExpireRequest(key));
+        self.state.tables.requests.insert(key, record);
+        for _ in 0..EVICTIONS_PER_INSERT {
+            let Some((_, key)) = self.state.index.ledger.replies.victim(self.state.cache_capacity()) else {
+                break;
+            };
+            self.delete_cached_reply(key);
         }
     }
 
     pub(super) fn delete_cached_reply(&mut self, key: RequestId) {
         if let Some(record) = self.state.tables.requests.remove(&key) {
-            self.state.index.requests_by_age.remove(&(record.at, key));
+            let index = &mut self.state.index;
+            index.ledger.replies.remove(&index.quotas, record.payer, &(record.at, key));
             self.disarm(record.at + REPLY_RETENTION, Timer::ExpireRequest(key));
         }
     }
 
     /// Arms a compaction timer for each array of a finished run. The delay lets watchers fetch the full task
     /// records first.
-    pub(super) fn schedule_array_compaction(&mut self, run: RunHandle, end: RunEnd) {
+    pub(super) fn schedule_array_compaction(&mut self, run: RunHandle) {
+        let Some(end) = RunEnd::of(self.state.run(run)) else { return };
         for step in self.state.run(run).step_handles() {
             let record = self.state.step(step);
             if record.size > 1 && record.succeeded > 0 {
@@ -244,11 +254,9 @@ impl Change<'_> {
     pub(super) fn recount_details(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let Some(end) = RunEnd::of(run).filter(|_| !run.compacting) else { return };
-        let details = Details::of(&self.state.tables, run);
-        self.update_history(|state| {
-            state.index.history.remove(end, handle);
-            state.index.history.insert(end, handle, details);
-        });
+        let (tenant, bytes) = (self.state.job(run.job).tenant, Details::of(&self.state.tables, run).bytes);
+        let index = &mut self.state.index;
+        index.ledger.finished.insert(&index.quotas, Some(tenant), (end.failed, end.at, handle), bytes);
     }
 
     /// Replaces a task's records with a compact one. Returns false if the task cannot be compacted.

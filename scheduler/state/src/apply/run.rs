@@ -70,24 +70,12 @@ impl RunRequest {
 }
 
 impl Change<'_> {
-    pub(super) fn check_run_limits(&self) -> Result<(), Rejection> {
-        let limits = self.state.limits;
-        let full = |what: &str, limit: u64| Err(Rejection::Full { what: what.into(), limit });
-        if self.state.index.active_runs.len() >= limits.active_runs {
-            return full("active runs per cluster", limits.active_runs as u64);
-        }
-        if self.state.active_records() >= limits.records {
-            return full("steps, tasks and attempts of active runs", limits.records);
-        }
-        Ok(())
-    }
-
-    /// Like [`Change::check_run_limits`], but also checks the job's limit of waiting runs.
+    /// Checks that a job may have another run: it is below its limit of waiting runs, and its tenant within its share.
     pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
         if self.state.has_too_many_waiting(job) {
             return Err(Rejection::Full { what: "waiting runs per job".into(), limit: WAITING_MAX as u64 });
         }
-        self.check_run_limits()
+        self.state.check_room_for_run(self.state.job(job).tenant)
     }
 
     /// Returns a request for `logical_date`, or an ad hoc request for the present if that is `None`.
@@ -166,6 +154,7 @@ impl Change<'_> {
             compacting: false,
             files: None,
             output_bytes: 0,
+            output_memory: 0,
             params: (!params.is_empty()).then(|| Arc::new(params)),
             outdated: false,
             retries: None,
@@ -184,10 +173,18 @@ impl Change<'_> {
         self.state.index.active_runs.insert((job, handle));
         self.state.index.links.runs.extend(target.map(|target| (target.window, handle)));
         self.state.tables.runs.insert(handle, run);
+        self.state.index.charge_run(&self.state.tables, handle);
         self.emit(StateEvent::RunCreated { run: handle, id });
         self.arm_queue_timeout(handle);
         self.arm_deadline(handle);
         Some(handle)
+    }
+
+    /// Makes a change that affects what a run is charged: whether it has finished, its spec or its steps.
+    fn recharge_run(&mut self, handle: RunHandle, change: impl FnOnce(&mut Self)) {
+        self.state.index.refund_run(&self.state.tables, handle);
+        change(self);
+        self.state.index.charge_run(&self.state.tables, handle);
     }
 
     /// Creates a step for each task of a spec. Returns the first handle and the number of steps.
@@ -272,7 +269,9 @@ impl Change<'_> {
         let (job, id, logical_date, files) = (run.job, run.id, run.logical_date, run.files.clone());
         let reason = self.state.outcome_of(run, run.step_handles(), self.now);
         let at = self.now;
-        self.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
+        self.recharge_run(handle, |change| {
+            change.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
+        });
         self.state.index.active_runs.remove(&(job, handle));
         self.disarm_timeouts(handle);
         if let Some(FileLocation::Node(node)) = files {
@@ -301,7 +300,7 @@ impl Change<'_> {
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);
         self.track_backfill_run(handle);
-        self.retain_run(handle);
+        self.schedule_array_compaction(handle);
         if self.state.tables.runs.get(handle).is_some_and(|run| run.retry_pending) {
             self.retry_downstream(id);
         }

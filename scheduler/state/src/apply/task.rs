@@ -19,7 +19,8 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
-use crate::state::tenant_of;
+use crate::shares::SharedResource;
+use crate::state::{ATTEMPT_BYTES, TASK_BYTES, tenant_of};
 use failure::UNHEALTHY_COOLDOWN;
 
 /// A task fails if its node is lost this many times within a day, because the task itself may be crashing the
@@ -141,7 +142,10 @@ impl Change<'_> {
         attempt: AttemptHandle,
     ) -> (u32, Option<AttemptHandle>) {
         self.recount(step, &TaskState::Ready, &TaskState::Live);
-        if self.state.tables.tasks.get(handle).is_some() {
+        let has_record = self.state.tables.tasks.get(handle).is_some();
+        let tenant = self.state.tenant_of_step(self.state.step(step));
+        self.state.index.charge(tenant, if has_record { ATTEMPT_BYTES } else { TASK_BYTES + ATTEMPT_BYTES });
+        if has_record {
             self.state.index.ready_tasks.remove(handle);
             return self.state.tables.tasks.update(handle, |task| {
                 task.state.transition_to(TaskState::Live);
@@ -395,7 +399,13 @@ impl Change<'_> {
         if total > RUN_OUTPUT_BYTES_MAX {
             return Err(format!("the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total"));
         }
-        self.state.tables.runs.update(run, |run| run.output_bytes = total);
+        let (tenant, memory) = (tenant_of(&self.state.tables, handle), outputs.memory());
+        self.state.check_share(tenant, SharedResource::Memory, memory).map_err(|error| error.to_string())?;
+        self.state.index.charge(tenant, memory);
+        self.state.tables.runs.update(run, |run| {
+            run.output_bytes = total;
+            run.output_memory += memory;
+        });
         self.state.tables.outputs.insert(handle, Arc::new(outputs));
         Ok(())
     }

@@ -41,7 +41,6 @@ impl Change<'_> {
     }
 
     fn set_tenants(&mut self, tenants: Vec<TenantInTree>) -> Result<Vec<TenantHandle>, Rejection> {
-        self.check_resource_name_limit(tenants.iter().flat_map(|tenant| tenant.policy.guarantee.keys()))?;
         // Register all names first, so that a child can be listed before its parent.
         let handles = tenants.iter().map(|tenant| self.find_or_add_tenant(&tenant.spec.name));
         let handles: Vec<TenantHandle> = handles.collect::<Result<_, _>>()?;
@@ -52,6 +51,7 @@ impl Change<'_> {
             }
             let parent = if parent.is_empty() { None } else { Some(self.state.resolve_tenant(&parent)?) };
             self.state.intern_resources(&terms.guarantee);
+            self.release_guarantee(*handle);
             self.state.tables.tenants.update(handle, |tenant| {
                 tree_changed |= tenant.parent != parent || tenant.policy != terms;
                 tree_changed |= tenant.limit.is_empty() != spec.limit.is_empty();
@@ -67,6 +67,12 @@ impl Change<'_> {
         Ok(handles)
     }
 
+    /// Releases the resource names in a tenant's guarantee, before it is replaced.
+    fn release_guarantee(&mut self, tenant: TenantHandle) {
+        let guarantee = self.state.index.find_resources(&self.state.tenant(tenant).policy.guarantee);
+        self.state.release_resources(&guarantee.unwrap_or_default());
+    }
+
     /// Returns the tenant with this name, adding it if necessary. Recreating a deleted tenant reuses its
     /// record, because logs and past runs refer to the tenant by name.
     fn find_or_add_tenant(&mut self, name: &str) -> Result<TenantHandle, Rejection> {
@@ -74,11 +80,8 @@ impl Change<'_> {
             return Ok(handle);
         }
         let (tables, index) = (&mut self.state.tables, &mut self.state.index);
-        let some_are_deleted = tables.tenants.len() > index.tenants.len();
-        let deleted =
-            tables.tenants.iter().take_while(|_| some_are_deleted).find(|(_, tenant)| tenant.name == name);
-        let handle = match deleted {
-            Some((handle, _)) => *handle,
+        let handle = match index.ledger.holder(name) {
+            Some(deleted) => deleted,
             None if tables.tenants.len() as u64 >= TENANTS_MAX => {
                 return Err(Rejection::Full { what: "tenants per cluster".into(), limit: TENANTS_MAX });
             }
@@ -89,6 +92,7 @@ impl Change<'_> {
         };
         tables.tenants.insert(handle, Tenant::new(name.to_owned()));
         index.tenants.insert(name.to_owned(), handle);
+        index.ledger.names.insert(name.to_owned(), handle);
         index.quotas.add_tenant(handle, None);
         Ok(handle)
     }
@@ -101,6 +105,7 @@ impl Change<'_> {
             )));
         }
         checks::owns_nothing(self.state, handle)?;
+        self.release_guarantee(handle);
         self.state.index.tenants.remove(&name);
         self.state.tables.tenants.insert(handle, Tenant { deleted: true, ..Tenant::new(name) });
         self.state.index.rebuild_quotas(&self.state.tables);

@@ -11,5 +11,6 @@ mod random;
 mod restore;
 mod retention;
 mod run;
+mod shares;
 mod tokens;
 mod trigger;

@@ -3,6 +3,8 @@
 //!
 //! The interval depends only on the schedules, so it is the same whatever requested the run.
 
+use std::collections::BTreeSet;
+
 use berth_types::command::RunInterval;
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
@@ -18,21 +20,28 @@ const RUNS_MAX: usize = 256;
 /// so that a schedule with expensive exceptions cannot stall the leader.
 const EVALUATIONS_MAX: u64 = 150_000;
 
-/// Computes the missing intervals of waiting runs, as many as fit in one command. Computes none while the cluster
-/// is at its limit of records, because intervals count toward it.
+/// Computes the missing intervals of waiting runs, as many as fit in one command. Computes none for a tenant that
+/// has used up its share of memory, because intervals count toward it.
 pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval> {
     let (mut intervals, mut times, first) = (Vec::new(), 0, calendar.evaluations());
+    let mut blocked = BTreeSet::new();
     for &handle in &state.index().runs_without_interval {
         if intervals.len() >= RUNS_MAX
             || times >= Interval::TIMES_MAX
             || calendar.evaluations() - first >= EVALUATIONS_MAX
-            || state.active_records() >= state.limits.records
         {
             break;
         }
         let run = state.run(handle);
+        if blocked.contains(&run.job) {
+            continue;
+        }
         let mut limited = LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar };
-        let Some(mut interval) = interval_of(state, &mut limited, run) else { continue };
+        let has_memory = state.has_memory(state.job(run.job).tenant);
+        let Some(mut interval) = has_memory.then(|| interval_of(state, &mut limited, run)).flatten() else {
+            blocked.insert(run.job);
+            continue;
+        };
         times += interval.count();
         interval.overflowed |= limited.is_exhausted();
         if interval.overflowed {

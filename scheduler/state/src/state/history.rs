@@ -2,20 +2,25 @@
 //! compacted.
 
 use berth_types::id::RunHandle;
-use berth_types::model::{Run, RunState};
+use berth_types::model::{Interval, Run, RunState};
 use berth_types::time::Timestamp;
-use imbl::OrdMap;
+use imbl::OrdSet;
 
 use crate::Tables;
+use crate::shares::Memory;
 
 // Estimated memory per record in bytes, including table and index overhead. These values must never change,
 // because members running different releases must agree on which runs to compact.
 const RUN_BYTES: u64 = 400;
 const STEP_BYTES: u64 = 160;
-const TASK_BYTES: u64 = 50;
+pub(crate) const TASK_BYTES: u64 = 50;
 /// Memory per attempt in bytes, including its usage record.
-const ATTEMPT_BYTES: u64 = 110;
+pub(crate) const ATTEMPT_BYTES: u64 = 110;
 const DONE_TASK_BYTES: u64 = 31;
+const PARAM_BYTES: u64 = 128;
+/// Additional memory per run and step while the run is unfinished, for queues, timers and the leader's planner.
+const UNFINISHED_RUN_BYTES: u64 = 600;
+const UNFINISHED_STEP_BYTES: u64 = 352;
 
 /// The size of a run's details: its steps, tasks, attempts, outputs and parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,8 +36,8 @@ impl Details {
     /// are compacted or outputs from before a retry are deleted.
     pub(crate) fn of(tables: &Tables, run: &Run) -> Details {
         let params = run.params.iter().flat_map(|params| params.iter());
-        let texts = params.map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
-        let mut details = Details { records: 0, bytes: RUN_BYTES + u64::from(run.output_bytes) + texts };
+        let texts = params.map(|(name, value)| PARAM_BYTES + (name.len() + value.len()) as u64).sum::<u64>();
+        let mut details = Details { records: 0, bytes: RUN_BYTES + run.output_memory + texts };
         for step in run.step_handles().filter_map(|step| tables.steps.get(step)) {
             let earlier = step.previous_tasks().iter().map(|earlier| u64::from(earlier.opened));
             let done = u64::from(step.done);
@@ -43,6 +48,12 @@ impl Details {
             details.bytes += done * DONE_TASK_BYTES;
         }
         details
+    }
+
+    /// Returns the memory of the run with these details while it is unfinished, in bytes.
+    pub(crate) fn while_unfinished(self, run: &Run) -> u64 {
+        let interval = run.interval.as_deref().map_or(0, Interval::memory);
+        self.bytes + UNFINISHED_RUN_BYTES + u64::from(run.steps) * UNFINISHED_STEP_BYTES + interval
     }
 }
 
@@ -66,35 +77,23 @@ impl RunEnd {
 /// The finished runs that have not been compacted to a summary yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    /// The size of each run, keyed by `(failed, end time, run)`, so successful runs sort first.
-    runs: OrdMap<(bool, Timestamp, RunHandle), Details>,
-    total: Details,
+    /// `(failed, end time, run)`, so successful runs sort first.
+    runs: OrdSet<(bool, Timestamp, RunHandle)>,
 }
 
 impl History {
-    /// Returns the total size of the details.
-    pub fn total(&self) -> Details {
-        self.total
+    pub(crate) fn insert(&mut self, end: RunEnd, run: RunHandle) {
+        self.runs.insert((end.failed, end.at, run));
     }
 
-    pub(crate) fn insert(&mut self, end: RunEnd, run: RunHandle, details: Details) {
-        self.runs.insert((end.failed, end.at, run), details);
-        self.total.records += details.records;
-        self.total.bytes += details.bytes;
-    }
-
-    /// Removes a run from the history, if it is present.
     pub(crate) fn remove(&mut self, end: RunEnd, run: RunHandle) {
-        if let Some(details) = self.runs.remove(&(end.failed, end.at, run)) {
-            self.total.records -= details.records;
-            self.total.bytes -= details.bytes;
-        }
+        self.runs.remove(&(end.failed, end.at, run));
     }
 
     /// Returns the run that finished earliest, among the failed runs if `failed` is set and otherwise among
     /// the successful ones.
     pub(crate) fn first(&self, failed: bool) -> Option<(Timestamp, RunHandle)> {
-        let ((of_failed, at, run), _) = self.runs.range((failed, Timestamp(0), RunHandle(0))..).next()?;
+        let (of_failed, at, run) = self.runs.range((failed, Timestamp(0), RunHandle(0))..).next()?;
         (*of_failed == failed).then_some((*at, *run))
     }
 }

@@ -2,21 +2,22 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::id::{
-    AttemptHandle, ClassHandle, JobHandle, NodeHandle, NotificationHandle, RequestId, ResourceHandle,
-    RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle,
+    AttemptHandle, ClassHandle, JobHandle, NodeHandle, NotificationHandle, ResourceHandle, RunHandle, RunId,
+    SpecHandle, StepHandle, TaskHandle, TenantHandle,
 };
 use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{
-    Attempt, AttemptState, FileLocation, Node, NodeState, NotificationState, RequestClass, Run, RunState,
-    RunWait, Step, StepState, TaskState,
+    Attempt, AttemptState, FileLocation, Node, NodeState, Notification, NotificationState, RequestClass, Run,
+    RunState, RunWait, Step, StepState, TaskState,
 };
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
+use crate::shares::Ledger;
 use crate::state::{Links, RunEnd};
 use crate::table::HandleSet;
-use crate::{Details, History, QuotaTree, Tables};
+use crate::{History, QuotaTree, Tables};
 
 /// The usage of a node with no live attempts.
 static NO_USAGE: Resources = Resources::NONE;
@@ -38,6 +39,12 @@ pub struct Index {
     pub specs: OrdSet<(u128, SpecHandle)>,
     pub resources: OrdMap<String, ResourceHandle>,
     pub classes: OrdMap<RequestClass, ClassHandle>,
+    /// The number of classes, nodes, guarantees and daily usage records that refer to each resource name.
+    pub(crate) resource_users: OrdMap<ResourceHandle, u64>,
+    /// The number of tasks in stored specs that have each class.
+    pub(crate) class_users: OrdMap<ClassHandle, u64>,
+    /// What each tenant holds of the state.
+    pub(crate) ledger: Ledger,
     /// Runs that have not been compacted.
     pub runs: OrdMap<RunId, RunHandle>,
     /// The same runs as in `runs`, ordered by job and creation time. Handle order is not creation order,
@@ -55,8 +62,6 @@ pub struct Index {
     waiting_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
     /// The number of `waiting_runs` of each job that has any.
     waiting_counts: OrdMap<JobHandle, usize>,
-    /// The total number of scheduled times in the intervals of `waiting_runs`.
-    pub(crate) interval_times: usize,
     /// Runs that wait only for a concurrency limit, by job, whether a batch caused them, and logical date.
     queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
     /// Waiting runs whose interval the leader has yet to compute.
@@ -71,10 +76,9 @@ pub struct Index {
     pub queue: OrdSet<QueueKey>,
     /// Summaries of all compacted runs, by run creation time.
     pub summaries_by_age: OrdSet<(Timestamp, RunId)>,
-    pub requests_by_age: OrdSet<(Timestamp, RequestId)>,
     /// UIDs allocated to runs that have not been compacted.
     pub user_ids: OrdSet<u32>,
-    /// Notifications in the order they are evicted from the outbox. Pending ones sort last, by the time of
+    /// Notifications by state. Pending ones sort last, by the time of
     /// their next delivery attempt.
     pub notifications: OrdSet<(NotificationState, NotificationHandle)>,
     /// Unfinished tasks that have been placed at least once. Other tasks have no record yet.
@@ -141,9 +145,7 @@ impl Index {
                 continue;
             }
             index.add_run(handle, run);
-            if let Some(end) = RunEnd::of(run) {
-                index.history.insert(end, handle, Details::of(tables, run));
-            } else {
+            if RunEnd::of(run).is_none() {
                 index.active_runs.insert((run.job, handle));
                 index.bind_run(handle, run);
             }
@@ -173,17 +175,16 @@ impl Index {
                 index.ready_tasks.insert(handle);
             }
         }
-        for (key, request) in tables.requests.iter() {
-            index.requests_by_age.insert((request.at, *key));
-        }
-        for (handle, notification) in tables.notifications.iter() {
-            index.notifications.insert((notification.state, *handle));
-        }
         for (handle, attempt) in tables.attempts.iter() {
             if attempt.is_live() {
                 let tenant = tenant_of(tables, attempt.task);
                 index.reserve(tables, handle, attempt, tenant);
             }
+        }
+        index.count_interned_users(tables);
+        index.charge_all(tables);
+        for (handle, notification) in tables.notifications.iter() {
+            index.add_notification(*handle, notification);
         }
         index
     }
@@ -224,7 +225,6 @@ impl Index {
             RunState::Waiting(wait) => {
                 if self.waiting_runs.insert(key).is_none() {
                     *self.waiting_counts.entry(run.job).or_default() += 1;
-                    self.interval_times += run.interval.as_ref().map_or(0, |interval| interval.count());
                 }
                 self.queued_runs.extend((wait == RunWait::Queued).then(|| queued_key(handle, run)));
                 self.runs_without_interval.extend((wait == RunWait::Interval).then_some(handle));
@@ -233,14 +233,13 @@ impl Index {
         }
     }
 
-    /// Reverses [`Index::track_run`]. Call this before the run's state or interval changes.
+    /// Reverses [`Index::track_run`]. Call this before the run's state changes.
     pub(crate) fn untrack_run(&mut self, handle: RunHandle, run: &Run) {
         let key = (run.job, run.logical_date, handle);
         match run.state {
             RunState::Active | RunState::Cancelling { .. } => drop(self.running_runs.remove(&key)),
             RunState::Waiting(_) => {
                 if self.waiting_runs.remove(&key).is_some() {
-                    self.interval_times -= run.interval.as_ref().map_or(0, |interval| interval.count());
                     let others = self.waiting_counts.remove(&run.job).unwrap_or(1) - 1;
                     self.waiting_counts.extend((others > 0).then_some((run.job, others)));
                 }
@@ -249,6 +248,19 @@ impl Index {
             }
             RunState::Ended { .. } => {}
         }
+    }
+
+    pub(crate) fn add_notification(&mut self, handle: NotificationHandle, notification: &Notification) {
+        let (key, holder) = ((notification.state, handle), self.ledger.holder(&notification.tenant));
+        self.notifications.insert(key);
+        self.ledger.notifications.insert(&self.quotas, holder, key, 1);
+    }
+
+    /// Reverses [`Index::add_notification`]. Call this before the notification's state changes.
+    pub(crate) fn remove_notification(&mut self, handle: NotificationHandle, notification: &Notification) {
+        let (key, holder) = ((notification.state, handle), self.ledger.holder(&notification.tenant));
+        self.notifications.remove(&key);
+        self.ledger.notifications.remove(&self.quotas, holder, &key);
     }
 
     /// Releases the UID of a deleted run.
@@ -274,7 +286,7 @@ impl Index {
         tenant: TenantHandle,
     ) {
         let class = tables.classes.get(&attempt.class).expect("an attempt's class exists");
-        self.quotas.allocate(tenant, &class.resources, 1);
+        self.quotas.allocate(tenant, class.claim(), 1);
         if let AttemptState::Stopping(_) = attempt.state {
             self.stopping.insert(handle);
         }
@@ -299,7 +311,7 @@ impl Index {
         if on_node.attempts.is_empty() {
             self.on_node.remove(&attempt.node);
         }
-        self.quotas.release(tenant, &class.resources, 1);
+        self.quotas.release(tenant, class.claim());
         if let AttemptState::Stopping(_) = attempt.state {
             self.stopping.remove(&handle);
         }
@@ -309,8 +321,9 @@ impl Index {
     pub(crate) fn rebuild_quotas(&mut self, tables: &Tables) {
         let before = std::mem::replace(&mut self.quotas, QuotaTree::from_tables(tables, &self.resources));
         for (tenant, account) in before.accounts().filter(|(_, account)| account.own.running > 0) {
-            self.quotas.allocate(tenant, &account.own.used, account.own.running);
+            self.quotas.add_usage(tenant, &account.own);
         }
+        self.ledger.regroup(&self.quotas);
     }
 
     /// Adds a step to its tenant's queue or removes it, depending on whether it has ready tasks.

@@ -1,51 +1,83 @@
-//! Interning: equal names, request classes and specs are stored once and shared.
+//! Interning: equal names, request classes and specs are stored once, and are deleted with their last user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::encoding::hash;
-use berth_types::id::{ClassHandle, ResourceHandle, SpecHandle};
+use berth_types::id::{ClassHandle, ResourceHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::model::{RequestClass, SpecRecord};
 use berth_types::resources::{NamedResources, Resources};
 
-use crate::State;
+use crate::{Index, State, Tables, table};
 
 impl State {
     /// Returns the handle of a resource name, allocating one if the name is new.
-    pub(crate) fn intern_resource(&mut self, name: &str) -> ResourceHandle {
+    fn resource_handle(&mut self, name: &str) -> ResourceHandle {
         if let Some(handle) = self.index.resources.get(name) {
             return *handle;
         }
-        let handle = ResourceHandle(self.tables.header.next.resource);
-        self.tables.header.next.resource += 1;
+        let (next, resources) = (&mut self.tables.header.next.resource, &self.tables.resources);
+        let handle =
+            ResourceHandle(allocate(next, |number| resources.get(&ResourceHandle(number)).is_none()));
         self.tables.resources.insert(handle, name.to_owned());
         self.index.resources.insert(name.to_owned(), handle);
         handle
     }
 
-    /// Converts resource names to handles.
+    /// Converts resource names to handles, and increments their reference counts. Zero amounts are omitted.
     pub(crate) fn intern_resources(&mut self, named: &NamedResources) -> Resources {
-        named.iter().map(|(name, amount)| (self.intern_resource(name), *amount)).collect()
+        let named = named.iter().filter(|(_, amount)| **amount > 0);
+        let resources: Resources =
+            named.map(|(name, amount)| (self.resource_handle(name), *amount)).collect();
+        resources.iter().for_each(|(resource, _)| self.retain_resource(resource));
+        resources
     }
 
-    /// Returns the handle of a task's request class (its placement requirements), allocating one if the class
-    /// is new.
-    pub(crate) fn intern_class(&mut self, task: &TaskSpec) -> ClassHandle {
-        let class = RequestClass {
-            resources: self.intern_resources(&task.resources),
-            executor: task.executor(),
-            uses_run_dir: task.uses_run_dir(),
-            constraints: task.effective_constraints(),
-        };
-        if let Some(handle) = self.index.classes.get(&class) {
-            return *handle;
+    /// Reverses [`State::intern_resources`].
+    pub(crate) fn release_resources(&mut self, resources: &Resources) {
+        resources.iter().for_each(|(resource, _)| self.release_resource(resource));
+    }
+
+    pub(crate) fn retain_resource(&mut self, handle: ResourceHandle) {
+        table::retain(&mut self.index.resource_users, handle);
+    }
+
+    /// Decrements a resource name's reference count, and deletes the name at zero.
+    pub(crate) fn release_resource(&mut self, handle: ResourceHandle) {
+        if table::release(&mut self.index.resource_users, handle)
+            && let Some(name) = self.tables.resources.remove(&handle)
+        {
+            self.index.resources.remove(&name);
         }
-        let handle = ClassHandle(self.tables.header.next.class);
-        self.tables.header.next.class += 1;
-        self.tables.classes.insert(handle, class.clone());
-        self.index.classes.insert(class, handle);
+    }
+
+    /// Returns the handle of a task's request class (its placement requirements), and increments its reference
+    /// count.
+    fn intern_class(&mut self, task: &TaskSpec) -> ClassHandle {
+        let handle = self.find_class(task).unwrap_or_else(|| {
+            let class = class_of(task, self.intern_resources(&task.resources));
+            let (next, classes) = (&mut self.tables.header.next.class, &self.tables.classes);
+            let handle = ClassHandle(allocate(next, |number| classes.get(&ClassHandle(number)).is_none()));
+            self.tables.classes.insert(handle, class.clone());
+            self.index.classes.insert(class, handle);
+            handle
+        });
+        table::retain(&mut self.index.class_users, handle);
         handle
+    }
+
+    fn find_class(&self, task: &TaskSpec) -> Option<ClassHandle> {
+        self.index.classes.get(&class_of(task, self.index.find_resources(&task.resources)?)).copied()
+    }
+
+    fn release_class(&mut self, handle: ClassHandle) {
+        if table::release(&mut self.index.class_users, handle)
+            && let Some(class) = self.tables.classes.remove(&handle)
+        {
+            self.index.classes.remove(&class);
+            self.release_resources(&class.resources);
+        }
     }
 
     /// Interns a spec and increments its reference count.
@@ -84,35 +116,62 @@ impl State {
         if users == 0 {
             let record = self.tables.specs.remove(handle).expect("the spec was just updated");
             self.index.specs.remove(&(record.key, handle));
+            record.classes.iter().for_each(|class| self.release_class(*class));
         }
     }
 
-    /// Counts the resource names in `names` that have not been interned yet.
-    pub(crate) fn new_resources<'a>(&self, names: impl Iterator<Item = &'a String>) -> usize {
-        names.filter(|name| !self.index.resources.contains_key(*name)).collect::<BTreeSet<_>>().len()
+    /// Counts the request classes of a spec that none of the tenant's jobs and unfinished runs has yet.
+    pub(crate) fn new_classes<'a>(&self, tenant: TenantHandle, spec: &'a JobSpec) -> u64 {
+        let is_held =
+            |task| self.find_class(task).is_some_and(|class| self.index.ledger.has_class(tenant, class));
+        let key = |task: &'a TaskSpec| (&task.resources, class_of(task, Resources::NONE));
+        spec.tasks.iter().filter(|task| !is_held(task)).map(key).collect::<BTreeSet<_>>().len() as u64
+    }
+}
+
+impl Index {
+    /// Converts resource names to handles. Returns `None` if a name with a non-zero amount is not interned.
+    pub(crate) fn find_resources(&self, named: &NamedResources) -> Option<Resources> {
+        let named = named.iter().filter(|(_, amount)| **amount > 0);
+        named.map(|(name, amount)| Some((*self.resources.get(name)?, *amount))).collect()
     }
 
-    /// Counts the new request classes (distinct placement requirements) that a spec would add.
-    pub(crate) fn new_classes<'a>(&self, spec: &'a JobSpec) -> usize {
-        let known = |task: &&'a TaskSpec| {
-            let named = task.resources.iter();
-            let amounts: Option<Resources> =
-                named.map(|(name, amount)| Some((*self.index.resources.get(name)?, *amount))).collect();
-            amounts.is_some_and(|resources| {
-                let class = RequestClass {
-                    resources,
-                    executor: task.executor(),
-                    uses_run_dir: task.uses_run_dir(),
-                    constraints: task.effective_constraints(),
-                };
-                self.index.classes.contains_key(&class)
-            })
-        };
-        let new = spec.tasks.iter().filter(|task| !known(task));
-        let class_key = |task: &'a TaskSpec| {
-            (&task.resources, task.executor(), task.uses_run_dir(), task.effective_constraints())
-        };
-        new.map(class_key).collect::<BTreeSet<_>>().len()
+    /// Derives the reference counts of classes and resource names from the tables.
+    pub(super) fn count_interned_users(&mut self, tables: &Tables) {
+        for class in tables.specs.iter().flat_map(|(_, spec)| spec.classes.iter()) {
+            table::retain(&mut self.class_users, *class);
+        }
+        let guarantees =
+            tables.tenants.iter().filter_map(|(_, tenant)| self.find_resources(&tenant.policy.guarantee));
+        let guarantees: Vec<Resources> = guarantees.collect();
+        let amounts = (tables.classes.iter().map(|(_, class)| &class.resources))
+            .chain(tables.nodes.iter().map(|(_, node)| &node.capacity))
+            .chain(&guarantees);
+        let metered = tables.tenant_days.iter().flat_map(|(_, day)| day.used.keys().copied());
+        for resource in amounts.flat_map(Resources::iter).map(|(resource, _)| resource).chain(metered) {
+            table::retain(&mut self.resource_users, resource);
+        }
+    }
+}
+
+fn class_of(task: &TaskSpec, resources: Resources) -> RequestClass {
+    RequestClass {
+        resources,
+        executor: task.executor(),
+        uses_run_dir: task.uses_run_dir(),
+        constraints: task.effective_constraints(),
+        burst: task.memory_burst(),
+    }
+}
+
+/// Returns the next free number of a counter. The counter wraps around, because a tenant that keeps replacing its
+/// jobs can use up 32 bits.
+fn allocate(next: &mut u32, is_free: impl Fn(u32) -> bool) -> u32 {
+    loop {
+        let number = std::mem::replace(next, next.wrapping_add(1));
+        if is_free(number) {
+            return number;
+        }
     }
 }
 
@@ -132,5 +191,11 @@ mod tests {
         let key = hash::of(&*one);
         assert_eq!(state.find_spec(key, &one), Some(stored));
         assert_eq!(state.find_spec(key, &other), None);
+    }
+
+    #[test]
+    fn counter_wraps_around_and_skips_numbers_in_use() {
+        let mut next = u32::MAX;
+        assert_eq!([(); 2].map(|()| allocate(&mut next, |number| number > 1)), [u32::MAX, 2]);
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::model::Claim;
 use berth_types::resources::Resources;
 use imbl::{OrdMap, OrdSet};
 
@@ -49,6 +50,8 @@ pub struct Balance {
     pub used: Resources,
     /// The number of live attempts.
     pub running: u64,
+    /// The sum of [`Claim::burst`] over the live attempts, in bytes.
+    pub burst: u128,
 }
 
 /// A competitor for a parent tenant's resources: a child tenant, or the parent's own jobs.
@@ -132,21 +135,34 @@ impl QuotaTree {
         self.children.extend(parent.map(|parent| (parent, tenant)));
     }
 
-    /// Charges `tasks` attempts, which use `amounts` in total, to a tenant.
-    pub fn allocate(&mut self, tenant: TenantHandle, amounts: &Resources, tasks: u64) {
-        self.used.add(amounts);
+    /// Charges `tasks` attempts to a tenant.
+    pub fn allocate(&mut self, tenant: TenantHandle, claim: Claim<'_>, tasks: u32) {
+        let usage = Balance {
+            guarantee: Resources::NONE,
+            used: claim.resources.times(tasks),
+            running: tasks.into(),
+            burst: u128::from(claim.burst) * u128::from(tasks),
+        };
+        self.add_usage(tenant, &usage);
+    }
+
+    /// Adds the usage in a balance to a tenant.
+    pub(crate) fn add_usage(&mut self, tenant: TenantHandle, usage: &Balance) {
+        self.used.add(&usage.used);
         self.change(tenant, |balance| {
-            balance.used.add(amounts);
-            balance.running += tasks;
+            balance.used.add(&usage.used);
+            balance.running += usage.running;
+            balance.burst += usage.burst;
         });
     }
 
-    /// Reverses [`QuotaTree::allocate`].
-    pub fn release(&mut self, tenant: TenantHandle, amounts: &Resources, tasks: u64) {
-        self.used.saturating_sub(amounts);
+    /// Reverses [`QuotaTree::allocate`] for one attempt.
+    pub fn release(&mut self, tenant: TenantHandle, claim: Claim<'_>) {
+        self.used.saturating_sub(claim.resources);
         self.change(tenant, |balance| {
-            balance.used.saturating_sub(amounts);
-            balance.running -= tasks;
+            balance.used.saturating_sub(claim.resources);
+            balance.running -= 1;
+            balance.burst = balance.burst.saturating_sub(claim.burst.into());
         });
     }
 
@@ -187,6 +203,11 @@ impl QuotaTree {
     pub fn path(&self, tenant: TenantHandle) -> impl Iterator<Item = (TenantHandle, &Account)> {
         let entry = |tenant| (tenant, self.account(tenant));
         std::iter::successors(Some(entry(tenant)), move |(_, account)| account.parent.map(entry))
+    }
+
+    /// Returns the top-level tenant that a tenant belongs to, which may be the tenant itself.
+    pub fn top(&self, tenant: TenantHandle) -> TenantHandle {
+        self.path(tenant).last().map_or(tenant, |(top, _)| top)
     }
 
     pub fn children(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {

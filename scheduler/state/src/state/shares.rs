@@ -2,7 +2,7 @@
 
 use berth_types::command::{TenantInTree, TenantSpec};
 use berth_types::id::{AttemptHandle, StepHandle, TenantHandle};
-use berth_types::model::{NodeState, Reservation, Step, Tenant};
+use berth_types::model::{Claim, NodeState, Reservation, Step, Tenant};
 use berth_types::resources::Resources;
 
 use super::{QueueKey, QuotaTree, State};
@@ -27,6 +27,11 @@ impl State {
     /// Returns the resource request of one task of a step.
     pub fn request_of(&self, step: &Step) -> &Resources {
         &self.class(self.step_class(step)).resources
+    }
+
+    /// Returns what one task of a step counts toward its tenant's quota.
+    pub fn claim_of(&self, step: &Step) -> Claim<'_> {
+        self.class(self.step_class(step)).claim()
     }
 
     /// Returns how many of a step's tasks may be placed now.
@@ -79,7 +84,7 @@ impl State {
         let mut quotas = self.index.quotas.clone();
         for attempt in &self.index.stopping {
             let step = self.step_of_attempt(*attempt);
-            quotas.release(self.tenant_of_step(step), self.request_of(step), 1);
+            quotas.release(self.tenant_of_step(step), self.claim_of(step));
         }
         quotas
     }

@@ -97,6 +97,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         ("raise-level", Command::RaiseLevel(2)),
         ("reset-clock", Command::ResetClock(Timestamp(7))),
+        ("set-state-memory", Command::SetStateMemory { bytes: 1 << 30 }),
         ("set-user-ids", Command::SetUserIds(UserIds { first: 70_000, count: 10_000 })),
         ("set-stop-after", Command::SetStopAfter { seconds: 60 }),
         (

@@ -182,6 +182,12 @@ fn add_replies(hashes: &mut Hashes) {
         },
         Rejection::Invalid("what".into()),
         Rejection::Full { what: "jobs".into(), limit: 3 },
+        Rejection::OverShare {
+            tenant: "a".into(),
+            resource: "b".into(),
+            held: "1".into(),
+            share: "2".into(),
+        },
         Rejection::StaleEpoch,
         Rejection::ReportMissing { expected: 4 },
         Rejection::NodeUnschedulable("lost".into()),
@@ -295,6 +301,7 @@ fn a_run() -> Run {
         compacting: true,
         files: Some(FileLocation::Shared("nfs".into())),
         output_bytes: 9,
+        output_memory: 900,
         params: Some(Arc::new([("day".into(), "2026-01-31".into())].into())),
         outdated: true,
         retries: None,
@@ -425,6 +432,7 @@ fn a_class() -> RequestClass {
         executor: ExecutorKind::Docker,
         uses_run_dir: true,
         constraints: Vec::new(),
+        burst: 7,
     }
 }
 
@@ -487,7 +495,7 @@ fn timers() -> [Timer; 11] {
 
 fn a_request() -> RequestRecord {
     let reply = Reply::Submitted { job: JobHandle(1), version: 2, changed: true, run: Some(RUN_ID) };
-    RequestRecord { fingerprint: 1 << 100, reply, at: Timestamp(3) }
+    RequestRecord { fingerprint: 1 << 100, reply, at: Timestamp(3), payer: Some(TenantHandle(1)) }
 }
 
 fn a_header() -> Header {
@@ -525,5 +533,6 @@ fn a_header() -> Header {
             rewound: Millis(5),
             gap: Some(TimeGap { from: Timestamp(6), to: Timestamp(7) }),
         },
+        state_memory: None,
     }
 }

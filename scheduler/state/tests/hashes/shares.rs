@@ -5,6 +5,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHand
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
     Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay, TenantPolicy, Timer,
+    WorkItem,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -20,6 +21,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         queued_max: Some(5),
         submissions_per_second: Some(6),
         weight_thousandths: 7,
+        memory_overcommit: true,
     };
     hashes.add("tenant terms", &Tenant { policy: terms.clone(), deleted: true, ..Tenant::new("a".into()) });
     let tenants = vec![TenantInTree { parent: "p".into(), policy: terms, ..TenantInTree::new("a") }];
@@ -65,4 +67,5 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
     hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, max_parallel: None });
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
+    hashes.add("timer postponed", &Timer::Postponed(WorkItem::Batch(1)));
 }

@@ -1,6 +1,8 @@
 //! End-to-end access control tests. Every method is called through the middleware and its handler, with each
 //! role.
 
+mod shares;
+
 use std::collections::BTreeMap;
 
 use berth_proto::v1::logs_client::LogsClient;
@@ -221,6 +223,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SetMaintenance", None),
         ("berth.v1.Operator/SetStopAfter", Some(Invalid)),
         ("berth.v1.Operator/SetRetention", None),
+        ("berth.v1.Operator/SetStateMemory", Some(Invalid)),
         ("berth.v1.Operator/SetUserIds", Some(Invalid)),
         ("berth.v1.Operator/ResetClock", None),
         ("berth.v1.Operator/RequireAuth", None),

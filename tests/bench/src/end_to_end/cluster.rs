@@ -25,6 +25,9 @@ pub(crate) struct Cluster {
     cgroup: String,
 }
 
+/// The benchmarks put more into one tenant than its default share allows.
+pub(super) const STATE_MEMORY: u64 = 1 << 40;
+
 /// The cluster's CPU time, including that of exited child processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CpuTime {
@@ -52,6 +55,7 @@ impl Cluster {
             .arg(directory.join("agent"));
         cluster.processes.push(Process::start("agent", command, directory)?);
         cluster.wait_until_ready().await?;
+        cluster.client()?.set_state_memory(STATE_MEMORY).await?;
         Ok(cluster)
     }
 

@@ -94,6 +94,7 @@ impl Leader {
 
 fn cluster(nodes: u64) -> Result<State> {
     let mut state = State::new();
+    execute(&mut state, Command::SetStateMemory { bytes: 1 << 40 })?;
     for at in 0..nodes {
         let (mut node, cores) = (test_node(&format!("n{at}")), 8u64 << (at % 5));
         node.facts.capacity =

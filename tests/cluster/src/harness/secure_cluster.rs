@@ -18,7 +18,7 @@ pub(crate) struct SecureServer {
     pub(crate) dir: PathBuf,
     pub(crate) socket: String,
     pub(crate) port: String,
-    _server: Daemon,
+    pub(crate) daemon: Daemon,
 }
 
 impl SecureServer {
@@ -31,7 +31,7 @@ impl SecureServer {
         command.arg("--data-dir").arg(dir.join("server")).stdout(Stdio::null());
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
         let socket = format!("unix:{}", socket.display());
-        let secure = SecureServer { dir, socket, port, _server: server };
+        let secure = SecureServer { dir, socket, port, daemon: server };
         until("a leader", READY_TIMEOUT, async || {
             Ok(secure.local(&["tenant", "list"])?.status.success().then_some(()))
         })
@@ -109,7 +109,7 @@ impl SecureServer {
 pub(crate) struct Node {
     pub(crate) data_dir: PathBuf,
     cgroup: String,
-    daemon: Daemon,
+    pub(crate) daemon: Daemon,
 }
 
 impl Node {

@@ -74,9 +74,12 @@ struct Settings {
     /// Maximum number of queued tasks; submissions that would exceed it are rejected
     #[arg(long, value_name = "N|none", value_parser = parse_count_limit)]
     max_queued: Option<CountLimit>,
-    /// Submission rate limit
+    /// Rate limit for submissions and all other writes
     #[arg(long, value_name = "N|none", value_parser = parse_count_limit)]
     submissions_per_second: Option<CountLimit>,
+    /// Count what tasks request toward the memory limit, instead of their `memory_max`
+    #[arg(long, value_name = "BOOL")]
+    memory_overcommit: Option<bool>,
     /// Default notification channels for failed jobs whose spec names none (repeatable or comma-separated)
     #[arg(long, value_name = "CHANNEL", value_delimiter = ',')]
     notify: Vec<String>,
@@ -165,6 +168,7 @@ impl Settings {
         policy.running_max = self.max_running.unwrap_or(policy.running_max);
         policy.queued_max = self.max_queued.unwrap_or(policy.queued_max);
         policy.submissions_per_second = self.submissions_per_second.unwrap_or(policy.submissions_per_second);
+        policy.memory_overcommit = self.memory_overcommit.unwrap_or(policy.memory_overcommit);
         Ok(tenant)
     }
 }

@@ -102,8 +102,7 @@ impl Stored for () {
 
 impl Stored for String {
     fn write(&self, to: &mut Writer) {
-        to.length(self.len());
-        to.bytes.extend_from_slice(self.as_bytes());
+        to.string(self);
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_state::{QueueKey, State};
 use berth_types::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
-use berth_types::model::{FileLocation, Step, Writes};
+use berth_types::model::{Claim, FileLocation, Step, Writes};
 use berth_types::resources::Resources;
 use berth_types::time::Millis;
 
@@ -67,9 +67,17 @@ pub(in crate::placement) struct Group {
     /// The resources requested per task. This field and the following ones are cached so that a pass does not
     /// have to read classes and specs.
     pub(in crate::placement) request: Resources,
+    /// See [`Claim::burst`].
+    burst: u64,
     pub(super) has_volumes: bool,
     pub(in crate::placement) one_per_node: bool,
     pub(super) spreads: bool,
+}
+
+impl Group {
+    pub(in crate::placement) fn claim(&self) -> Claim<'_> {
+        Claim { resources: &self.request, burst: self.burst }
+    }
 }
 
 /// The nodes that a task is restricted to by the location of its files.
@@ -215,6 +223,7 @@ impl Queued {
             timeout: spec.runtime.timeout,
             gang_size: state.placed_together(step),
             request: state.request_of(step).clone(),
+            burst: state.claim_of(step).burst,
             has_volumes: !spec.volumes.is_empty(),
             one_per_node: spec.one_per_node,
             spreads: spec.placement.spread.is_some(),

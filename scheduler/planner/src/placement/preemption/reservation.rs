@@ -152,7 +152,7 @@ impl Reserver {
         });
         Quota::of(state, pending.group.tenant)
             .within(unused, cluster)
-            .excess(pending.request, pending.group.gang_size)
+            .excess(pending.group.claim(), pending.group.gang_size)
             .is_none()
     }
 }

@@ -63,10 +63,10 @@ impl<'a> VictimSearch<'a> {
     /// may have freed enough capacity for an earlier task too.
     pub(in crate::placement) fn finish(mut self, model: &mut ClusterModel<'a>) -> BTreeSet<AttemptHandle> {
         for victim in std::mem::take(&mut self.victims).iter().rev() {
-            let Occupant { tenant, request, node, .. } = victim.occupant;
+            let Occupant { tenant, request, node, class, .. } = victim.occupant;
             let fits =
                 request.iter().all(|(resource, amount)| model.hosts.free(node, resource) >= amount.into());
-            if fits && model.quota(tenant).excess(request, 1).is_none() {
+            if fits && model.quota(tenant).excess(model.state.class(class).claim(), 1).is_none() {
                 self.restore(model, victim);
             }
         }
@@ -285,13 +285,13 @@ impl<'a> VictimSearch<'a> {
     fn stop(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
         self.stopped.insert(occupant.attempt.0);
         model.hosts.release(occupant.node, occupant.request);
-        model.quotas.release(occupant.tenant, occupant.request, 1);
+        model.quotas.release(occupant.tenant, model.state.class(occupant.class).claim());
     }
 
     fn restore(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
         self.stopped.remove(&occupant.attempt.0);
         model.hosts.allocate(occupant.node, occupant.request);
-        model.quotas.allocate(occupant.tenant, occupant.request, 1);
+        model.quotas.allocate(occupant.tenant, model.state.class(occupant.class).claim(), 1);
     }
 }
 

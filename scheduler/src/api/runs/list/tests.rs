@@ -23,6 +23,7 @@ fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         compacting: false,
         files: None,
         output_bytes: 0,
+        output_memory: 0,
         params: None,
         outdated: false,
         retries: None,

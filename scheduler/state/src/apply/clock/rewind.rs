@@ -69,10 +69,8 @@ impl Change<'_> {
         rewind_nodes(tables, shift);
         rewind_queues(tables, shift);
         rewind_retained(tables, shift);
+        metering::delete_days(self.state, (metering::day_of(to) + 1, TenantHandle(0))..);
         self.state.rebuild_index();
-        if let Some((at, _)) = self.state.next_to_compact() {
-            self.arm(at, Timer::ExpireDetails);
-        }
     }
 
     fn rewind_timers(&mut self, shift: Shift) {
@@ -136,7 +134,7 @@ impl State {
             }
             Timer::ExpireRun(id) => shift.event(tables.summaries.get(&id)?.ended) + SUMMARY_RETENTION,
             Timer::ExpireRequest(key) => shift.event(tables.requests.get(&key)?.at) + REPLY_RETENTION,
-            // It is armed again from the rebuilt index.
+            // It is armed again at the end of the command.
             Timer::ExpireDetails => return None,
             Timer::Retry(_)
             | Timer::Cancel(_)
@@ -148,6 +146,7 @@ impl State {
             | Timer::Start(_)
             | Timer::RetryStep(_)
             | Timer::WorkItems
+            | Timer::Postponed(_)
             | Timer::EventQueue(_)
             | Timer::GangTimeout { .. }
             | Timer::CompactArray { .. } => shift.deadline(at),
@@ -271,10 +270,6 @@ fn rewind_retained(tables: &mut Tables, shift: Shift) {
         token.expires = token.expires.map(|due| shift.counted_from(token.created, due));
         shift.move_event(&mut token.created);
     });
-    let future = tables.tenant_days.range((metering::day_of(shift.to) + 1, TenantHandle(0))..);
-    for key in future.map(|(key, _)| *key).collect::<Vec<_>>() {
-        tables.tenant_days.remove(&key);
-    }
 }
 
 /// Applies `change` to every record. Unchanged records stay shared with older views.

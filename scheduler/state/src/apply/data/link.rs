@@ -15,6 +15,7 @@ use berth_types::time::window::format::to_template;
 
 use crate::apply::Change;
 use crate::lineage::address::{EDGES_OF_WINDOW_MAX, datasets_at};
+use crate::shares::{Memory, SharedResource};
 
 /// Maximum number of datasets per tenant. Datasets are never deleted.
 const DATASETS_MAX: usize = 10_000;
@@ -79,9 +80,13 @@ impl Change<'_> {
         connection: String,
         store: String,
     ) -> Result<(), Rejection> {
-        if self.state.tables.stores.insert((tenant, connection), store.clone()) == Some(store) {
+        let before = self.state.tables.stores.insert((tenant, connection), store.clone());
+        if before.as_ref() == Some(&store) {
             return Ok(());
         }
+        self.state.check_share(tenant, SharedResource::Memory, store.memory())?;
+        self.state.index.refund(tenant, before.as_ref().map_or(0, String::memory));
+        self.state.index.charge(tenant, store.memory());
         let datasets: Vec<DatasetHandle> = self
             .state
             .datasets_of(tenant)
@@ -126,6 +131,8 @@ impl Change<'_> {
         // The revision number should never overflow, because `check_links` rejects further changes to the
         // dataset's job well before that point.
         let Ok(number) = u16::try_from(known().count()) else { return dataset.revision };
+        let tenant = dataset.tenant;
+        self.state.index.charge(tenant, revision.memory());
         self.state
             .index
             .links
@@ -160,11 +167,10 @@ impl Change<'_> {
             since: self.now,
             queued: 0,
         };
+        let revision = DatasetRevision { reads: Vec::new(), writes: Vec::new() };
+        self.state.index.charge(tenant, dataset.memory() + revision.memory());
         self.state.tables.datasets.insert(handle, dataset);
-        self.state
-            .tables
-            .dataset_revisions
-            .insert((handle, 0), Arc::new(DatasetRevision { reads: Vec::new(), writes: Vec::new() }));
+        self.state.tables.dataset_revisions.insert((handle, 0), Arc::new(revision));
         Ok(handle)
     }
 

@@ -1,16 +1,19 @@
 //! The `Accept` command, and storage and eviction of materialization records.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::command::WindowSelector;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::DatasetHandle;
 use berth_types::model::{DataVersion, Materialization, WINDOWS_PER_PAGE, Window, WorkItem};
 
 use crate::apply::Change;
+use crate::shares::Memory;
 
 /// Number of materialization records retained for each time window of a dataset.
 const RECORDS_PER_WINDOW_MAX: usize = 8;
+/// Maximum number of pages evicted for one write. So many of the smallest pages outweigh the largest write.
+const EVICTIONS_MAX: usize = 16;
 
 impl Change<'_> {
     /// Marks time windows as fresh without running their job. The data is unchanged, so nothing becomes
@@ -53,6 +56,7 @@ impl Change<'_> {
     }
 
     fn record_in_page(&mut self, window: Window, records: impl IntoIterator<Item = Materialization>) {
+        self.evict_pages();
         let mut page = self
             .state
             .tables
@@ -61,7 +65,6 @@ impl Change<'_> {
             .map(|page| Vec::clone(page))
             .unwrap_or_default();
         if page.is_empty() {
-            self.evict_page_if_full();
             self.state.tables.datasets.update(&window.dataset, |dataset| dataset.pages += 1);
         }
         for record in records {
@@ -74,27 +77,33 @@ impl Change<'_> {
             }
         }
         page.shrink_to_fit();
+        let (tenant, index) = (self.state.dataset(window.dataset).tenant, &mut self.state.index);
+        index.ledger.pages.insert(&index.quotas, Some(tenant), window.page(), page.memory());
         self.state.tables.materializations.insert(window.page(), Arc::new(page));
     }
 
-    /// Evicts one page of materialization records if the cluster is at its limit. Picks the tenant with the
-    /// most pages, then its largest dataset, and evicts that dataset's oldest page.
-    fn evict_page_if_full(&mut self) {
+    /// Evicts pages of materialization records while they exceed their capacity. Picks the tenant that holds the
+    /// most, then its largest dataset, and evicts that dataset's oldest page.
+    fn evict_pages(&mut self) {
+        for _ in 0..EVICTIONS_MAX {
+            let state = &*self.state;
+            let Some((any, _)) = state.index.ledger.pages.victim(state.materialization_capacity()) else {
+                return;
+            };
+            let datasets = state.datasets_of(state.dataset(any).tenant);
+            let largest = datasets.max_by_key(|dataset| state.dataset(*dataset).pages).unwrap_or(any);
+            let Some((&(dataset, page), _)) = state.tables.materializations.range((largest, 0)..).next()
+            else {
+                return;
+            };
+            self.delete_page(dataset, page);
+        }
+    }
+
+    fn delete_page(&mut self, dataset: DatasetHandle, page: u32) {
+        let (tenant, index) = (self.state.dataset(dataset).tenant, &mut self.state.index);
+        index.ledger.pages.remove(&index.quotas, Some(tenant), &(dataset, page));
         let tables = &mut self.state.tables;
-        if tables.materializations.len() < self.state.limits.pages {
-            return;
-        }
-        let mut pages_by_tenant = BTreeMap::new();
-        for (_, dataset) in tables.datasets.iter() {
-            *pages_by_tenant.entry(dataset.tenant).or_insert(0) += dataset.pages;
-        }
-        let largest = tables
-            .datasets
-            .iter()
-            .max_by_key(|(_, dataset)| (pages_by_tenant[&dataset.tenant], dataset.pages));
-        let largest = largest.map(|(handle, _)| *handle);
-        let oldest = largest.and_then(|dataset| tables.materializations.range((dataset, 0)..).next());
-        let Some((&(dataset, page), _)) = oldest else { return };
         tables.materializations.remove(&(dataset, page));
         tables.datasets.update(&dataset, |dataset| dataset.pages -= 1);
         for window in

@@ -39,7 +39,7 @@ impl Change<'_> {
         if self.state.rebuilds_of(window).next().is_some() || is_blocked() || !self.needs_run(window) {
             return;
         }
-        if self.may_start(window.dataset) {
+        if self.may_start(window.dataset) && !self.postpone_queue_if_full(window.dataset) {
             self.run_window(window, |at| RunCause::Inputs { at });
         } else if self.state.dataset(window.dataset).queued < QUEUED_MAX
             && self.state.tables.queued_windows.insert(window, ()).is_none()
@@ -69,10 +69,17 @@ impl Change<'_> {
         else {
             return;
         };
+        if self.postpone_queue_if_full(dataset) {
+            return;
+        }
         self.state.tables.queued_windows.remove(&window);
         self.state.tables.datasets.update(&dataset, |dataset| dataset.queued -= 1);
         self.start_window(window);
         self.recheck_queued(dataset);
+    }
+
+    fn postpone_queue_if_full(&mut self, dataset: DatasetHandle) -> bool {
+        self.postpone_if_full(self.state.dataset(dataset).tenant, WorkItem::StartQueued(dataset))
     }
 
     pub(super) fn auto_rebuilds(&self, dataset: DatasetHandle) -> bool {

@@ -6,11 +6,13 @@ use berth_types::command::PauseRequest;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::JobHandle;
+use berth_types::job_spec::JobSpec;
 use berth_types::model::{Pause, Timer};
 use berth_types::time::Timestamp;
 
 use crate::apply::Change;
 use crate::apply::run::ALL_DATES;
+use crate::shares::Memory;
 
 impl Change<'_> {
     /// Pauses a job, or resumes it if `pause` is `None`. Runs in progress continue, and waiting runs do not
@@ -114,6 +116,7 @@ impl Change<'_> {
         let key = (job.tenant, job.name.clone());
         self.end_schedule(handle, schedule.as_ref());
         self.update_schedule(handle, |job| job.superseded.clear());
+        self.state.index.refund_job(&self.state.tables, handle);
         self.state.tables.jobs.update(handle, |job| {
             job.enabled = false;
             job.deleted = true;
@@ -126,7 +129,43 @@ impl Change<'_> {
         self.stop_backfills(handle);
         self.unlink_job(handle);
         self.emit(StateEvent::JobDeleted(handle));
+        self.shrink_deleted_job(handle);
         self.purge_deleted_job(handle);
+    }
+
+    /// Frees what a deleted job no longer needs. Its record can stay for months, and counts toward no share.
+    fn shrink_deleted_job(&mut self, handle: JobHandle) {
+        self.delete_outcomes(handle);
+        // Only a file poller is deleted while it has runs, and its spec is small.
+        if self.state.index.active_runs_of(handle).next().is_some() {
+            return;
+        }
+        let before = self.state.job(handle).spec;
+        let empty = JobSpec {
+            tasks: Vec::new(),
+            params: Vec::new(),
+            schedule: None,
+            after: None,
+            notify: None,
+            data: None,
+            events: None,
+            upload: None,
+            ..JobSpec::clone(self.state.spec(before))
+        };
+        let spec = self.replace_spec(before, &Arc::new(empty));
+        self.state.tables.jobs.update(handle, |job| (job.spec, job.past_schedules) = (spec, Vec::new()));
+    }
+
+    fn delete_outcomes(&mut self, handle: JobHandle) {
+        let of_job = (handle, Timestamp(0))..=(handle, Timestamp::MAX);
+        let keys: Vec<_> = self.state.tables.outcomes.range(of_job).map(|(key, _)| *key).collect();
+        let outcomes = keys.iter().filter_map(|key| self.state.tables.outcomes.remove(key));
+        let memory = outcomes.map(|outcome| outcome.memory()).sum();
+        let tenant = self.state.job(handle).tenant;
+        self.state.index.refund(tenant, memory);
+        for is_old in [false, true] {
+            self.state.index.outcomes_of_job.remove(&(handle, is_old));
+        }
     }
 
     /// Removes the record of a deleted job once nothing references it.
@@ -140,14 +179,7 @@ impl Change<'_> {
             return;
         }
         let spec = job.spec;
-        let of_job = (handle, Timestamp(0))..=(handle, Timestamp::MAX);
-        let outcomes: Vec<_> = self.state.tables.outcomes.range(of_job).map(|(key, _)| *key).collect();
-        for key in outcomes {
-            self.state.tables.outcomes.remove(&key);
-        }
-        for is_old in [false, true] {
-            self.state.index.outcomes_of_job.remove(&(handle, is_old));
-        }
+        self.delete_outcomes(handle);
         self.state.tables.jobs.remove(handle);
         self.state.release_spec(spec);
     }

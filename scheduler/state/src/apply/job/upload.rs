@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::JobHandle;
+use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::{PART_BYTES_MAX, PARTS_MAX, UploadPart, is_name_of};
 use berth_types::model::Upload;
@@ -11,6 +11,7 @@ use berth_types::time::Millis;
 
 use crate::State;
 use crate::apply::Change;
+use crate::shares::{Memory, SharedResource};
 
 /// Minimum retention of an upload that no spec references yet. Clients upload the directory first and submit
 /// the spec afterward.
@@ -31,12 +32,13 @@ impl Change<'_> {
     /// Stores one part of an upload. Idempotent.
     pub(in crate::apply) fn store_upload_part(&mut self, sent: UploadPart) -> Result<Reply, Rejection> {
         let UploadPart { tenant, name, parts, part, bytes } = sent;
-        self.state.resolve_tenant(&tenant)?;
+        let owner = self.state.resolve_tenant(&tenant)?;
         let fits = (1..=PARTS_MAX).contains(&parts) && part < parts && bytes.0.len() <= PART_BYTES_MAX;
         if !fits || !is_name_of(&tenant, &name) {
             return Err(Rejection::Invalid("invalid upload part".to_owned()));
         }
         let existing = self.state.tables.uploads.get(&name).cloned();
+        let charged = existing.as_ref().map_or(0, Upload::memory);
         let mut upload =
             existing.unwrap_or(Upload { parts, received: 0, bytes: 0, used: self.now, jobs: Vec::new() });
         if upload.parts != parts || part > upload.received {
@@ -46,12 +48,12 @@ impl Change<'_> {
         }
         upload.used = self.now;
         if part == upload.received {
-            let size = bytes.0.len() as u64;
-            let limit = self.state.limits.upload_bytes_per_tenant;
-            self.evict_uploads(&name, size, &format!("{tenant}."), limit)?;
-            self.evict_uploads(&name, size, "", self.state.limits.upload_bytes)?;
             upload.received += 1;
-            upload.bytes += size;
+            upload.bytes += bytes.0.len() as u64;
+            let growth = upload.memory() - charged;
+            self.make_room_for_upload(owner, &name, growth)?;
+            let index = &mut self.state.index;
+            index.ledger.uploads.add(&index.quotas, Some(owner), growth);
             self.state.tables.upload_parts.insert((name.clone(), part), Arc::new(bytes));
         }
         self.state.tables.uploads.insert(name, upload);
@@ -73,46 +75,66 @@ impl Change<'_> {
 
     /// Records that a job references an upload.
     pub(super) fn use_upload(&mut self, name: &String, job: JobHandle) {
-        let now = self.now;
-        self.state.tables.uploads.update(name, |upload| {
+        let (now, tables) = (self.now, &mut self.state.tables);
+        tables.uploads.update(name, |upload| {
             upload.used = now;
             if !upload.jobs.contains(&job) {
+                upload.jobs.retain(|job| tables.jobs.get(*job).is_some());
                 upload.jobs.push(job);
             }
         });
     }
 
-    /// Frees space so that the upload named `growing` can grow by `size` bytes without exceeding `limit`.
-    /// Considers only uploads whose names start with `prefix`, evicts the least recently used first, and
-    /// never evicts one that is still in use.
-    fn evict_uploads(&mut self, growing: &str, size: u64, prefix: &str, limit: u64) -> Result<(), Rejection> {
-        let all = || self.state.tables.uploads.iter().filter(|(name, _)| name.starts_with(prefix));
-        let mut bytes: u64 = all().map(|(_, upload)| upload.bytes).sum();
-        if bytes + size <= limit {
+    /// Evicts unused uploads until a tenant's upload named `growing` can grow by `bytes`, or evicts none and fails.
+    fn make_room_for_upload(
+        &mut self,
+        tenant: TenantHandle,
+        growing: &str,
+        bytes: u64,
+    ) -> Result<(), Rejection> {
+        let has_room = |state: &State| state.check_share(tenant, SharedResource::Uploads, bytes);
+        if has_room(self.state).is_ok() {
             return Ok(());
         }
-        let old = all().filter(|(name, upload)| {
+        let victims = self.evictable_uploads(tenant, growing);
+        self.atomically(|change| {
+            for name in victims {
+                change.delete_upload(name);
+                if has_room(change.state).is_ok() {
+                    break;
+                }
+            }
+            has_room(change.state)
+        })
+    }
+
+    /// Returns the unused uploads that a tenant may evict, least recently used first: its own, and those of tenants
+    /// that are deleted or hold more than it does.
+    fn evictable_uploads(&self, tenant: TenantHandle, growing: &str) -> Vec<String> {
+        let (ledger, quotas) = (&self.state.index.ledger, &self.state.index.quotas);
+        let held = |tenant| ledger.uploads.held(quotas.top(tenant));
+        let may_evict = |other: TenantHandle| {
+            other == tenant || self.state.tenant(other).deleted || held(other) > held(tenant)
+        };
+        let unused = self.state.tables.uploads.iter().filter(|(name, upload)| {
             let retention =
                 if upload.jobs.is_empty() { UNREFERENCED_RETENTION } else { REFERENCED_RETENTION };
-            *name != growing && upload.used + retention <= self.now && !self.needs_upload(name, upload)
+            *name != growing
+                && upload.used + retention <= self.now
+                && ledger.holder_of_upload(name).is_none_or(may_evict)
+                && !self.needs_upload(name, upload)
         });
-        let mut old: Vec<_> = old.map(|(name, upload)| (upload.used, name.clone(), upload.clone())).collect();
-        old.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
-        for (_, name, upload) in old {
-            if bytes + size <= limit {
-                break;
-            }
-            bytes -= upload.bytes;
-            for part in 0..upload.received {
-                self.state.tables.upload_parts.remove(&(name.clone(), part));
-            }
-            self.state.tables.uploads.remove(&name);
-        }
-        if bytes + size <= limit {
-            Ok(())
-        } else {
-            let scope = if prefix.is_empty() { "" } else { " per tenant" };
-            Err(Rejection::Full { what: format!("bytes of uploads{scope}"), limit })
+        let mut unused: Vec<_> = unused.map(|(name, upload)| (upload.used, name.clone())).collect();
+        unused.sort();
+        unused.into_iter().map(|(_, name)| name).collect()
+    }
+
+    fn delete_upload(&mut self, name: String) {
+        let Some(upload) = self.state.tables.uploads.remove(&name) else { return };
+        let index = &mut self.state.index;
+        index.ledger.uploads.sub(&index.quotas, index.ledger.holder_of_upload(&name), upload.memory());
+        for part in 0..upload.received {
+            self.state.tables.upload_parts.remove(&(name.clone(), part));
         }
     }
 
@@ -139,7 +161,7 @@ mod tests {
 
     fn part(content: &str, part: u32, parts: u32) -> Command {
         let (tenant, name) = ("default".to_owned(), upload::name("default", content.as_bytes()));
-        Command::Upload(UploadPart { tenant, name, parts, part, bytes: Bytes(vec![1; 100]) })
+        Command::Upload(UploadPart { tenant, name, parts, part, bytes: Bytes(vec![1; 24 << 10]) })
     }
 
     #[test]
@@ -161,7 +183,8 @@ mod tests {
     #[test]
     fn evicts_old_uploads_unless_referenced() {
         let mut cluster = Cluster::new();
-        cluster.state.limits.upload_bytes_per_tenant = 800;
+        // The tenant's share is then 256 KiB, and each upload counts as 64 KiB.
+        cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
         let send = |cluster: &mut Cluster, content: &str| {
             (0..2).map(|index| cluster.execute(part(content, index, 2))).find(|reply| *reply != Reply::Done)
         };
@@ -172,7 +195,7 @@ mod tests {
         let upload = Some(upload::name("default", b"needed"));
         let spec = JobSpec { upload, ..test_job("j", vec![test_task("a", &[])]) };
         assert!(matches!(cluster.execute(submit(spec, None)), Reply::Submitted { .. }));
-        assert!(matches!(send(&mut cluster, "another"), Some(Reply::Rejected(Rejection::Full { .. }))));
+        assert!(matches!(send(&mut cluster, "another"), Some(Reply::Rejected(Rejection::OverShare { .. }))));
         cluster.sleep(UNREFERENCED_RETENTION);
         assert_eq!(send(&mut cluster, "another"), None);
         let exists = |content: &str| {

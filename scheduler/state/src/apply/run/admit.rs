@@ -28,6 +28,7 @@ use berth_types::time::Timestamp;
 use crate::admission::Admission;
 use crate::apply::Change;
 use crate::outcomes::Timezone;
+use crate::shares::Memory;
 
 /// Used as the "cancelled by" name when the overlap policy cancels a run.
 const NEWER_RUN: &str = "a newer run (overlap: cancel_other)";
@@ -191,12 +192,12 @@ impl Change<'_> {
     }
 
     fn set_interval(&mut self, handle: RunHandle, interval: Option<Interval>) {
-        let index = &mut self.state.index;
-        self.state.tables.runs.update(handle, |run| {
-            index.untrack_run(handle, run);
-            run.interval = interval.map(Arc::new);
-            index.track_run(handle, run);
-        });
+        let memory = |interval: Option<&Interval>| interval.map_or(0, Interval::memory);
+        let run = self.state.run(handle);
+        let (tenant, before) = (self.state.job(run.job).tenant, memory(run.interval.as_deref()));
+        self.state.index.refund(tenant, before);
+        self.state.index.charge(tenant, memory(interval.as_ref()));
+        self.state.tables.runs.update(handle, |run| run.interval = interval.map(Arc::new));
     }
 
     /// Records what a waiting run waits for.
@@ -262,8 +263,8 @@ impl Change<'_> {
     }
 
     /// Moves a run that has never started to its job's latest version. The run keeps its version if the new one
-    /// rejects its parameters, would materialize a different time window, or has more tasks while the cluster is at
-    /// its limit of records.
+    /// rejects its parameters, would materialize a different time window, or has more tasks while the tenant has used
+    /// up its share of memory.
     fn switch_to_latest_version(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let Job { spec, version, .. } = *self.state.job(run.job);
@@ -276,7 +277,7 @@ impl Change<'_> {
         if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
             || job_spec::params_error(&latest.params, &params).is_some()
             || (latest.tasks.len() > usize::from(run.steps)
-                && self.state.active_records() >= self.state.limits.records)
+                && !self.state.has_memory(self.state.job(run.job).tenant))
         {
             return;
         }
@@ -286,15 +287,17 @@ impl Change<'_> {
         if moves_deadline {
             self.disarm_deadline(handle);
         }
-        run.step_handles().for_each(|step| drop(self.state.tables.steps.remove(step)));
-        let (first_step, steps) = self.create_steps(handle, &latest);
-        self.state.retain_spec(spec);
-        self.state.release_spec(run.spec);
-        let timezone = self.state.timezone_of(run.job, Timezone::Inherited(run.timezone));
-        self.state.tables.runs.update(handle, |run| {
-            (run.spec, run.version, run.timezone) = (spec, version, timezone);
-            (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
-            run.target = target.map(Arc::new);
+        self.recharge_run(handle, |change| {
+            run.step_handles().for_each(|step| drop(change.state.tables.steps.remove(step)));
+            let (first_step, steps) = change.create_steps(handle, &latest);
+            change.state.retain_spec(spec);
+            change.state.release_spec(run.spec);
+            let timezone = change.state.timezone_of(run.job, Timezone::Inherited(run.timezone));
+            change.state.tables.runs.update(handle, |run| {
+                (run.spec, run.version, run.timezone) = (spec, version, timezone);
+                (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
+                run.target = target.map(Arc::new);
+            });
         });
         self.set_interval(handle, None);
         self.arm_queue_timeout(handle);

@@ -1,12 +1,16 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Outcome, OutcomeKind};
+use berth_types::model::{Job, Outcome, OutcomeKind};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::outcomes::DateStatus;
+use crate::shares::Memory;
+
+/// Number of outcomes that a job retains even if its tenant has used up its share of memory.
+const OUTCOMES_MIN: usize = 2;
 
 impl Change<'_> {
     /// Makes a run the outcome of its logical date. An ad hoc date is recorded only if other jobs depend on it.
@@ -61,14 +65,15 @@ impl Change<'_> {
         if self.state.tables.outcomes.insert((job, logical_date), outcome).is_some() {
             return;
         }
-        let evicted_until = self.state.job(job).evicted_until;
+        let Job { tenant, evicted_until, .. } = *self.state.job(job);
+        self.state.index.charge(tenant, outcome.memory());
         let is_old = Some(logical_date) <= evicted_until;
         let count = self.state.index.outcomes_of_job.entry((job, is_old)).or_default();
         *count += 1;
         let (count, limits) = (*count, self.state.limits);
-        if count <= limits.outcomes_per_job
-            || (count <= limits.outcomes_per_upstream_job && self.state.downstream_of(job).next().is_some())
-        {
+        let is_allowed = count <= limits.outcomes_per_job
+            || (count <= limits.outcomes_per_upstream_job && self.state.downstream_of(job).next().is_some());
+        if is_allowed && (count <= OUTCOMES_MIN || self.state.has_memory(tenant)) {
             return;
         }
         let first = evicted_until.filter(|_| !is_old).map_or(Timestamp(0), |until| until + Millis(1));
@@ -78,6 +83,7 @@ impl Change<'_> {
         drop(dates);
         *self.state.index.outcomes_of_job.entry((job, is_old)).or_default() -= 1;
         let evicted = self.state.tables.outcomes.remove(&(job, oldest)).expect("the outcome was just found");
+        self.state.index.refund(tenant, evicted.memory());
         if !is_old {
             self.state.tables.jobs.update(job, |job| job.evicted_until = Some(oldest));
             if oldest == logical_date {

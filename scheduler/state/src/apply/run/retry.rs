@@ -23,6 +23,7 @@ use berth_types::model::{PreviousTasks, RunRetries, RunState, RunWait, Step, Ste
 use berth_types::reason::EndReason;
 
 use crate::apply::Change;
+use crate::state::RunEnd;
 use plan::{DirAction, Plan, StepAction};
 
 /// Maximum number of manual retries per run.
@@ -89,7 +90,10 @@ impl Change<'_> {
     }
 
     fn restart_run(&mut self, handle: RunHandle, plan: &Plan, automatic: bool) {
-        self.revert_run_end(handle);
+        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
+            self.revoke_success(handle);
+        }
+        self.state.index.refund_run(&self.state.tables, handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
         let retried = plan.actions.iter().filter(|action| **action != StepAction::Keep).count();
@@ -116,6 +120,7 @@ impl Change<'_> {
             run.outdated &= !plan.from_start;
             run.retry_pending = false;
         });
+        self.state.index.charge_run(&self.state.tables, handle);
         let run = self.state.run(handle).clone();
         self.state.index.active_runs.insert((run.job, handle));
         self.state.index.bind_run(handle, &run);
@@ -132,14 +137,6 @@ impl Change<'_> {
         self.track_backfill_run(handle);
         // A run whose result was only marked has nothing to execute, so it needs no admission.
         if retried == 0 { self.start_run(handle) } else { self.admit(handle) }
-    }
-
-    /// Undoes the bookkeeping that was done when a run finished.
-    fn revert_run_end(&mut self, handle: RunHandle) {
-        self.remove_from_history(handle);
-        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
-            self.revoke_success(handle);
-        }
     }
 
     /// Reopens a step that has failed tasks.
@@ -196,14 +193,19 @@ impl Change<'_> {
             if !self.try_spend() {
                 return false;
             }
-            let bytes = self.state.tables.outputs.remove(&task).map_or(0, |outputs| outputs.bytes());
-            self.state
-                .tables
-                .runs
-                .update(run, |run| run.output_bytes = run.output_bytes.saturating_sub(bytes));
-            // Update the size of the run's retained records, in case the run was cancelled and has finished
-            // in the meantime.
-            self.recount_details(run);
+            let Some(outputs) = self.state.tables.outputs.remove(&task) else { break };
+            let record = self.state.run(run);
+            let (tenant, has_ended) = (self.state.job(record.job).tenant, RunEnd::of(record).is_some());
+            self.state.tables.runs.update(run, |run| {
+                run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
+                run.output_memory = run.output_memory.saturating_sub(outputs.memory());
+            });
+            // The run may have been cancelled in the meantime.
+            if has_ended {
+                self.recount_details(run);
+            } else {
+                self.state.index.refund(tenant, outputs.memory());
+            }
         }
         true
     }

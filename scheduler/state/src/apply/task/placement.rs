@@ -102,7 +102,7 @@ impl Change<'_> {
             return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
         }
         let tenant = self.state.job(run.job).tenant;
-        if let Some(excess) = Quota::of(self.state, tenant).excess(&class.resources, 1) {
+        if let Some(excess) = Quota::of(self.state, tenant).excess(class.claim(), 1) {
             let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
             return Err(Rejection::OverLimit { tenant, resource });
         }
@@ -111,9 +111,14 @@ impl Change<'_> {
         let new_volumes: Vec<String> =
             volumes.filter(|name| self.state.volume(tenant, name).is_none()).collect();
         let attempt = self.allocate_attempt_handle();
-        self.create_volumes(tenant, new_volumes, attempt, placement.node);
+        let volumes = self.create_volumes(tenant, new_volumes, attempt, placement.node);
         self.create_attempt(attempt, step_handle, handle, placement.node);
         self.use_reservation(step_handle, placement.node);
+        if let Err(cause) = volumes {
+            let reason = EndReason::StartFailed(cause.to_string().into());
+            self.attempt_ended(attempt, AttemptResult { at: self.now, ..AttemptResult::from_reason(reason) });
+            return Ok(0);
+        }
         Ok(self.fail_if_unresolvable(attempt))
     }
 
@@ -262,7 +267,7 @@ impl Change<'_> {
             let step = self.state.step_of_attempt(*victim);
             let (tenant, request) = (self.state.tenant_of_step(step), self.state.request_of(step));
             request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
-            quotas.release(tenant, request, 1);
+            quotas.release(tenant, self.state.claim_of(step));
         }
         Some(quotas)
     }

@@ -1,5 +1,7 @@
 //! Node-local volumes. A volume is bound to the node on which the first task that uses it is placed.
 
+use std::collections::BTreeSet;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, NodeHandle, RunId, TenantHandle};
@@ -7,40 +9,36 @@ use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::model::{FileLocation, Volume};
 
 use crate::apply::Change;
-
-/// Maximum number of volumes per cluster. The limit exists because each node receives the names of all its
-/// volumes in one message.
-const VOLUMES_MAX: usize = 50_000;
+use crate::shares::SharedResource;
 
 impl Change<'_> {
     /// Creates the volumes that a task needs and that do not exist yet, on the node where the task was
-    /// placed.
+    /// placed. Creates none if they exceed the tenant's share.
     pub(super) fn create_volumes(
         &mut self,
         tenant: TenantHandle,
         names: Vec<String>,
         attempt: AttemptHandle,
         node: NodeHandle,
-    ) {
+    ) -> Result<(), Rejection> {
+        self.state.check_share(tenant, SharedResource::Volumes, names.len() as u64)?;
         for name in names {
             let volume =
                 Volume { files: FileLocation::Node(node), number: attempt.0, created: self.now, used: false };
             self.state.tables.volumes.insert((tenant, name), volume);
         }
+        Ok(())
     }
 
-    /// Fails if a spec needs a new volume and the cluster is at its volume limit.
+    /// Fails if a spec needs more new volumes than the tenant's share allows.
     pub(in crate::apply) fn check_volume_limit(
         &self,
         tenant: TenantHandle,
         spec: &JobSpec,
     ) -> Result<(), Rejection> {
-        let mut names = spec.tasks.iter().flat_map(|task| &task.volumes);
-        let is_full = self.state.tables.volumes.len() >= VOLUMES_MAX;
-        if is_full && names.any(|volume| self.state.volume(tenant, &volume.name).is_none()) {
-            return Err(Rejection::Full { what: "volumes per cluster".into(), limit: VOLUMES_MAX as u64 });
-        }
-        Ok(())
+        let names = spec.tasks.iter().flat_map(|task| &task.volumes).map(|volume| &volume.name);
+        let new: BTreeSet<_> = names.filter(|name| self.state.volume(tenant, name).is_none()).collect();
+        self.state.check_share(tenant, SharedResource::Volumes, new.len() as u64)
     }
 
     /// Marks an attempt's volumes as used, meaning that they may contain files.

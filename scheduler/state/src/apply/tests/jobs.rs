@@ -422,17 +422,3 @@ fn oversized_output_list_fails_step() {
     let last = cluster.state.step(cluster.step(run, 2));
     assert_eq!(last.first_failure.as_ref(), Some(&EndReason::UpstreamFailed));
 }
-
-#[test]
-fn request_class_limit_still_allows_known_classes() {
-    let mut cluster = Cluster::new();
-    cluster.execute(submit(test_job("a", vec![test_task("a", &[])]), None));
-    cluster.state.limits.classes = cluster.state.tables().classes.len();
-    let other = TaskSpec { resources: [("cpu".to_owned(), 7)].into(), ..test_task("a", &[]) };
-    let rejected = cluster.execute(submit(test_job("b", vec![other]), None));
-    assert!(matches!(rejected, Reply::Rejected(Rejection::Full { .. })), "{rejected:?}");
-    assert!(matches!(
-        cluster.execute(submit(test_job("c", vec![test_task("x", &[])]), None)),
-        Reply::Submitted { .. }
-    ));
-}

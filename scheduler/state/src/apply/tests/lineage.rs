@@ -374,7 +374,8 @@ fn auto_rebuild_ignores_no_downstream_and_notifies_on_failure() {
 #[test]
 fn evicts_windows_of_largest_tenant_first() {
     let mut lake = Lake::with(["a/year", "b/one", "b/two", "b/three"].map(|name| data_job(name, HOURS, &[])));
-    lake.cluster.state.limits.pages = 60;
+    // A quarter of the state memory holds about 60 full pages.
+    lake.cluster.state.tables.header.state_memory = Some(1 << 20);
     for windows in
         ["a/year 2026-01..2026-02", "b/one 2026-01", "b/two 2026-01", "b/three 2026-01", "b/one 2026-03"]
     {

@@ -12,7 +12,7 @@ use berth_types::model::{FileLocation, NodeState, TaskState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
-use crate::testing::{Cluster, submit};
+use crate::testing::Cluster;
 
 #[test]
 fn lost_node_requeues_its_tasks() {
@@ -253,23 +253,4 @@ fn rejects_removing_node_with_files_of_active_run() {
     assert_eq!(cluster.execute(remove()), Reply::Rejected(rejected));
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.execute(remove()), Reply::Done);
-}
-
-#[test]
-fn resource_name_limit_rejects_registration_without_side_effects() {
-    let mut cluster = Cluster::new();
-    cluster.node("n1");
-    let known = cluster.state.tables().resources.len();
-    cluster.state.limits.resources = known + 1;
-    let mut wide = test_node("n2");
-    wide.facts.capacity.extend([("gpu".to_owned(), 1), ("tpu".to_owned(), 1)]);
-    assert!(matches!(cluster.execute(Command::RegisterNode(wide)), Reply::Rejected(Rejection::Full { .. })));
-    assert_eq!(cluster.state.tables().resources.len(), known);
-    cluster.node("n2");
-    let submit_requesting = |name: &str| {
-        let task = TaskSpec { resources: [(name.to_owned(), 1)].into(), ..test_task("a", &[]) };
-        submit(test_job(name, vec![task]), None)
-    };
-    assert!(matches!(cluster.execute(submit_requesting("gpu")), Reply::Submitted { .. }));
-    assert!(matches!(cluster.execute(submit_requesting("tpu")), Reply::Rejected(Rejection::Full { .. })));
 }

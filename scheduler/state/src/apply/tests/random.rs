@@ -427,10 +427,12 @@ proptest! {
     fn restored_member_matches_others_under_tiny_limits(
         steps in prop::collection::vec(tiny_step(), 1..120)
     ) {
-        let mut cluster = Cluster::new();
-        cluster.state.limits = TINY;
-        let mut twin = Cluster::new();
-        twin.state.limits = TINY;
+        let [mut cluster, mut twin] = [(); 2].map(|()| {
+            let mut cluster = Cluster::new();
+            cluster.state.limits = TINY;
+            cluster.state.tables.header.state_memory = Some(TINY_MEMORY);
+            cluster
+        });
         for step in &steps {
             let reply = perform(&mut cluster, step);
             prop_assert_eq!(reply, perform(&mut twin, step));
@@ -441,20 +443,18 @@ proptest! {
         cluster.sleep(Retention::DEFAULT.failed);
         cluster.advance_all();
         prop_assert!(cluster.state.tables().runs.is_empty());
-        prop_assert!(cluster.state.tables().summaries.len() <= TINY.summaries);
+        prop_assert!(cluster.state.tables().summaries.len() as u64 <= cluster.state.cache_capacity());
     }
 }
 
+const TINY_MEMORY: u64 = 96 << 10;
 const TINY: Limits = Limits {
     time_gap: Millis(u64::MAX),
     transitions: 3,
-    records: 60,
     summaries_per_job: 2,
-    summaries: 3,
     outcomes_per_job: 2,
-    requests: 2,
     notifications: 3,
-    audit_events: 2,
+    audit_bytes: 1 << 10,
     ..Limits::PRODUCTION
 };
 

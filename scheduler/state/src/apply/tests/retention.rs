@@ -42,33 +42,6 @@ fn finished_run_is_compacted_to_summary_then_deleted() {
 }
 
 #[test]
-fn record_limit_counts_only_active_runs() {
-    let mut cluster = Cluster::new();
-    cluster.state.limits.records = 8;
-    let node = cluster.node("n1");
-    let submit_one = |cluster: &mut Cluster| {
-        let spec = test_job(
-            "j",
-            vec![test_task("a", &[]), test_task("b", &[0]), test_task("c", &[0]), test_task("d", &[0])],
-        );
-        cluster.apply(Some(RequestId(1)), submit(spec, Some(RequestId(cluster.now.0.into())))).reply
-    };
-    let run = cluster.run(test_job(
-        "j",
-        vec![test_task("a", &[]), test_task("b", &[0]), test_task("c", &[0]), test_task("d", &[0])],
-    ));
-    for step in 0..2 {
-        let attempt = cluster.place(cluster.task(run, step, 0), node).unwrap();
-        cluster.end(attempt, EndReason::Succeeded);
-    }
-    assert_eq!(cluster.state.active_records(), 8);
-    assert!(matches!(submit_one(&mut cluster), Reply::Rejected(Rejection::Full { limit: 8, .. })));
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
-    assert_eq!(cluster.state.active_records(), 0);
-    assert!(matches!(submit_one(&mut cluster), Reply::Submitted { .. }));
-}
-
-#[test]
 fn job_retains_newest_summaries_up_to_limit() {
     let mut cluster = Cluster::new();
     let mut first = None;
@@ -93,7 +66,6 @@ fn cached_reply_expires_after_one_day() {
     cluster.sleep(REPLY_RETENTION);
     cluster.advance();
     assert!(cluster.state.tables().requests.is_empty());
-    assert!(cluster.state.index().requests_by_age.is_empty());
 }
 
 #[test]
@@ -174,7 +146,7 @@ fn compacts_successful_runs_before_failed_ones() {
     let mut cluster = Cluster::new();
     let (failed, succeeded) = (EndReason::FailedExit(1), EndReason::Succeeded);
     let runs = finish_runs(&mut cluster, &[failed, succeeded.clone(), succeeded.clone(), succeeded]);
-    let needed = cluster.state.index().history.total().bytes;
+    let needed = cluster.state.finished_run_memory();
     // Allow enough space for two and a half runs.
     set_retention(
         &mut cluster,
@@ -185,7 +157,7 @@ fn compacts_successful_runs_before_failed_ones() {
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
     assert_eq!(with_details(&cluster), [runs[0], runs[3]]);
-    assert_eq!(cluster.state.index().history.total().bytes, needed / 2);
+    assert_eq!(cluster.state.finished_run_memory(), needed / 2);
 }
 
 #[test]

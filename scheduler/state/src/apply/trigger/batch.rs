@@ -6,15 +6,16 @@ use berth_types::id::{JobHandle, RunHandle};
 use berth_types::model::{Batch, BatchState, BatchWork, WorkItem};
 
 use crate::apply::Change;
+use crate::shares::FairCache;
 
 /// Maximum number of unfinished backfills per tenant.
 const BACKFILLS_MAX: usize = 100;
 /// Maximum number of unfinished repairs per tenant. It is lower because a repair can cover many more windows.
 const REPAIRS_MAX: usize = 16;
-/// Maximum number of batches retained. The oldest finished batches are evicted first.
-const RETAINED_MAX: usize = 1_000;
-/// Maximum total number of time windows in all retained repairs. Above this, finished batches are evicted.
-const REBUILDS_MAX: usize = 250_000;
+/// The weight of a finished batch itself. Each of its logical dates and time windows adds 1.
+const BATCH_WEIGHT: u64 = 250;
+/// Maximum total weight of the finished batches, which is enough for 2,000 small ones.
+const RETAINED_MAX: u64 = 500_000;
 
 impl Change<'_> {
     /// Adds a running batch for a job, and returns its ID.
@@ -85,6 +86,9 @@ impl Change<'_> {
             return;
         };
         let batch = batch.clone();
+        if self.postpone_if_full(batch.tenant, WorkItem::Batch(id)) {
+            return;
+        }
         let state = match &batch.work {
             BatchWork::Backfill(backfill) => self.advance_backfill(id, &batch, backfill),
             BatchWork::Repair(_) => self.advance_repair(id, &batch),
@@ -120,15 +124,31 @@ impl Change<'_> {
         }
     }
 
+    /// Evicts finished batches above the limit: the oldest ones of the tenant that has the most.
     fn evict_old_batches(&mut self) {
-        while self.state.tables.batches.len() >= RETAINED_MAX
-            || self.state.tables.rebuilds.len() > REBUILDS_MAX
+        let (tables, quotas) = (&self.state.tables, self.state.index.quotas.clone());
+        let finished = || tables.batches.iter().filter(|(_, batch)| batch.ended.is_some());
+        let weight =
+            |batch: &Batch| BATCH_WEIGHT + batch.backfill().map_or(0, |backfill| backfill.dates.len() as u64);
+        // This upper bound usually saves counting the windows of each repair.
+        if finished().map(|(_, batch)| weight(batch)).sum::<u64>() + tables.rebuilds.len() as u64
+            <= RETAINED_MAX
         {
-            let Some((&id, _)) = self.state.tables.batches.iter().find(|(_, batch)| batch.ended.is_some())
-            else {
-                return;
-            };
-            self.state.tables.batches.remove(&id);
+            return;
+        }
+        let mut cache = FairCache::default();
+        for (&id, batch) in finished() {
+            cache.insert(
+                &quotas,
+                Some(batch.tenant),
+                id,
+                weight(batch) + self.state.rebuilds(id).count() as u64,
+            );
+        }
+        while let Some(id) = cache.victim(RETAINED_MAX)
+            && let Some(batch) = self.state.tables.batches.remove(&id)
+        {
+            cache.remove(&quotas, Some(batch.tenant), &id);
             for (window, state) in self.state.rebuilds(id).collect::<Vec<_>>() {
                 self.state.tables.rebuilds.remove(&(window, id));
                 self.state.index.links.rebuilds.remove(&(id, state, window));

@@ -19,6 +19,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, run_id};
+use crate::shares::{Memory, SharedResource};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -74,6 +75,8 @@ impl Change<'_> {
                 limit: FULL_QUEUES_PER_TENANT * self.state.limits.trigger_events,
             });
         }
+        let bytes = new.len() as u64 * (name.len() + id.len() + data.len()) as u64;
+        self.state.check_share(owner, SharedResource::Memory, bytes)?;
         for &job in &new {
             self.add_trigger_event(job, &name, &id, &data);
         }
@@ -121,7 +124,7 @@ impl Change<'_> {
             return;
         };
         // After a restore, wait until the attempts reported by agents show which runs already exist.
-        if self.state.is_frozen() || self.check_run_limits().is_err() {
+        if self.state.is_frozen() || self.state.check_room_for_run(self.state.job(job).tenant).is_err() {
             return self.set_due(job, Some(self.now + Millis::from_secs(1)));
         }
         if batch.due > self.now {
@@ -258,18 +261,21 @@ impl Change<'_> {
             .links
             .trigger_events
             .extend((!name.is_empty()).then(|| (job, name.clone(), id.clone())));
-        self.state.tables.trigger_events.insert(
-            (job, number),
-            TriggerEvent { name, id, data: data.to_owned(), at, received: self.now, run: None },
-        );
+        let tenant = self.state.job(job).tenant;
+        let event = TriggerEvent { name, id, data: data.to_owned(), at, received: self.now, run: None };
+        self.state.index.charge(tenant, event.memory());
+        self.state.tables.trigger_events.insert((job, number), event);
         self.recheck_event_queue(job);
     }
 
     fn mark_consumed(&mut self, job: JobHandle, numbers: Range<u64>, run: RunId) {
+        let tenant = self.state.job(job).tenant;
         for number in numbers.clone() {
             self.try_spend();
             self.state.tables.trigger_events.update(&(job, number), |event| {
+                let before = event.memory();
                 (event.run, event.data) = (Some(run), event.data.chars().take(DATA_CHARS_RETAINED).collect());
+                self.state.index.refund(tenant, before - event.memory());
             });
         }
         let all: u64 =
@@ -285,11 +291,11 @@ impl Change<'_> {
     }
 
     fn delete_events(&mut self, job: JobHandle, numbers: Range<u64>) {
+        let tenant = self.state.job(job).tenant;
         for number in numbers {
-            if let Some(TriggerEvent { name, id, .. }) =
-                self.state.tables.trigger_events.remove(&(job, number))
-            {
-                self.state.index.links.trigger_events.remove(&(job, name, id));
+            if let Some(event) = self.state.tables.trigger_events.remove(&(job, number)) {
+                self.state.index.refund(tenant, event.memory());
+                self.state.index.links.trigger_events.remove(&(job, event.name, event.id));
             }
         }
     }

@@ -41,6 +41,7 @@ impl Load {
                 .apply_tenant(TenantSpec { name: tenant(number), weight: 1, ..TenantSpec::default() })
                 .await?;
         }
+        client.set_state_memory(crate::end_to_end::cluster::STATE_MEMORY).await?;
         Ok(Load { client })
     }
 

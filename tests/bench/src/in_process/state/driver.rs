@@ -43,13 +43,16 @@ pub(crate) struct Measurement {
 impl Driver {
     pub(crate) fn new() -> Driver {
         let (publisher, views) = Publisher::new();
-        Driver {
+        let mut driver = Driver {
             machine: ClusterStateMachine::new(),
             publisher,
             _views: views,
             index: 0,
             now: Timestamp(1_700_000_000_000),
-        }
+        };
+        // The benchmarks put more into one tenant than its default share allows.
+        driver.apply(&[(None, Command::SetStateMemory { bytes: 1 << 40 })], &mut Measurement::default());
+        driver
     }
 
     pub(crate) fn state(&self) -> &State {

@@ -58,11 +58,11 @@ fn compacts_only_tasks_that_succeeded_on_first_attempt() {
     let node = cluster.node("n1");
     cluster.state.limits.transitions = 3;
     let run = finished_array(&mut cluster, node);
-    let before = cluster.state.index().history.total();
+    let before = cluster.state.finished_run_memory();
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
     assert_eq!(cluster.counts(), (2, 2, 4));
-    assert!(cluster.state.index().history.total().bytes < before.bytes);
+    assert!(cluster.state.finished_run_memory() < before);
     let step = cluster.state.step(cluster.step(run, 0));
     let done = cluster.state.done_task(step, 0).unwrap();
     assert_eq!((done.node, cluster.state.done_task(step, 1)), (node, None));

@@ -617,16 +617,18 @@ fn waiting_runs_use_the_newest_version_unless_submitted_with_a_spec() {
 }
 
 #[test]
-fn new_version_of_waiting_runs_respects_the_limit_of_records() {
+fn new_version_of_waiting_runs_respects_the_memory_share() {
     let mut jobs = Jobs::new([job("a")]);
     jobs.pause("a", true);
     jobs.backfill("a", 1..=20, 20, false);
-    jobs.cluster.state.limits.records = 30;
-    jobs.apply(JobSpec {
-        tasks: ["v", "w", "x", "y", "z"].map(|name| test_task(name, &[])).into(),
-        ..job("a")
-    });
-    assert_eq!(jobs.cluster.state.active_records(), 32);
+    let names: Vec<String> = (0..20).map(|number| format!("t{number}")).collect();
+    let spec = JobSpec { tasks: names.iter().map(|name| test_task(name, &[])).collect(), ..job("a") };
+    let share = jobs.cluster.state.state_memory_used() + (64 << 10);
+    jobs.cluster.state.tables.header.state_memory = Some(2 * share);
+    jobs.apply(spec);
+    let versions: Vec<_> =
+        jobs.runs("a").into_iter().map(|run| jobs.cluster.state.run(run).version).collect();
+    assert!(versions.contains(&1) && versions.contains(&2), "{versions:?}");
 }
 
 #[test]

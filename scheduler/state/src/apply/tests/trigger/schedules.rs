@@ -238,11 +238,11 @@ fn fires_beyond_entry_budget_stay_due() {
 }
 
 #[test]
-fn fire_is_skipped_when_cluster_is_full() {
+fn fire_is_skipped_when_the_memory_share_is_used_up() {
     let mut cluster = Cluster::new();
-    cluster.state.limits.active_runs = 1;
     cluster.run(test_job("other", vec![test_task("a", &[])]));
     let job = scheduled(&mut cluster, Overlap::AllowAll);
+    cluster.state.tables.header.state_memory = Some(cluster.state.state_memory_used());
     let logical_date = next_of(&cluster, job);
     let now = fire(&mut cluster, job, logical_date);
     cluster.execute(Command::Fire(vec![now]));

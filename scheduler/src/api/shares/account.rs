@@ -1,0 +1,224 @@
+//! The slots that a caller's requests occupy on this server.
+//!
+//! A request takes its slots from its token's tenant and from every ancestor, and each level has three quarters of
+//! the slots of the level above. Child tenants therefore add nothing, and one of them cannot take all from its siblings.
+
+use std::collections::BTreeMap;
+use std::num::NonZero;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use berth_proto::convert::status::{detail, to_status};
+use berth_proto::v1::{ErrorCode, ErrorDetail};
+use berth_state::State;
+use berth_types::id::TenantHandle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use crate::auth::{Caller, Role};
+
+const RETRY_AFTER_MS: u64 = 200;
+/// The number of threads for all tenants together, on top of one per core.
+const EXTRA_THREADS: usize = 16;
+/// The number of threads for operators, on top of one per core.
+const EXTRA_OPERATOR_THREADS: usize = 2;
+
+/// Something that a request holds for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Slot {
+    /// A request or watch in progress.
+    Request,
+    /// A stream of logs, files or `exec` output from a node.
+    NodeStream,
+    /// A write in progress, and so a place in the queues for forwarding and for proposals.
+    Write,
+    /// 1 KiB of a request that is being received or handled.
+    RequestKib,
+    /// 1 KiB of a response that the client has not read yet.
+    ResponseKib,
+    Thread,
+}
+
+impl Slot {
+    const ALL: [Slot; 6] =
+        [Slot::Request, Slot::NodeStream, Slot::Write, Slot::RequestKib, Slot::ResponseKib, Slot::Thread];
+
+    /// Returns the number of these slots that a top-level tenant has.
+    fn share(self) -> usize {
+        match self {
+            Slot::Request => 1_024,
+            Slot::NodeStream => 128,
+            Slot::Write => 64,
+            Slot::RequestKib => 8 << 10,
+            Slot::ResponseKib => 32 << 10,
+            Slot::Thread => 2,
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            Slot::Request | Slot::Write | Slot::Thread => "requests and watches in progress",
+            Slot::NodeStream => "open log, file and exec streams",
+            Slot::RequestKib => "large requests in progress",
+            Slot::ResponseKib => "large responses that it has not read",
+        }
+    }
+}
+
+/// The slots of one tenant, or of the callers without one.
+#[derive(Debug)]
+struct Pool {
+    sizes: [usize; Slot::ALL.len()],
+    slots: [Arc<Semaphore>; Slot::ALL.len()],
+    /// The time up to which the pool's requests have used one core.
+    paid_until: Mutex<Instant>,
+}
+
+impl Pool {
+    fn new(size: impl Fn(Slot) -> usize) -> Arc<Pool> {
+        let sizes = Slot::ALL.map(size);
+        let slots = sizes.map(|size| Arc::new(Semaphore::new(size)));
+        Arc::new(Pool { sizes, slots, paid_until: Mutex::new(Instant::now()) })
+    }
+
+    /// Creates the pool of a tenant that has `depth` ancestors.
+    fn at_depth(depth: usize) -> Arc<Pool> {
+        Pool::new(|slot| (0..depth).fold(slot.share(), |size, _| size * 3 / 4).max(1))
+    }
+}
+
+/// The pools of all callers.
+#[derive(Debug)]
+pub(super) struct Accounts {
+    /// By tenant and number of ancestors. Entries are never removed, but only operators can add tenants.
+    tenants: Mutex<BTreeMap<(TenantHandle, usize), Arc<Pool>>>,
+    /// For the cluster-wide tokens that are not operators'.
+    cluster_wide: Arc<Pool>,
+    operators: Arc<Pool>,
+    /// The threads of all callers except operators. Each tenant has few waiters here, so they take turns.
+    threads: Arc<Semaphore>,
+}
+
+impl Accounts {
+    pub(super) fn new() -> Accounts {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let operators =
+            |slot| if slot == Slot::Thread { cores + EXTRA_OPERATOR_THREADS } else { Semaphore::MAX_PERMITS };
+        Accounts {
+            tenants: Mutex::default(),
+            cluster_wide: Pool::at_depth(0),
+            operators: Pool::new(operators),
+            threads: Arc::new(Semaphore::new(cores + EXTRA_THREADS)),
+        }
+    }
+
+    pub(super) fn of(&self, state: &State, caller: &Caller) -> Account {
+        if caller.role == Role::Operator {
+            return Account { pools: [Arc::clone(&self.operators)].into(), threads: None };
+        }
+        let threads = Some(Arc::clone(&self.threads));
+        let Some(tenant) = caller.scope.top().and_then(|name| state.tenant_named(name)) else {
+            return Account { pools: [Arc::clone(&self.cluster_wide)].into(), threads };
+        };
+        let quotas = &state.index().quotas;
+        let depths = (0..quotas.path(tenant).count()).rev();
+        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let pools = quotas.path(tenant).zip(depths).map(|((tenant, _), depth)| {
+            Arc::clone(tenants.entry((tenant, depth)).or_insert_with(|| Pool::at_depth(depth)))
+        });
+        Account { pools: pools.collect(), threads }
+    }
+}
+
+/// The pools that one caller draws on. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Account {
+    /// From the caller's tenant up to its top-level tenant.
+    pools: Arc<[Arc<Pool>]>,
+    /// `None` for operators, who never wait for tenants and have no CPU budget.
+    pub(super) threads: Option<Arc<Semaphore>>,
+}
+
+/// Slots that are returned on drop.
+#[derive(Debug)]
+pub(super) struct Permit {
+    _slots: Vec<OwnedSemaphorePermit>,
+}
+
+impl Account {
+    /// Takes `count` slots, or all of a pool that has fewer.
+    ///
+    /// # Errors
+    /// Fails with a retry delay if they are in use.
+    pub(super) fn take(&self, slot: Slot, count: usize) -> Result<Permit, Status> {
+        let slots = self.pools.iter().map(|pool| {
+            let count = u32::try_from(count.min(pool.sizes[slot as usize])).unwrap_or(u32::MAX);
+            Arc::clone(&pool.slots[slot as usize]).try_acquire_many_owned(count)
+        });
+        let full = |_| {
+            let message =
+                format!("cannot serve the request: its tenant has too many {}; retry later", slot.describe());
+            to_status(&ErrorDetail {
+                retry_after_ms: Some(RETRY_AFTER_MS),
+                ..detail(ErrorCode::Overloaded, message)
+            })
+        };
+        Ok(Permit { _slots: slots.collect::<Result<_, _>>().map_err(full)? })
+    }
+
+    /// Waits for one slot. The order is first come, first served.
+    pub(super) async fn wait_for(&self, slot: Slot) -> Permit {
+        let mut slots = Vec::new();
+        for pool in self.pools.iter() {
+            // The semaphores are never closed.
+            slots.extend(Arc::clone(&pool.slots[slot as usize]).acquire_owned().await);
+        }
+        Permit { _slots: slots }
+    }
+
+    /// Returns the time up to which the caller's top-level tenant has used one core.
+    pub(super) fn paid_until(&self) -> std::sync::MutexGuard<'_, Instant> {
+        let top = self.pools.last().expect("an account has a pool");
+        top.paid_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use berth_state::forecast::simulate;
+    use berth_types::command::{Command, TenantInTree};
+    use berth_types::time::Timestamp;
+
+    use super::*;
+    use crate::auth::Scope;
+
+    /// Returns the accounts of `evil`, its children `a` and `b`, `good`, and an operator.
+    pub(in crate::api::shares) fn accounts() -> [Account; 5] {
+        let child = |name| TenantInTree { parent: "evil".into(), ..TenantInTree::new(name) };
+        let tenants = vec![TenantInTree::new("evil"), child("a"), child("b"), TenantInTree::new("good")];
+        let (mut state, accounts) = (State::new(), Accounts::new());
+        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        ["evil", "a", "b", "good", ""].map(|name| {
+            let caller = match name {
+                "" => Caller::new("root".into(), Scope::Everything, Role::Operator),
+                name => Caller::new("ann".into(), Scope::Tenant(name.into()), Role::Admin),
+            };
+            accounts.of(&state, &caller)
+        })
+    }
+
+    #[test]
+    fn tenant_and_its_children_cannot_take_the_slots_of_others() {
+        for slot in Slot::ALL {
+            let [evil, a, b, good, operator] = accounts();
+            let take_all =
+                |account: &Account| std::iter::from_fn(|| account.take(slot, 1).ok()).collect::<Vec<_>>();
+            let taken = [&a, &b, &evil].map(take_all);
+            let share = slot.share();
+            assert_eq!(taken.each_ref().map(Vec::len), [share * 3 / 4, share - share * 3 / 4, 0], "{slot:?}");
+            assert!(good.take(slot, share).is_ok() && operator.take(slot, share).is_ok(), "{slot:?}");
+            drop(taken);
+            assert!(evil.take(slot, share).is_ok(), "{slot:?}");
+        }
+    }
+}

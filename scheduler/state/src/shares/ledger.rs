@@ -1,0 +1,234 @@
+//! What each tenant holds, as part of the index. Commands update it along with the tables.
+
+use std::collections::BTreeSet;
+
+use berth_types::id::{
+    ClassHandle, DatasetHandle, JobHandle, NotificationHandle, RequestId, RunHandle, RunId, SpecHandle,
+    TenantHandle,
+};
+use berth_types::model::{AuditEventKind, Job, NotificationState, Run};
+use berth_types::time::Timestamp;
+use imbl::OrdMap;
+
+use super::{FairCache, Holder, Memory, Tally};
+use crate::state::RunEnd;
+use crate::{Details, Index, QuotaTree, Tables};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ledger {
+    pub(super) memory: Tally,
+    pub(super) classes: Tally,
+    pub(crate) secrets: Tally,
+    pub(crate) uploads: Tally,
+    /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
+    pub(crate) finished: FairCache<(bool, Timestamp, RunHandle)>,
+    pub(crate) summaries: FairCache<(Timestamp, RunId)>,
+    /// Cached replies.
+    pub(crate) replies: FairCache<(Timestamp, RequestId)>,
+    /// Audit records by log index, in bytes, for each [`AuditEventKind`].
+    audit: [FairCache<u64>; 3],
+    pub(crate) notifications: FairCache<(NotificationState, NotificationHandle)>,
+    /// Pages of materialization records, in bytes.
+    pub(crate) pages: FairCache<(DatasetHandle, u32)>,
+    /// Every tenant that ever existed, by name. Uploads and notifications can outlive their tenant.
+    pub(crate) names: OrdMap<String, TenantHandle>,
+    specs: OrdMap<(TenantHandle, SpecHandle), SpecUsers>,
+    /// The number of a tenant's active specs that have a class.
+    active_classes: OrdMap<(TenantHandle, ClassHandle), u64>,
+}
+
+/// A tenant's references to a spec. The spec counts toward the tenant's memory while it has active users. After that
+/// it counts with the finished runs, whose eviction frees it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct SpecUsers {
+    /// Jobs that are not deleted, and unfinished runs.
+    active: u64,
+    finished: u64,
+}
+
+impl Ledger {
+    pub(crate) fn audit(&mut self, kind: AuditEventKind) -> &mut FairCache<u64> {
+        &mut self.audit[kind as usize]
+    }
+
+    /// Returns the holder of a record that stores its tenant's name. An empty name stands for the operators.
+    pub(crate) fn holder(&self, name: &str) -> Holder {
+        self.names.get(name).copied()
+    }
+
+    pub(crate) fn holder_of_upload(&self, name: &str) -> Holder {
+        self.holder(name.rsplit_once('.')?.0)
+    }
+
+    pub(crate) fn has_class(&self, tenant: TenantHandle, class: ClassHandle) -> bool {
+        self.active_classes.contains_key(&(tenant, class))
+    }
+
+    /// Adds up the subtrees again, after tenants have moved in the tree.
+    pub(crate) fn regroup(&mut self, quotas: &QuotaTree) {
+        for tally in [&mut self.memory, &mut self.classes, &mut self.secrets, &mut self.uploads] {
+            tally.regroup(quotas);
+        }
+        self.finished.regroup(quotas);
+        self.summaries.regroup(quotas);
+        self.replies.regroup(quotas);
+        self.audit.iter_mut().for_each(|audit| audit.regroup(quotas));
+        self.notifications.regroup(quotas);
+        self.pages.regroup(quotas);
+    }
+}
+
+impl Index {
+    /// Adds to a tenant's use of [`super::SharedResource::Memory`].
+    pub(crate) fn charge(&mut self, tenant: TenantHandle, bytes: u64) {
+        self.ledger.memory.add(&self.quotas, Some(tenant), bytes);
+    }
+
+    /// Reverses [`Index::charge`].
+    pub(crate) fn refund(&mut self, tenant: TenantHandle, bytes: u64) {
+        self.ledger.memory.sub(&self.quotas, Some(tenant), bytes);
+    }
+
+    /// Charges a job that is not deleted, and its spec.
+    pub(crate) fn charge_job(&mut self, tables: &Tables, handle: JobHandle) {
+        let job = job(tables, handle);
+        self.charge(job.tenant, job.memory());
+        self.count_spec(tables, job.tenant, job.spec, |users| users.active += 1);
+    }
+
+    /// Reverses [`Index::charge_job`]. Call this before the job's spec or past schedules change.
+    pub(crate) fn refund_job(&mut self, tables: &Tables, handle: JobHandle) {
+        let job = job(tables, handle);
+        self.refund(job.tenant, job.memory());
+        self.count_spec(tables, job.tenant, job.spec, |users| users.active -= 1);
+    }
+
+    /// Charges a run and its spec, to the tenant's memory or, if the run has finished, to its finished runs.
+    pub(crate) fn charge_run(&mut self, tables: &Tables, handle: RunHandle) {
+        let run = run(tables, handle);
+        let (tenant, details) = (job(tables, run.job).tenant, Details::of(tables, run));
+        if let Some(end) = RunEnd::of(run) {
+            self.ledger.finished.insert(
+                &self.quotas,
+                Some(tenant),
+                (end.failed, end.at, handle),
+                details.bytes,
+            );
+            self.history.insert(end, handle);
+            self.count_spec(tables, tenant, run.spec, |users| users.finished += 1);
+        } else {
+            self.charge(tenant, details.while_unfinished(run));
+            self.count_spec(tables, tenant, run.spec, |users| users.active += 1);
+        }
+    }
+
+    /// Reverses [`Index::charge_run`]. Call this before the run ends, is retried or compacted, or changes its spec.
+    pub(crate) fn refund_run(&mut self, tables: &Tables, handle: RunHandle) {
+        let run = run(tables, handle);
+        let tenant = job(tables, run.job).tenant;
+        if let Some(end) = RunEnd::of(run) {
+            self.ledger.finished.remove(&self.quotas, Some(tenant), &(end.failed, end.at, handle));
+            self.history.remove(end, handle);
+            self.count_spec(tables, tenant, run.spec, |users| users.finished -= 1);
+        } else {
+            self.refund(tenant, Details::of(tables, run).while_unfinished(run));
+            self.count_spec(tables, tenant, run.spec, |users| users.active -= 1);
+        }
+    }
+
+    fn count_spec(
+        &mut self,
+        tables: &Tables,
+        tenant: TenantHandle,
+        spec: SpecHandle,
+        change: impl FnOnce(&mut SpecUsers),
+    ) {
+        let users = self.ledger.specs.entry((tenant, spec)).or_default();
+        let before = *users;
+        change(users);
+        let after = *users;
+        if after == SpecUsers::default() {
+            self.ledger.specs.remove(&(tenant, spec));
+        }
+        let record = tables.specs.get(spec).expect("a referenced spec exists");
+        let retained =
+            |users: SpecUsers| if users.active == 0 && users.finished > 0 { record.memory } else { 0 };
+        if retained(before) != retained(after) {
+            self.ledger.finished.reweigh(&self.quotas, Some(tenant), retained(before), retained(after));
+        }
+        let classes = || record.classes.iter().copied().collect::<BTreeSet<_>>();
+        if before.active == 0 && after.active > 0 {
+            self.charge(tenant, record.memory);
+            classes().into_iter().for_each(|class| self.activate_class(tenant, class));
+        } else if before.active > 0 && after.active == 0 {
+            self.refund(tenant, record.memory);
+            classes().into_iter().for_each(|class| self.deactivate_class(tenant, class));
+        }
+    }
+
+    fn activate_class(&mut self, tenant: TenantHandle, class: ClassHandle) {
+        if crate::table::retain(&mut self.ledger.active_classes, (tenant, class)) {
+            self.ledger.classes.add(&self.quotas, Some(tenant), 1);
+        }
+    }
+
+    fn deactivate_class(&mut self, tenant: TenantHandle, class: ClassHandle) {
+        if crate::table::release(&mut self.ledger.active_classes, (tenant, class)) {
+            self.ledger.classes.sub(&self.quotas, Some(tenant), 1);
+        }
+    }
+
+    /// Fills an empty ledger from the tables.
+    pub(crate) fn charge_all(&mut self, tables: &Tables) {
+        self.ledger.names =
+            tables.tenants.iter().map(|(handle, tenant)| (tenant.name.clone(), *handle)).collect();
+        for (handle, _) in tables.jobs.iter().filter(|(_, job)| !job.deleted) {
+            self.charge_job(tables, handle);
+        }
+        for (handle, _) in tables.runs.iter().filter(|(_, run)| !run.compacting) {
+            self.charge_run(tables, handle);
+        }
+        let of_job = |handle: JobHandle| job(tables, handle).tenant;
+        let of_dataset = |handle| tables.datasets.get(handle).expect("a referenced dataset exists").tenant;
+        let records = (tables.outcomes.iter().map(|((job, _), outcome)| (of_job(*job), outcome.memory())))
+            .chain(tables.trigger_events.iter().map(|((job, _), event)| (of_job(*job), event.memory())))
+            .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
+            .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store.memory())))
+            .chain(tables.datasets.iter().map(|(_, dataset)| (dataset.tenant, dataset.memory())))
+            .chain(
+                tables
+                    .dataset_revisions
+                    .iter()
+                    .map(|(key, revision)| (of_dataset(&key.0), revision.memory())),
+            );
+        records.for_each(|(tenant, bytes)| self.charge(tenant, bytes));
+
+        let (ledger, quotas) = (&mut self.ledger, &self.quotas);
+        ledger.secrets = Tally::count(quotas, tables.secrets.iter().map(|((tenant, _), _)| *tenant));
+        for (name, upload) in tables.uploads.iter() {
+            ledger.uploads.add(quotas, ledger.holder_of_upload(name), upload.memory());
+        }
+        for (id, summary) in tables.summaries.iter() {
+            ledger.summaries.insert(quotas, Some(of_job(summary.job)), (summary.created, *id), 1);
+        }
+        for (key, request) in tables.requests.iter() {
+            ledger.replies.insert(quotas, request.payer, (request.at, *key), 1);
+        }
+        for table in [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log] {
+            for (index, record) in table.iter() {
+                ledger.audit(record.audit_event.kind).insert(quotas, record.payer, *index, record.memory());
+            }
+        }
+        for (key, page) in tables.materializations.iter() {
+            ledger.pages.insert(quotas, Some(of_dataset(&key.0)), *key, page.memory());
+        }
+    }
+}
+
+fn job(tables: &Tables, handle: JobHandle) -> &Job {
+    tables.jobs.get(handle).expect("a referenced job exists")
+}
+
+fn run(tables: &Tables, handle: RunHandle) -> &Run {
+    tables.runs.get(handle).expect("a referenced run exists")
+}

@@ -1,0 +1,87 @@
+//! Estimates of the memory that records use, including table and index overhead.
+//!
+//! The constants must never change, because members that run different releases must agree on what fits.
+
+use berth_types::encoding::stored::footprint;
+use berth_types::model::{
+    AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, Outcome, Secret, TriggerEvent,
+    Upload,
+};
+
+/// A record that counts toward a share by its size.
+pub(crate) trait Memory {
+    /// Returns the estimated size in bytes.
+    fn memory(&self) -> u64;
+}
+
+/// Excludes the job's spec, which is charged once for all jobs and runs of a tenant that have it.
+impl Memory for Job {
+    fn memory(&self) -> u64 {
+        1024 + footprint(&self.past_schedules)
+    }
+}
+
+impl Memory for Interval {
+    fn memory(&self) -> u64 {
+        8 * self.count() as u64 + 24 * self.times.len() as u64
+    }
+}
+
+impl Memory for Outcome {
+    fn memory(&self) -> u64 {
+        96
+    }
+}
+
+impl Memory for Secret {
+    fn memory(&self) -> u64 {
+        let values = self.previous.iter().chain([&self.ciphertext]);
+        512 + values.map(|value| value.0.len() as u64).sum::<u64>()
+    }
+}
+
+impl Memory for TriggerEvent {
+    fn memory(&self) -> u64 {
+        // The name and the ID are also in the index that detects duplicates.
+        256 + (2 * (self.name.len() + self.id.len()) + self.data.len()) as u64
+    }
+}
+
+impl Memory for Dataset {
+    fn memory(&self) -> u64 {
+        1024
+    }
+}
+
+impl Memory for DatasetRevision {
+    fn memory(&self) -> u64 {
+        256 + 2 * footprint(self)
+    }
+}
+
+/// The address of a connection's store.
+impl Memory for String {
+    fn memory(&self) -> u64 {
+        256 + self.len() as u64
+    }
+}
+
+impl Memory for Upload {
+    fn memory(&self) -> u64 {
+        // The overhead is far above the real one, to limit the number of uploads that an eviction has to examine.
+        (16 << 10) + self.bytes
+    }
+}
+
+impl Memory for AuditRecord {
+    fn memory(&self) -> u64 {
+        256 + footprint(self)
+    }
+}
+
+/// A page of materialization records.
+impl Memory for [Materialization] {
+    fn memory(&self) -> u64 {
+        256 + 64 * self.len() as u64
+    }
+}

@@ -1,0 +1,106 @@
+//! One tenant attacks the cluster in every way that it can, while another tenant works.
+
+mod attacks;
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use berth_client::{Client, Config, Submit};
+use tokio::task::JoinSet;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::with_cluster;
+use crate::harness::secure_cluster::SecureServer;
+use attacks::{Attack, Attacker};
+
+/// How long one of the good tenant's runs may take. It only keeps a stalled cluster from hanging the test.
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUESTS_PER_RUN: usize = 20;
+
+/// It needs a secret in a file, and so the node's filesystem for secrets.
+const GOOD_JOB: &str = "apiVersion: berth/v1\nkind: Job\nname: work\ntenant: good\ntasks:\n  - name: a\n    \
+    files: { pw: { secret: pw } }\n    exec: { command: [test, -s, pw] }\n    \
+    resources: { cpu: 100m, memory: 16Mi }\n";
+
+#[test]
+fn hostile_tenant_cannot_fail_the_work_of_another() {
+    with_cluster(0, async |cluster| {
+        let mut secure = SecureServer::start(cluster).await?;
+        let mut node = secure.node("n1").await?;
+        for pid in [secure.daemon.pid(), node.daemon.pid()] {
+            let limit =
+                Command::new("prlimit").args(["--data=1073741824", "--pid", &pid.to_string()]).output()?;
+            check_output(&limit, 0, &[])?;
+        }
+        let limits = ["--limit", "cpu=1,memory=1Gi", "--max-running", "1"];
+        let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
+        let good =
+            Client::connect(Config::new([&secure.port]).token(add_tenant(&secure, "good", &[]).await?))?;
+        let idle = work(&good, Duration::from_secs(2)).await.context("before the attacks")?;
+
+        attacker.start_hostile_tasks().await;
+        let mut attacks = JoinSet::new();
+        for attack in Attack::ALL {
+            for worker in 0..attack.workers() {
+                attacks.spawn(attacker.clone().repeat(attack, worker));
+            }
+        }
+        let attacked = work(&good, Duration::from_secs(crate::size(15, 600))).await;
+        for daemon in [&mut secure.daemon, &mut node.daemon] {
+            if attacked.is_err() {
+                daemon.print_log_tail();
+            }
+            ensure!(daemon.child().try_wait()?.is_none(), "a daemon exited: {daemon:?}");
+        }
+        let attacked = attacked.context("during the attacks")?;
+        ensure!(attacks.try_join_next().is_none(), "an attack ended early");
+        check_output(&secure.local(&["node", "list"])?, 0, &["ready"])?;
+        report(idle, attacked);
+        Ok(())
+    });
+}
+
+/// Creates a tenant with the secret `pw`, and returns a token for its admin.
+async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result<String> {
+    check_output(&secure.local(&[&["tenant", "apply", name], flags].concat())?, 0, &[])?;
+    let token = secure.token(&[&format!("{name}/admin"), "--role", "admin"])?;
+    let client = Client::connect(Config::new([&secure.port]).token(token.clone()))?;
+    client.set_secret(name, "pw", "correct-horse").await?;
+    Ok(token)
+}
+
+/// Runs jobs, reads and writes as the good tenant, and returns the latency of each request.
+async fn work(client: &Client, duration: Duration) -> Result<Vec<Duration>> {
+    let spec = berth_client::parse_spec("work", GOOD_JOB)?;
+    let (began, mut latencies) = (Instant::now(), Vec::new());
+    while began.elapsed() < duration {
+        let submitted = timed(&mut latencies, client.submit(Submit::spec(spec.clone()).start())).await?;
+        for _ in 0..REQUESTS_PER_RUN {
+            timed(&mut latencies, client.jobs(Some("good")).collect()).await?;
+        }
+        timed(&mut latencies, client.validate(&spec)).await?;
+        timed(&mut latencies, client.set_secret("good", "new", "battery-staple")).await?;
+        timed(&mut latencies, client.delete_secret("good", "new", false)).await?;
+        let run = submitted.run.context("no run was started")?;
+        let result = tokio::time::timeout(RUN_TIMEOUT, client.wait(run.as_str())).await??;
+        ensure!(result.succeeded(), "run {run} ended: {}", result.reason);
+    }
+    Ok(latencies)
+}
+
+async fn timed<T>(latencies: &mut Vec<Duration>, request: impl Future<Output = T>) -> T {
+    let began = Instant::now();
+    let result = request.await;
+    latencies.push(began.elapsed());
+    result
+}
+
+#[expect(clippy::print_stdout, reason = "the figures are for the reader, and too noisy to assert")]
+fn report(idle: Vec<Duration>, attacked: Vec<Duration>) {
+    let p99 = |mut latencies: Vec<Duration>| {
+        latencies.sort();
+        format!("{:.1?} ({} requests)", latencies[latencies.len() * 99 / 100], latencies.len())
+    };
+    println!("p99 latency of the good tenant: {} under attack, {} when idle", p99(attacked), p99(idle));
+}

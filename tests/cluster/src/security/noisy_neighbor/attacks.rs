@@ -1,0 +1,205 @@
+//! What the hostile tenant does. Specs are changed after parsing, as a client that calls the API directly can.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use berth_client::api::UploadRequest;
+use berth_client::api::jobs_client::JobsClient;
+use berth_client::{Client, Config, JobSpec, Submit, WatchFilter};
+use berth_types::job_spec::TaskSpec;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
+use berth_types::time::Millis;
+use tokio::net::TcpStream;
+use tokio_stream::StreamExt as _;
+
+const TENANT: &str = "evil";
+/// The pause after a rejected attack. Without it, the attacker would take the CPU of a small test machine itself.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long idle connections and unread watches stay open.
+const HOLD: Duration = Duration::from_secs(5);
+
+/// Something that the tenant does over and over.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Attack {
+    /// Specs that expand, tasks that misbehave, and an upload with a path outside its directory.
+    HostileTasks,
+    /// Validations of a schedule whose times are all excluded.
+    ExpensiveSchedule,
+    /// Jobs that request thousands of new resource names.
+    ResourceNames,
+    Secrets,
+    /// Large jobs that fill the state.
+    Jobs,
+    UnreadWatches,
+    IdleConnections,
+    InvalidTokens,
+}
+
+impl Attack {
+    pub(super) const ALL: [Attack; 8] = [
+        Attack::HostileTasks,
+        Attack::ExpensiveSchedule,
+        Attack::ResourceNames,
+        Attack::Secrets,
+        Attack::Jobs,
+        Attack::UnreadWatches,
+        Attack::IdleConnections,
+        Attack::InvalidTokens,
+    ];
+
+    /// Returns how many copies of the attack run at once.
+    pub(super) fn workers(self) -> u32 {
+        match self {
+            Attack::ExpensiveSchedule => 100,
+            Attack::UnreadWatches => 50,
+            Attack::Secrets => 16,
+            _ => 1,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Attacker {
+    client: Client,
+    /// A client with a token that does not exist.
+    stranger: Client,
+    address: String,
+    token: String,
+}
+
+impl Attacker {
+    pub(super) fn new(address: &str, token: String) -> Result<Attacker> {
+        let client = Client::connect(Config::new([address]).token(token.clone()))?;
+        let stranger = Client::connect(Config::new([address]).token(berth_client::generate_token().0))?;
+        Ok(Attacker { client, stranger, address: address.to_owned(), token })
+    }
+
+    /// Attacks until the future is dropped.
+    pub(super) async fn repeat(self, attack: Attack, worker: u32) {
+        for round in 0_u64.. {
+            if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_err() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Attacks once. `unique` is a name that no earlier call has used.
+    async fn attack(&self, attack: Attack, unique: &str) -> Result<()> {
+        match attack {
+            Attack::HostileTasks => {
+                tokio::time::sleep(HOLD).await;
+                self.start_hostile_tasks().await;
+            }
+            Attack::ExpensiveSchedule => drop(self.client.validate(&expensive_schedule()).await?),
+            Attack::ResourceNames => {
+                self.client.submit(Submit::spec(resource_names(unique))).await?;
+                self.client.delete_job(TENANT, unique).await?;
+            }
+            Attack::Secrets => self.client.set_secret(TENANT, unique, "battery-staple").await?,
+            Attack::Jobs => drop(self.client.submit(Submit::spec(large(unique))).await?),
+            Attack::UnreadWatches => {
+                let mut watch = self.client.watch(WatchFilter { with_tasks: true, ..WatchFilter::default() });
+                watch.next().await.transpose()?;
+                tokio::time::sleep(HOLD).await;
+            }
+            Attack::IdleConnections => {
+                let mut connections = Vec::new();
+                for _ in 0..256 {
+                    connections.push(TcpStream::connect(&self.address).await?);
+                }
+                tokio::time::sleep(HOLD).await;
+            }
+            Attack::InvalidTokens => drop(self.stranger.who_am_i().await?),
+        }
+        Ok(())
+    }
+
+    /// Starts a run of each hostile spec. The cluster may reject any of them.
+    pub(super) async fn start_hostile_tasks(&self) {
+        let mut unstoppable = script("unstoppable", "trap \"\" TERM; sleep 2", "");
+        unstoppable.tasks[0].runtime.stop_grace = Millis::from_secs(100 * 365 * 86_400);
+        let mut greedy = script("greedy", "head -c 2000000000 /dev/zero | tail", "");
+        greedy.tasks[0].memory_max = Some(3 << 30);
+        let fill = "head -c 70000000 /dev/zero > $(dirname $(readlink pw))/x; sleep 2";
+        let specs = [
+            expanding("huge", 70_000),
+            expanding("large", 1_200),
+            JobSpec { upload: self.upload_escaping_path().await.ok(), ..script("escape", "true", "") },
+            script("tmpfs", fill, ", files: { pw: { secret: pw } }"),
+            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: { secret: pw } }"),
+            unstoppable,
+            greedy,
+        ];
+        for spec in specs {
+            let _ = self.client.submit(Submit::spec(spec).start()).await;
+        }
+    }
+
+    async fn upload_escaping_path(&self) -> Result<String> {
+        let file =
+            UploadedFile { path: "../../../x".to_owned(), executable: false, content: Bytes(Vec::new()) };
+        let packed = upload::pack(&vec![file]);
+        let name = upload::name(TENANT, &packed);
+        let (tenant, data) = (TENANT.to_owned(), packed.into());
+        let mut request =
+            tonic::Request::new(UploadRequest { tenant, name: name.clone(), parts: 1, part: 0, data });
+        request.metadata_mut().insert("authorization", format!("Bearer {}", self.token).parse()?);
+        JobsClient::connect(format!("http://{}", self.address)).await?.upload(request).await?;
+        Ok(name)
+    }
+}
+
+fn parse(name: &str, fields: &str) -> JobSpec {
+    let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: {TENANT}\n{fields}\n");
+    berth_client::parse_spec(name, &text).expect("the spec is valid")
+}
+
+fn tasks(script: &str, fields: &str) -> String {
+    format!(
+        "tasks: [{{ name: a, exec: {{ command: [sh, -c, '{script}'] }}, resources: {{ cpu: 100m, memory: 16Mi }}{fields} }}]"
+    )
+}
+
+fn script(name: &str, script: &str, fields: &str) -> JobSpec {
+    parse(name, &tasks(script, fields))
+}
+
+/// A job whose environment repeats a parameter of 16 kB.
+fn expanding(name: &str, repeats: usize) -> JobSpec {
+    let mut spec = parse(
+        name,
+        &format!("params: {{ p: {{ default: {} }} }}\n{}", "x".repeat(16_000), tasks("true", "")),
+    );
+    let value = Template::parse(&"${params.p}".repeat(repeats)).unwrap_or_else(|_| Template::literal(""));
+    spec.tasks[0].env.push(("X".to_owned(), value));
+    spec
+}
+
+fn expensive_schedule() -> JobSpec {
+    let schedule = "schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R/1970-01-01T00:00:00/PT1S\" }, \
+                    timezone: Europe/Berlin }";
+    parse("never", &format!("{schedule}\n{}", tasks("true", "")))
+}
+
+/// Returns a job with `count` copies of a task, each modified by `change`.
+fn copies(name: &str, count: u32, change: impl Fn(u32, &mut TaskSpec)) -> JobSpec {
+    let spec = script(name, "true", "");
+    let copy = |number| {
+        let mut task = TaskSpec { name: format!("t{number}"), ..spec.tasks[0].clone() };
+        change(number, &mut task);
+        task
+    };
+    JobSpec { tasks: (0..count).map(copy).collect(), ..spec.clone() }
+}
+
+fn resource_names(name: &str) -> JobSpec {
+    copies(name, 167, |task, spec| {
+        spec.resources.extend((0..60).map(|at| (format!("{name}-r{task}-{at}"), 1)))
+    })
+}
+
+fn large(name: &str) -> JobSpec {
+    let value = Template::literal(format!("{name}{}", "x".repeat(4_000)));
+    copies(&format!("large-{name}"), 100, |_, task| task.env.push(("X".to_owned(), value.clone())))
+}
