@@ -95,12 +95,11 @@ impl Bearer {
         Ok(Bearer { token: Some(value), ..Bearer::default() })
     }
 
-    /// Creates an interceptor that forwards the token of a client at address `from`.
-    ///
-    /// # Errors
-    /// If the token is malformed.
-    pub fn relayed(token: &str, from: IpAddr) -> Result<Bearer, InvalidToken> {
-        Ok(Bearer { relayed_for: from.to_string().parse().ok(), ..Bearer::new(Some(token))? })
+    /// Creates an interceptor that forwards the token, if any, of a client at address `from`. A malformed token is
+    /// replaced with one that does not exist, so that the server still rejects and records the attempt.
+    pub fn relayed(token: Option<&str>, from: IpAddr) -> Bearer {
+        let bearer = Bearer::new(token).or_else(|_| Bearer::new(Some(PREFIX))).unwrap_or_default();
+        Bearer { relayed_for: from.to_string().parse().ok(), ..bearer }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -132,6 +131,13 @@ pub fn hash_from_header(header: &str) -> Option<TokenHash> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn malformed_token_is_relayed_as_an_unknown_one() {
+        let request = Bearer::relayed(Some("a b"), [10, 0, 0, 1].into()).call(Request::new(())).unwrap();
+        assert_eq!(request.metadata().get(HEADER).unwrap(), "Bearer berth_");
+        assert_eq!(request.metadata().get(RELAYED_HEADER).unwrap(), "10.0.0.1");
+    }
 
     #[test]
     fn token_round_trips_and_is_redacted_in_debug_output() {

@@ -9,7 +9,8 @@
 //!
 //! Callers are identified by token or client certificate, and on the Unix socket by user ID
 //! ([`Authenticator`]). With `--insecure`, anyone who can reach the listener has full access. Peers use a
-//! separate listener, which this module does not protect. [`vault`] encrypts tenant secrets.
+//! separate listener, which this module does not protect. [`Rejections`] records the requests that are turned away.
+//! [`vault`] encrypts tenant secrets.
 
 pub(crate) mod certificates;
 mod epoch;
@@ -20,8 +21,10 @@ mod leader_proxy;
 pub(crate) mod listener;
 mod methods;
 mod middleware;
+mod rejections;
 mod relayed;
 pub(crate) mod rotation;
+mod token_use;
 pub mod vault;
 
 use std::collections::BTreeSet;
@@ -41,7 +44,10 @@ pub use leader_proxy::{LeaderProxy, LeaderProxyLayer};
 pub use listener::Peer;
 pub use methods::METHODS;
 pub(crate) use methods::{AccessRule, access_rule};
+pub(crate) use middleware::PUBLIC_MESSAGE_BYTES_MAX;
 pub use middleware::{Access, AccessLayer, AccessService};
+pub use rejections::Rejections;
+pub use token_use::TokenUse;
 
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,7 +152,7 @@ impl Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Read,
-    /// Submit, stop or cancel work.
+    /// Submit, stop or cancel work, or do anything else that can reveal a secret.
     Submit,
     /// Grant or revoke access to a tenant.
     Manage,

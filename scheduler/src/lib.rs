@@ -5,7 +5,7 @@
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
 //!   autoscaler ──> notifier    recovery ──> config
-//!   leader    logs ──> auth    health    metrics
+//!   leader    logs, metrics ──> auth    health  
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
 //! A module imports only from the rows below it and along the arrows, so there are no cycles.

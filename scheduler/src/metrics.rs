@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_daemon::metrics::Registry;
+use berth_listener::Limiter;
 use berth_raft::metrics::{Durations, Metrics};
 use berth_state::shares::SharedResource;
 use berth_state::{State, due};
@@ -18,6 +19,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use crate::auth::listener::Limiters;
 use crate::raft_log::Log;
 use crate::raft_log::disk_space::DiskSpace;
 
@@ -41,6 +43,21 @@ struct SchedulerCollector {
 pub fn register(registry: &Registry, log: &Log, raft: Arc<Metrics>, lag: Durations) {
     registry.component("raft").collect(Box::new(RaftCollector { raft }));
     registry.component("scheduler").collect(Box::new(SchedulerCollector { log: log.clone(), lag }));
+}
+
+/// Collects the number of connections that the server's listeners have dropped.
+#[derive(Debug)]
+struct ListenerCollector([Limiter; 3]);
+
+pub(crate) fn register_listeners(registry: &Registry, clients: Limiters, peers: Limiter) {
+    registry.component("auth").collect(Box::new(ListenerCollector([clients.port, clients.socket, peers])));
+}
+
+impl Collector for ListenerCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Unauthenticated client and peer connections that were evicted or rejected";
+        counter(&mut encoder, "dropped_connections", help, self.0.iter().map(Limiter::dropped).sum())
+    }
 }
 
 impl Collector for RaftCollector {

@@ -206,8 +206,8 @@ impl Log {
         self.views.clone()
     }
 
-    /// Proposes a client's command. Returns its log index and reply once it has been applied locally. Only
-    /// `Grant::write` calls this, so every such command is authorized.
+    /// Proposes a client's command. Returns its log index and reply once it has been applied locally. Handlers
+    /// reach this only through `Grant::write`, so their commands are authorized.
     ///
     /// # Errors
     /// Fails if the command is rejected or its outcome is unknown.

@@ -31,7 +31,7 @@ use crate::api::{ExecBroker, Subsystems};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
 use crate::auth::vault::Vault;
-use crate::auth::{Authenticator, Identify, LeaderProxyLayer, listener};
+use crate::auth::{AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, listener};
 use crate::autoscaler::Autoscaler;
 use crate::config::{self, Bootstrap, Config};
 use crate::health::clock_skew::ClockSkewMonitor;
@@ -178,7 +178,9 @@ impl Server {
         // The Raft node has its own cancellation token because it stops last, after transferring leadership.
         let member_stop = CancellationToken::new();
         let member = node_config(&config, peer_address, member_stop.clone())?;
-        let peering = Peering { keys: keys.clone(), mixed: Arc::clone(&mixed) };
+        let peering = Peering { keys: keys.clone(), mixed: Arc::clone(&mixed), ..Peering::default() };
+        let limiters = listener::Limiters::default();
+        metrics::register_listeners(registry, limiters.clone(), peering.limiter.clone());
         let dialer = peering.dialer().map_err(node::StartError::Tls)?;
         let deps = Deps {
             initial: ClusterStateMachine::new(),
@@ -228,6 +230,10 @@ impl Server {
         tasks.spawn_until_stop("notifier", OnFailure::StopProcess, notifier.run());
         let autoscaler = Autoscaler::new(log.clone(), config.providers.clone());
         tasks.spawn_until_stop("autoscaler", OnFailure::StopProcess, autoscaler.run());
+        let (rejections, token_use) = (Rejections::new(registry), TokenUse::default());
+        tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
+        tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
+        let access = AccessLayer::new(authenticator(&log), rejections, token_use.clone());
         let subsystems = Subsystems {
             log: log.clone(),
             address: client_address,
@@ -243,13 +249,13 @@ impl Server {
             mixed,
             connections,
             known_agents: KnownAgents::default(),
+            token_use,
             exec_broker: ExecBroker::new(hub.clone()),
             hub,
             tasks: tasks.clone(),
         };
-        let router =
-            routes(subsystems, health, authenticator(&log), LeaderProxyLayer::new(log.clone(), dialer));
-        serve(&tasks, listener, keys, socket, log.clone(), router);
+        let router = routes(subsystems, health, access, LeaderProxyLayer::new(log.clone(), dialer));
+        serve(&tasks, listener, keys, socket, limiters, log.clone(), router);
         tracing::info!(%address, peer.address = %peer_address, "server started");
         Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
     }
@@ -377,12 +383,13 @@ fn serve(
     listener: TcpListener,
     keys: Option<Arc<Credentials>>,
     socket: Option<Socket>,
+    limiters: listener::Limiters,
     log: Log,
     router: ApiRouter,
 ) {
     let stop = tasks.child_token();
     let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = listener::connections(listener, keys, socket, log);
+    let incoming = listener::connections(listener, keys, socket, limiters, log);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // A graceful shutdown would wait forever for watch streams, so drop the connections. Clients resume

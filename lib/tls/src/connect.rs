@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use berth_listener::{Limiter, Limits};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -76,12 +77,20 @@ async fn handshake(config: &Arc<rustls::ClientConfig>, stream: TcpStream) -> io:
 }
 
 /// The TLS settings for server-to-server connections.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Peering {
     /// This server's TLS credentials. If `None`, connections are unencrypted.
     pub keys: Option<Arc<Credentials>>,
     /// True while the cluster is in mixed mode, in which other servers may not have certificates yet.
     pub mixed: Arc<AtomicBool>,
+    /// Limits the connections to the peer port that have not completed their handshake.
+    pub limiter: Limiter,
+}
+
+impl Default for Peering {
+    fn default() -> Peering {
+        Peering { keys: None, mixed: Arc::default(), limiter: Limiter::new("peers", Limits::default()) }
+    }
 }
 
 impl Peering {

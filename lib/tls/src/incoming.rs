@@ -1,20 +1,21 @@
 //! Accepts plaintext and TLS connections on one port, and identifies their peers.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::SystemTime;
 use std::{fmt, io};
 
-use futures_util::{Stream as Many, StreamExt};
+use berth_listener::{Connection, Guarded, Limiter};
+use futures_util::{Stream as Many, stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::transport::server::Connected;
 
 use crate::certificate::{Certificate, Identity};
 use crate::connect::{HANDSHAKE_TIMEOUT, Stream};
@@ -23,47 +24,11 @@ use crate::trust;
 
 /// The first byte of every TLS handshake. A plaintext HTTP/2 connection never starts with it.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
-/// The maximum number of concurrent handshakes. Further connections wait.
-const HANDSHAKES_MAX: usize = 256;
-
-/// The maximum number of concurrent handshakes per IP address. Further connections are dropped, so that one
-/// host cannot starve the others.
-const HANDSHAKES_PER_ADDRESS_MAX: usize = 128;
-
-/// The number of handshakes in progress per IP address.
-type HandshakeCounts = Arc<Mutex<HashMap<IpAddr, usize>>>;
-
-/// A handshake slot, released on drop.
-struct HandshakePermit(HandshakeCounts, IpAddr);
-
-impl HandshakePermit {
-    fn try_acquire(handshakes: &HandshakeCounts, address: IpAddr) -> Option<HandshakePermit> {
-        let mut all = handshakes.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = all.entry(address).or_default();
-        if *count >= HANDSHAKES_PER_ADDRESS_MAX {
-            return None;
-        }
-        *count += 1;
-        Some(HandshakePermit(Arc::clone(handshakes), address))
-    }
-}
-
-impl Drop for HandshakePermit {
-    fn drop(&mut self) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = all.get_mut(&self.1) {
-            *count -= 1;
-            if *count == 0 {
-                all.remove(&self.1);
-            }
-        }
-    }
-}
 
 /// The peers that a listener accepts.
 #[derive(Debug, Clone)]
 pub enum AcceptPolicy {
-    /// Any peer. Requests are authenticated individually.
+    /// Any peer. The connection stays unauthenticated until the server has authenticated one of its requests.
     Everyone,
     /// Peers with a server certificate, and plaintext peers while `plain` is true.
     Servers { plain: Arc<AtomicBool> },
@@ -113,7 +78,7 @@ impl PeerInfo {
 /// An accepted connection and its peer information.
 #[derive(Debug)]
 pub struct Accepted<P = PeerInfo> {
-    stream: Stream,
+    stream: Guarded<Stream>,
     peer: P,
     conditions: Conditions,
 }
@@ -144,45 +109,73 @@ pub fn incoming(
     listener: TcpListener,
     keys: Option<Arc<Credentials>>,
     policy: AcceptPolicy,
+    limiter: Limiter,
 ) -> impl Many<Item = io::Result<Accepted>> + Send {
-    let counts = HandshakeCounts::default();
-    let handshakes = TcpIncoming::from(listener).with_nodelay(Some(true)).map(move |stream| {
-        let (keys, policy, counts) = (keys.clone(), policy.clone(), Arc::clone(&counts));
-        async move {
-            match stream {
-                Ok(stream) => {
-                    let _permit = HandshakePermit::try_acquire(&counts, stream.peer_addr().ok()?.ip())?;
-                    accept(stream, keys.as_deref(), &policy).await.map(Ok)
-                }
-                Err(error) => Some(Err(error)),
-            }
-        }
-    });
-    handshakes.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
+    let acceptor = Acceptor { listener, keys, policy, limiter, handshakes: JoinSet::new() };
+    stream::unfold(acceptor, |mut acceptor| async { Some((Ok(acceptor.next().await), acceptor)) })
 }
 
-async fn accept(stream: TcpStream, keys: Option<&Credentials>, policy: &AcceptPolicy) -> Option<Accepted> {
-    let address = stream.peer_addr().ok();
-    let log_rejection =
-        |reason: &dyn fmt::Display| tracing::debug!(?address, %reason, "rejected a connection");
-    let plain = PeerInfo { address, certificate: None, encrypted: false };
-    let (stream, peer): (Stream, _) = match keys {
-        Some(keys) => handshake(stream, keys, plain).await.inspect_err(|error| log_rejection(error)).ok()?,
+struct Acceptor {
+    listener: TcpListener,
+    keys: Option<Arc<Credentials>>,
+    policy: AcceptPolicy,
+    limiter: Limiter,
+    /// One task per handshake, so that a flood of new connections cannot starve them. The limiter bounds their number.
+    handshakes: JoinSet<Option<Accepted>>,
+}
+
+impl Acceptor {
+    async fn next(&mut self) -> Accepted {
+        loop {
+            tokio::select! {
+                biased;
+                Some(finished) = self.handshakes.join_next() => {
+                    if let Ok(Some(accepted)) = finished {
+                        return accepted;
+                    }
+                }
+                (stream, connection) = self.limiter.accept(&self.listener) => {
+                    self.handshakes.spawn(accept(stream, connection, self.keys.clone(), self.policy.clone()));
+                }
+            }
+        }
+    }
+}
+
+async fn accept(
+    stream: TcpStream,
+    connection: Connection,
+    keys: Option<Arc<Credentials>>,
+    policy: AcceptPolicy,
+) -> Option<Accepted> {
+    let plain = PeerInfo { address: stream.peer_addr().ok(), certificate: None, encrypted: false };
+    let report = |error: &io::Error| {
+        // Timeouts and disconnects are routine, but this kind means that TLS itself failed.
+        if error.kind() == io::ErrorKind::InvalidData {
+            connection.reject(error);
+        }
+    };
+    let (stream, peer): (Stream, _) = match &keys {
+        Some(keys) => {
+            connection.run(Box::pin(handshake(stream, keys, plain))).await?.inspect_err(report).ok()?
+        }
         None => (Box::new(stream), plain),
     };
     if !policy.allows(&peer) {
-        log_rejection(&"the peer did not present a server certificate");
+        connection.reject(&"the peer did not present a server certificate");
         return None;
     }
+    if matches!(policy, AcceptPolicy::Servers { .. }) {
+        connection.authenticate(None);
+    }
     let issuer = peer.certificate.as_ref().map(|certificate| certificate.issuer);
-    let mut accepted = Accepted::new(stream, peer);
+    let mut accepted = Accepted::new(connection.guard(stream), peer);
     if let AcceptPolicy::Servers { plain } = policy
         && !accepted.peer.encrypted
     {
-        let plain = Arc::clone(plain);
         accepted.keep_open_while(move || plain.load(Ordering::Relaxed));
     }
-    if let Some((issuer, keys)) = issuer.zip(keys.map(Credentials::live)) {
+    if let Some((issuer, keys)) = issuer.zip(keys.as_deref().map(Credentials::live)) {
         accepted.keep_open_while(move || keys.trusts(issuer));
     }
     Some(accepted)
@@ -190,8 +183,10 @@ async fn accept(stream: TcpStream, keys: Option<&Credentials>, policy: &AcceptPo
 
 async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io::Result<(Stream, PeerInfo)> {
     let mut first = [0];
-    let read = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
-    if read == 0 || first[0] != TLS_HANDSHAKE_BYTE {
+    if timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await?? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if first[0] != TLS_HANDSHAKE_BYTE {
         return Ok((Box::new(stream), plain));
     }
     let config = trust::server(keys).map_err(io::Error::other)?;
@@ -211,7 +206,7 @@ fn is_acceptable(certificate: &Certificate) -> bool {
 }
 
 impl<P> Accepted<P> {
-    pub fn new(stream: Stream, peer: P) -> Self {
+    pub fn new(stream: Guarded<Stream>, peer: P) -> Self {
         Accepted { stream, peer, conditions: Conditions::default() }
     }
 
@@ -225,12 +220,16 @@ impl<P> Accepted<P> {
         self.conditions.0.push(Box::new(condition));
     }
 
+    pub fn connection(&self) -> &Connection {
+        self.stream.connection()
+    }
+
     /// Transforms the peer information.
     pub fn map<Q>(self, describe: impl FnOnce(P) -> Q) -> Accepted<Q> {
         Accepted { stream: self.stream, peer: describe(self.peer), conditions: self.conditions }
     }
 
-    fn checked_stream(&mut self) -> io::Result<Pin<&mut Stream>> {
+    fn checked_stream(&mut self) -> io::Result<Pin<&mut Guarded<Stream>>> {
         self.conditions.check().map(|()| Pin::new(&mut self.stream))
     }
 }

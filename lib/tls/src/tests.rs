@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use berth_listener::{Limiter, Limits};
 use futures_util::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::transport::server::Connected;
 
@@ -21,7 +22,8 @@ async fn connect(
 ) -> Result<Option<PeerInfo>, String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let mut connections = Box::pin(incoming(listener, Some(Arc::clone(server)), policy));
+    let limiter = Limiter::new("test", Limits::default());
+    let mut connections = Box::pin(incoming(listener, Some(Arc::clone(server)), policy, limiter));
     let accepted = async {
         let mut accepted = timeout(Duration::from_secs(1), connections.next()).await.ok()??.unwrap();
         accepted.write_all(b"hello").await.unwrap();
@@ -105,6 +107,28 @@ async fn peers_authenticate_only_within_the_same_ca() {
     assert_eq!(identity_seen(&other, &foreign).await, None);
     // A node's certificate is signed by the CA but is not valid for a server.
     assert!(connect(&Arc::new(node), everyone, &anonymous).await.is_err());
+}
+
+#[tokio::test]
+async fn new_peer_evicts_a_stalled_handshake() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Credentials::bootstrap(&dir.path().join("a"), 1).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let limiter = Limiter::new("test", Limits { unauthenticated: 4, ..Limits::default() });
+    let peering = Peering { keys: Some(Arc::clone(&server)), limiter, ..Peering::default() };
+    let mut connections =
+        Box::pin(incoming(listener, Some(server), peering.accept_policy(), peering.limiter.clone()));
+    let mut stalled = Vec::new();
+    for start in [&b""[..], b"\x16", b"", b"\x16"] {
+        stalled.push(TcpStream::connect(&address).await.unwrap());
+        stalled.last_mut().unwrap().write_all(start).await.unwrap();
+    }
+    let dialer = peering.dialer().unwrap();
+    let (accepted, _client) = tokio::join!(connections.next(), dialer.connect(&address));
+    assert!(accepted.unwrap().unwrap().connection().is_authenticated());
+    assert_eq!(peering.limiter.dropped(), 1);
+    assert!(stalled[0].read_u8().await.is_err());
 }
 
 #[test]

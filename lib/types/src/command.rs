@@ -191,11 +191,15 @@ pub enum Command {
     Upload(UploadPart),
     /// Creates a bearer token.
     CreateToken(TokenSpec),
-    /// Revokes a token. `tenant` is empty for a cluster-wide token.
+    /// Revokes a token and its descendants. `tenant` is empty for a cluster-wide token.
     RevokeToken {
         tenant: String,
         name: String,
+        /// Keeps the tokens that it created, which pass to its own parent.
+        keep_created: bool,
     },
+    /// Records that these tokens were just used.
+    RecordTokenUse(Vec<TokenHash>),
     /// Raises the cluster's feature level. The server that proposes this command has already checked that
     /// every member supports the new level.
     RaiseLevel(u32),
@@ -268,11 +272,12 @@ canonical!(enum Command {
     61: DeleteVolume { 1: tenant, 2: volume },
     62: Upload(part),
     70: CreateToken(spec),
-    71: RevokeToken { 1: tenant, 2: name },
+    71: RevokeToken { 1: tenant, 2: name, 3: keep_created },
     72: RequireAuth,
     73: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store },
     74: DeleteSecret { 1: tenant, 2: name },
     75: RecordAudit(event),
+    77: RecordTokenUse(tokens),
     78: ChangeIdentity { 1: node, 2: change },
     79: ReencryptSecrets(values),
     80: RecordRecoveredAttempts(traces),
@@ -295,13 +300,17 @@ pub struct TokenSpec {
     pub name: String,
     pub role: Role,
     pub hash: TokenHash,
-    /// How long the token is valid, or `None` if it never expires.
+    /// How long the token is valid, or `None` for as long as its parent.
     pub lifetime: Option<Millis>,
     /// Must be empty unless the role is `node`.
     pub join: JoinTerms,
+    /// The token that authenticated the request.
+    pub parent: Option<TokenHash>,
+    /// The user who is signing in through single sign-on.
+    pub user: Option<String>,
 }
 
-canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime, 12: join });
+canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime, 6: parent, 7: user, 12: join });
 
 /// A partial update of [`crate::model::Retention`]. Fields that are `None` are left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

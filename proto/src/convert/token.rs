@@ -16,16 +16,26 @@ use crate::v1;
 /// If the name is invalid, the role is missing, or the hash is not 16 bytes long.
 pub fn from_proto(token: v1::CreateTokenRequest) -> Result<TokenSpec, Error> {
     check_name(&token.name, NameKind::Object, "name")?;
-    let hash = <[u8; 16]>::try_from(&token.hash[..]);
-    let hash = hash.map_err(|_| Error::at("hash", ErrorKind::Invalid("must be 16 bytes")))?;
+    let hash = parse_hash(&token.hash)?;
     token.node.iter().try_for_each(|node| check_name(node, NameKind::Node, "node"))?;
     let join = JoinTerms { node: token.node, binding: token.binding.map(binding::from_proto).transpose()? };
     Ok(TokenSpec {
         role: Role::from_proto(token.role, "role")?,
         tenant: token.tenant,
         name: token.name,
-        hash: TokenHash(u128::from_be_bytes(hash)),
+        hash,
         lifetime: token.lifetime_ms.map(Millis),
         join,
+        parent: None,
+        user: None,
     })
+}
+
+/// Converts the hash of a token's secret.
+///
+/// # Errors
+/// If it is not 16 bytes long.
+pub fn parse_hash(hash: &[u8]) -> Result<TokenHash, Error> {
+    let hash = hash.try_into().map_err(|_| Error::at("hash", ErrorKind::Invalid("must be 16 bytes")))?;
+    Ok(TokenHash(u128::from_be_bytes(hash)))
 }

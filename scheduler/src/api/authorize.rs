@@ -24,7 +24,8 @@ use super::{error_status, failed};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::vault::Vault;
 use crate::auth::{
-    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, authorize, check_role,
+    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
+    check_role,
 };
 use crate::leader::runner::Connections;
 use crate::logs::TaskLogs;
@@ -235,6 +236,7 @@ pub struct Subsystems {
     pub connections: Connections,
     /// Connected agents that have authenticated.
     pub known_agents: KnownAgents,
+    pub token_use: TokenUse,
     pub hub: LogHub,
     pub task_logs: TaskLogs,
     pub exec_broker: ExecBroker,

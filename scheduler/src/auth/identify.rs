@@ -125,7 +125,6 @@ impl Identify for AllowAll {
 #[derive(Debug, Clone)]
 pub struct Authenticator {
     log: Log,
-    own_user: u32,
     insecure: bool,
 }
 
@@ -133,7 +132,7 @@ impl Authenticator {
     /// Creates the authenticator. If `insecure` is set, every caller has full access until an operator runs
     /// `berth operator require-auth`.
     pub fn new(log: Log, insecure: bool) -> Authenticator {
-        Authenticator { log, own_user: nix::unistd::geteuid().as_raw(), insecure }
+        Authenticator { log, insecure }
     }
 }
 
@@ -159,7 +158,7 @@ impl Authenticator {
             return match from {
                 // Requests relayed by the web UI never inherit the server's privileges.
                 _ if headers.contains_key(bearer::RELAYED_HEADER) => Err(AuthError::NoToken),
-                Peer::Local { user } if user == 0 || user == self.own_user => Ok(operator(user_name(user))),
+                Peer::Local { user } if is_privileged(user) => Ok(operator(user_name(user))),
                 Peer::Local { user } => Err(AuthError::LocalUser(user)),
                 Peer::Remote(PeerInfo { certificate: Some(certificate), .. }) => {
                     Revocable::of(&certificate)?.check(&self.log)?;
@@ -192,7 +191,8 @@ fn caller_from_certificate(identity: Identity, headers: &HeaderMap) -> Caller {
 }
 
 fn caller_from_token(state: &State, token: &Token) -> Caller {
-    Caller::new(state.token_name(token.tenant, &token.name), Scope::of(state, token.tenant), token.role)
+    let subject = token.user.clone().unwrap_or_else(|| state.token_name(token.tenant, &token.name));
+    Caller::new(subject, Scope::of(state, token.tenant), token.role)
 }
 
 fn operator(subject: String) -> Caller {
@@ -203,6 +203,11 @@ fn operator(subject: String) -> Caller {
 fn declared_name(headers: &HeaderMap) -> Option<&str> {
     let name = headers.get(ACTOR_HEADER)?.to_str().ok()?;
     (!name.is_empty() && name.len() <= NAME_BYTES_MAX).then_some(name)
+}
+
+/// Returns whether a local user is an operator on the Unix socket.
+pub(super) fn is_privileged(user: u32) -> bool {
+    user == 0 || user == nix::unistd::geteuid().as_raw()
 }
 
 pub(super) fn user_name(user: u32) -> String {

@@ -81,7 +81,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.LogSegments/List", Action::Operate),
     ("berth.v1.LogSegments/Read", Action::Operate),
     ("berth.v1.Tasks/Exec", Action::Submit),
-    ("berth.v1.Tasks/ReadFiles", Action::Read),
+    // A task can write its secrets to its files, which are not masked.
+    ("berth.v1.Tasks/ReadFiles", Action::Submit),
     ("berth.v1.Tasks/Usage", Action::Read),
     ("berth.v1.Recovery/SaveSnapshot", Action::Operate),
     ("berth.v1.Recovery/PlanResume", Action::Operate),

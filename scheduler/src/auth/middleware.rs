@@ -1,30 +1,59 @@
-//! Middleware that authenticates each request and checks the role that its method requires.
+//! Middleware that authenticates each request, checks the role that its method requires, and records the outcome.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use berth_listener::Connection;
 use berth_proto::convert::status::{detail, to_status};
 use berth_proto::v1::ErrorCode;
-use futures_util::future::{BoxFuture, Either, ready};
-use tonic::Status;
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use http::request::Parts;
+use tokio::sync::Semaphore;
+use tonic::{Code, Status};
 use tower_layer::Layer;
 use tower_service::Service;
 
+use super::listener::ClientConnection;
+use super::rejections::Rejection;
 use super::{
-    AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Peer, Resource, access_rule, authorize,
-    check_role, relayed,
+    AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Identity, Peer, Rejections, Resource,
+    TokenUse, access_rule, authorize, check_role, relayed,
 };
+
+/// Maximum message size of a service that has a method without authentication. The decoder allocates the size that
+/// a message announces before it has arrived.
+pub(crate) const PUBLIC_MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// The memory charged to an unauthenticated connection for a request that reaches a handler: a message, its headers
+/// and a task.
+const PUBLIC_REQUEST_BYTES: usize = 2 * PUBLIC_MESSAGE_BYTES_MAX;
+/// The memory charged for a rejected request, whose response stays queued if the client does not read it.
+const REJECTED_REQUEST_BYTES: usize = 1 << 10;
+/// Maximum number of requests with an unknown token that wait for this server to catch up. Further ones are sent to
+/// the leader.
+const CATCH_UPS_MAX: usize = 64;
 
 /// Guards every public service. Rejects unknown methods and callers with an insufficient role, and adds an
 /// [`Access`] extension to all other requests.
 #[derive(Debug, Clone)]
-pub struct AccessLayer {
+pub struct AccessLayer(Arc<Guard>);
+
+#[derive(Debug)]
+struct Guard {
     identify: Arc<dyn Identify>,
+    rejections: Rejections,
+    token_use: TokenUse,
+    catch_ups: Semaphore,
 }
 
 impl AccessLayer {
-    pub fn new(identify: Arc<dyn Identify>) -> AccessLayer {
-        AccessLayer { identify }
+    pub fn new(identify: Arc<dyn Identify>, rejections: Rejections, token_use: TokenUse) -> AccessLayer {
+        AccessLayer(Arc::new(Guard {
+            identify,
+            rejections,
+            token_use,
+            catch_ups: Semaphore::new(CATCH_UPS_MAX),
+        }))
     }
 }
 
@@ -32,7 +61,7 @@ impl<S> Layer<S> for AccessLayer {
     type Service = AccessService<S>;
 
     fn layer(&self, inner: S) -> AccessService<S> {
-        AccessService { identify: Arc::clone(&self.identify), inner }
+        AccessService { guard: Arc::clone(&self.0), inner }
     }
 }
 
@@ -64,52 +93,8 @@ impl Access {
 /// A service behind an [`AccessLayer`].
 #[derive(Debug, Clone)]
 pub struct AccessService<S> {
-    identify: Arc<dyn Identify>,
+    guard: Arc<Guard>,
     inner: S,
-}
-
-impl<S> AccessService<S> {
-    /// Authenticates a request and checks its role. Returns `None` for a public method.
-    fn access<B>(&self, request: &http::Request<B>) -> Result<Option<Access>, Rejection> {
-        let path = request.uri().path();
-        let action = match access_rule(path) {
-            Some(AccessRule::Public) => return Ok(None),
-            Some(AccessRule::Action(action)) => action,
-            // Use the standard gRPC status, so that clients of other releases understand it.
-            None => return Err(Rejection::new(Status::unimplemented(format!("unknown method {path}")))),
-        };
-        let from = request.extensions().get::<Peer>().cloned().unwrap_or_else(Peer::unknown);
-        let (address, security) = relayed::source(request.headers(), &from);
-        let caller = self.identify.identify(request.headers(), from);
-        let caller = caller.map_err(|error| Rejection {
-            status: to_status(&error.detail()),
-            stale: error == AuthError::StaleState,
-        })?;
-        let caller = Caller { from: address, security, ..caller };
-        match check_role(&caller, action) {
-            Ok(()) => Ok(Some(Access { caller, action })),
-            Err(denied) => Err(Rejection::new(to_status(&detail(ErrorCode::Denied, denied.to_string())))),
-        }
-    }
-}
-
-fn extensions_with(access: Access) -> http::Extensions {
-    let mut extensions = http::Extensions::new();
-    extensions.insert(access);
-    extensions
-}
-
-/// The reason why a request does not reach its service.
-struct Rejection {
-    status: Status,
-    /// Whether authentication may succeed once this server has caught up with the leader.
-    stale: bool,
-}
-
-impl Rejection {
-    fn new(status: Status) -> Rejection {
-        Rejection { status, stale: false }
-    }
 }
 
 impl<S, B, R> Service<http::Request<B>> for AccessService<S>
@@ -122,48 +107,122 @@ where
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<S::Response, S::Error>>>;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        match self.access(&request) {
-            Ok(access) => {
-                request.extensions_mut().extend(access.map(extensions_with).unwrap_or_default());
-                Either::Left(self.inner.call(request))
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        // Keep the instance that `poll_ready` was called on.
+        let clone = self.clone();
+        let AccessService { guard, mut inner } = std::mem::replace(self, clone);
+        Box::pin(async move {
+            let (mut parts, body) = request.into_parts();
+            let uri = parts.uri.clone();
+            let Admission { from, caller, verdict } = guard.admit(&mut parts).await;
+            let response = match verdict {
+                Ok(()) => inner.call(http::Request::from_parts(parts, body)).await?,
+                Err(status) => status.into_http(),
+            };
+            // Handlers deny requests too. Looking at the response covers all of them.
+            if let Some(status) = Status::from_header_map(response.headers())
+                && matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
+            {
+                let (method, reason) = (uri.path().trim_start_matches('/'), status.message());
+                guard.rejections.record(&Rejection { from: &from, caller: caller.as_ref(), method, reason });
             }
-            Err(Rejection { stale: true, .. }) => {
-                let mut service = self.clone();
-                Either::Right(Box::pin(async move {
-                    let caught_up = service.identify.catch_up().await;
-                    match service.access(&request) {
-                        Ok(access) => {
-                            request.extensions_mut().extend(access.map(extensions_with).unwrap_or_default());
-                            service.inner.call(request).await
-                        }
-                        // This server has caught up with the leader and still does not know the token, so the
-                        // token is invalid.
-                        Err(Rejection { stale: true, .. }) if caught_up => {
-                            Ok(to_status(&AuthError::InvalidToken.detail()).into_http())
-                        }
-                        Err(rejection) => Ok(rejection.status.into_http()),
-                    }
-                }))
+            Ok(response)
+        })
+    }
+}
+
+/// The sender of a request, and whether the request may reach its handler.
+struct Admission {
+    from: String,
+    caller: Option<Caller>,
+    verdict: Result<(), Status>,
+}
+
+impl Guard {
+    /// Authenticates a request, checks its role, and adds the extensions that the inner services need.
+    async fn admit(&self, parts: &mut Parts) -> Admission {
+        let (peer, connection) = match parts.extensions.remove::<ClientConnection>() {
+            Some(ClientConnection { peer, connection }) => (peer, Some(connection)),
+            None => (Peer::unknown(), None),
+        };
+        let (from, security) = relayed::source(&parts.headers, &peer);
+        let rule = access_rule(parts.uri.path());
+        let mut caller = self.identify.identify(&parts.headers, peer.clone());
+        if caller == Err(AuthError::StaleState) && matches!(rule, Some(AccessRule::Action(_))) {
+            caller = self.identify_after_catch_up(&parts.headers, &peer).await;
+            if caller == Err(AuthError::StaleState) {
+                // The response does not count as a rejection, but it does tell a guesser that the token is wrong.
+                let (method, reason) = (parts.uri.path().trim_start_matches('/'), "unknown token");
+                self.rejections.record(&Rejection { from: &from, caller: None, method, reason });
             }
-            Err(rejection) => Either::Right(Box::pin(ready(Ok(rejection.status.into_http())))),
+        }
+        let caller = caller.map(|caller| Caller { from: from.clone(), security, ..caller });
+        if let Ok(Caller { token: Some(token), .. }) = &caller {
+            self.token_use.record(*token);
+        }
+        let verdict = connection
+            .map_or(Ok(()), |connection| account(&connection, caller.as_ref().ok(), rule))
+            .and_then(|()| check(parts, rule, &caller));
+        parts.extensions.insert(peer);
+        Admission { from, caller: caller.ok(), verdict }
+    }
+
+    /// Identifies a caller whose token may be too new to have been replicated to this server.
+    async fn identify_after_catch_up(&self, headers: &HeaderMap, peer: &Peer) -> Result<Caller, AuthError> {
+        let _permit = self.catch_ups.try_acquire().map_err(|_| AuthError::StaleState)?;
+        let caught_up = self.identify.catch_up().await;
+        match self.identify.identify(headers, peer.clone()) {
+            Err(AuthError::StaleState) if caught_up => Err(AuthError::InvalidToken),
+            result => result,
         }
     }
+}
+
+/// Authenticates the connection if the request is authenticated, and otherwise charges the request to it.
+fn account(connection: &Connection, caller: Option<&Caller>, rule: Option<AccessRule>) -> Result<(), Status> {
+    if let Some(caller) = caller {
+        let node = matches!(caller.certificate, Some(Identity::Node(_))).then_some(caller.subject.as_str());
+        connection.authenticate(caller.scope.top().or(node));
+        return Ok(());
+    }
+    let bytes = if rule == Some(AccessRule::Public) { PUBLIC_REQUEST_BYTES } else { REJECTED_REQUEST_BYTES };
+    if connection.reserve(bytes) {
+        Ok(())
+    } else {
+        Err(Status::unauthenticated("too many requests on a connection that has not authenticated"))
+    }
+}
+
+/// Applies the method's access rule, and adds the [`Access`] extension unless the method is public.
+fn check(
+    parts: &mut Parts,
+    rule: Option<AccessRule>,
+    caller: &Result<Caller, AuthError>,
+) -> Result<(), Status> {
+    let action = match rule {
+        Some(AccessRule::Public) => return Ok(()),
+        Some(AccessRule::Action(action)) => action,
+        // Use the standard gRPC status, so that clients of other releases understand it.
+        None => return Err(Status::unimplemented(format!("unknown method {}", parts.uri.path()))),
+    };
+    let caller = caller.as_ref().map_err(|error| to_status(&error.detail()))?;
+    check_role(caller, action).map_err(|denied| to_status(&detail(ErrorCode::Denied, denied.to_string())))?;
+    parts.extensions.insert(Access { caller: caller.clone(), action });
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
 
-    use http::HeaderMap;
-
-    use futures_util::future::Ready;
+    use berth_daemon::metrics::Registry;
+    use futures_util::future::{Ready, ready};
 
     use super::*;
     use crate::auth::AllowAll;
@@ -199,8 +258,9 @@ mod tests {
     }
 
     /// Returns the action of an accepted request, or the status code of a rejected one.
-    async fn call(identify: Arc<dyn Identify>, path: &str) -> Result<Option<Action>, tonic::Code> {
-        let mut service = AccessLayer::new(identify).layer(Echo);
+    async fn call(identify: Arc<dyn Identify>, path: &str) -> Result<Option<Action>, Code> {
+        let layer = AccessLayer::new(identify, Rejections::new(&Registry::new()), TokenUse::default());
+        let mut service = layer.layer(Echo);
         let request = http::Request::builder().uri(path).body(()).unwrap();
         let response = service.call(request).await.unwrap();
         match Status::from_header_map(response.headers()) {
@@ -223,13 +283,13 @@ mod tests {
     #[tokio::test]
     async fn rejects_unknown_methods() {
         for path in ["/berth.v1.Jobs/Steal", "/berth.v2.Jobs/Submit", "/berth.peer.v1.Peers/Forward", "/"] {
-            assert_eq!(call(Arc::new(AllowAll), path).await, Err(tonic::Code::Unimplemented), "{path}");
+            assert_eq!(call(Arc::new(AllowAll), path).await, Err(Code::Unimplemented), "{path}");
         }
     }
 
     #[tokio::test]
     async fn rejects_insufficient_role() {
-        let denied = Err(tonic::Code::PermissionDenied);
+        let denied = Err(Code::PermissionDenied);
         assert_eq!(call(Arc::new(Viewers), "/berth.v1.Jobs/List").await, Ok(Some(Action::Read)));
         assert_eq!(call(Arc::new(Viewers), "/berth.v1.Jobs/Submit").await, denied);
         assert_eq!(call(Arc::new(Viewers), "/berth.agent.v1.Agents/Session").await, denied);

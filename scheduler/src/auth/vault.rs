@@ -76,6 +76,7 @@ impl Vault {
         let lines = text.lines().take_while(|line| !line.is_empty());
         lines
             .filter_map(|line| line.split_once('='))
+            .filter(|(name, value)| is_displayable(name, value))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
     }
@@ -249,6 +250,16 @@ impl Mask {
         let excess = self.emitted.len().saturating_sub(self.lookbehind());
         self.emitted.drain(..excess);
         emitted
+    }
+}
+
+/// Returns whether viewers may see a connection's setting. `berth connection set` rejects the others, but a
+/// connection can also be written as a plain secret, with a password in the wrong place.
+fn is_displayable(name: &str, value: &str) -> bool {
+    match name {
+        "kind" => true,
+        "endpoint" | "authority" => !value.contains(['@', '?']),
+        _ => berth_transfer_spec::connection::SETTINGS.iter().any(|setting| setting.name == name),
     }
 }
 

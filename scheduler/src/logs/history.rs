@@ -85,7 +85,8 @@ fn drop_stored(retention_groups: &mut BTreeMap<RetentionGroup, Vec<Fragment>>, c
 /// Renders the view's state events and audit events after `index`, by retention group.
 fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<RetentionGroup, Vec<Fragment>> {
     let tables = view.state.tables();
-    let audit_events = [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log];
+    let audit_events =
+        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log];
     let audit_events = audit_events.into_iter().flat_map(|table| table.range(index + 1..));
     let mut all: Vec<_> =
         audit_events.map(|(index, record)| ((*index, None), record.at, from_audit_event(record))).collect();

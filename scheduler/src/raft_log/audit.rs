@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use berth_state::State;
 use berth_types::command::{Command, IdentityChange, PauseRequest, Submit, TenantInTree, WindowSelector};
-use berth_types::id::RunId;
+use berth_types::id::{RunId, TokenHash};
 use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
 use berth_types::time::Timestamp;
@@ -133,9 +133,16 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let lines = [format!("role {}", token.role)].into_iter().chain(end);
             let node = token.join.node.iter().map(|node| format!("node {node}"));
             let lines = lines.chain(node).chain(token.join.binding.iter().flat_map(binding_lines));
-            audit_event(&token.tenant, "create token", &token.name, lines)
+            match token.user {
+                Some(_) => as_work_event(audit_event(&token.tenant, "sign in", &token.name, lines)),
+                None => audit_event(&token.tenant, "create token", &token.name, lines),
+            }
         }
-        Command::RevokeToken { tenant, name } => audit_event(tenant, "revoke token", name, []),
+        Command::RevokeToken { tenant, name, keep_created } => {
+            let verb = if *keep_created { "keeps" } else { "also revokes" };
+            let created = tokens_created_by(state, tenant, name).into_iter();
+            audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
+        }
         Command::RequireAuth => cluster_event("require auth", ""),
         Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, SET_SECRET, name, [])),
         Command::DeleteSecret { tenant, name } => as_work_event(audit_event(tenant, DELETE_SECRET, name, [])),
@@ -169,6 +176,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Upload(_)
         | Command::ReencryptSecrets(_)
         | Command::Emit(_)
+        | Command::RecordTokenUse(_)
         | Command::RecordDeliveries(_) => return None,
     })
 }
@@ -248,6 +256,16 @@ fn windows_event(
 ) -> AuditEvent {
     let named = (!text.is_empty()).then(|| format!("window {text}"));
     as_work_event(audit_event(tenant, action, job, named.into_iter().chain(more)))
+}
+
+/// Returns the hashes and qualified names of a token's descendants.
+pub(crate) fn tokens_created_by(state: &State, tenant: &str, name: &str) -> Vec<(TokenHash, String)> {
+    let Some(root) = state.find_token(tenant, name) else { return Vec::new() };
+    let named = state.token_descendants(root).into_iter().filter_map(|hash| {
+        let token = state.tables().tokens.get(&hash)?;
+        Some((hash, state.token_name(token.tenant, &token.name)))
+    });
+    named.collect()
 }
 
 const SET_SECRET: &str = "set secret";

@@ -93,6 +93,7 @@ impl DiskSpace {
             | Command::DeleteVolume { .. }
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
+            | Command::RecordTokenUse(_)
             | Command::RequireAuth
             | Command::RecordRecoveredAttempts(_)
             | Command::Resume { .. }

@@ -36,7 +36,7 @@ use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
 use crate::api::{Api, RequestSpanLayer, SharesLayer, Subsystems};
-use crate::auth::{AccessLayer, EpochLayer, Identify, LeaderProxyLayer};
+use crate::auth::{AccessLayer, EpochLayer, LeaderProxyLayer, PUBLIC_MESSAGE_BYTES_MAX};
 
 /// The router with its middleware stack.
 pub(super) type ApiRouter = Router<
@@ -55,7 +55,7 @@ const TASKS_MESSAGE_BYTES_MAX: usize = 256 << 10;
 pub(super) fn routes(
     subsystems: Subsystems,
     health: &Health,
-    identify: Arc<dyn Identify>,
+    access: AccessLayer,
     leader_proxy: LeaderProxyLayer,
 ) -> ApiRouter {
     let Subsystems { log, tasks, .. } = &subsystems;
@@ -73,16 +73,18 @@ pub(super) fn routes(
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
         .layer(RequestSpanLayer)
         .layer(epoch)
-        .layer(AccessLayer::new(identify))
+        .layer(access)
         .layer(leader_proxy)
         .layer(shares)
-        .add_service(health_service)
-        .add_service(reflection)
+        .add_service(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
+        .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
         .add_service(BatchesServer::from_arc(Arc::clone(&api)))
         .add_service(LineageServer::from_arc(Arc::clone(&api)))
-        .add_service(EventsServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            EventsServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),
+        )
         .add_service(TenantsServer::from_arc(Arc::clone(&api)))
         .add_service(TokensServer::from_arc(Arc::clone(&api)))
         .add_service(AuditServer::from_arc(Arc::clone(&api)))

@@ -167,7 +167,13 @@ impl Change<'_> {
             Command::ResetClock(time) => Ok(self.reset_clock(time)),
             Command::Upload(part) => self.store_upload_part(part),
             Command::CreateToken(spec) => self.create_token(spec),
-            Command::RevokeToken { tenant, name } => self.revoke_token(&tenant, &name),
+            Command::RevokeToken { tenant, name, keep_created: false } => {
+                self.revoke_token_tree(&tenant, &name)
+            }
+            Command::RevokeToken { tenant, name, keep_created: true } => {
+                self.revoke_token_only(&tenant, &name)
+            }
+            Command::RecordTokenUse(tokens) => Ok(self.record_token_use(&tokens)),
             Command::RecordRecoveredAttempts(traces) => self.store_recovered_attempts(traces),
             Command::Resume { force } => self.resume(force),
             Command::Adopt => Ok(self.adopt_all()),

@@ -319,6 +319,27 @@ impl State {
         found.map(|(hash, token)| (*hash, token))
     }
 
+    /// Like [`State::token_named`], for the tenant with this name, or for the cluster if the name is empty.
+    pub fn find_token(&self, tenant: &str, name: &str) -> Option<TokenHash> {
+        let tenant = if tenant.is_empty() { None } else { Some(self.tenant_named(tenant)?) };
+        self.token_named(tenant, name).map(|(hash, _)| hash)
+    }
+
+    /// Returns the tokens that were created with `root`, directly or through other tokens.
+    pub fn token_descendants(&self, root: TokenHash) -> Vec<TokenHash> {
+        let mut children = std::collections::BTreeMap::<_, Vec<_>>::new();
+        for (hash, token) in self.tables.tokens.iter() {
+            children.entry(token.parent).or_default().push(*hash);
+        }
+        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
+        while let Some(parent) = parents.pop() {
+            let found = children.remove(&Some(parent)).unwrap_or_default();
+            descendants.extend(&found);
+            parents.extend(found);
+        }
+        descendants
+    }
+
     /// Returns a token's qualified name, which identifies its bearer: `acme/nightly`, or `ann` for a
     /// cluster-wide token.
     pub fn token_name(&self, tenant: Option<TenantHandle>, name: &str) -> String {

@@ -7,6 +7,7 @@ mod requests;
 mod secure_cluster;
 mod servers;
 
+mod authentication;
 mod disk_full;
 mod identities;
 mod key_rotation;

@@ -94,7 +94,16 @@ impl SecureCluster {
     pub(crate) async fn token(&self, name: &str, role: Role, join: JoinTerms) -> String {
         let secret = format!("berth_{name}");
         let hash = TokenHash::of(&secret);
-        let spec = TokenSpec { tenant: String::new(), name: name.into(), role, hash, lifetime: None, join };
+        let spec = TokenSpec {
+            tenant: String::new(),
+            name: name.into(),
+            role,
+            hash,
+            lifetime: None,
+            parent: None,
+            user: None,
+            join,
+        };
         self.execute(Command::CreateToken(spec)).await;
         secret
     }

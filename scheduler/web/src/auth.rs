@@ -14,6 +14,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use berth_client::{Client, RetryMode};
+use berth_listener::{Connection, Source};
 use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
 use prost::Message;
 use serde::Deserialize;
@@ -24,7 +25,6 @@ use crate::auth::origins::Origin;
 use crate::auth::sessions::{Identity, LIFETIME, LinkState, Secrets, Session, Sessions};
 use crate::body::JsonBody;
 use crate::error::ApiError;
-use crate::listener::connections::Connection;
 use crate::response;
 
 /// The header that carries a session's CSRF token.
@@ -63,15 +63,15 @@ impl<S: Sync> FromRequestParts<S> for RequestInfo {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<RequestInfo, ApiError> {
-        let (Some(origin), Some(connection)) =
-            (parts.extensions.get::<Origin>(), parts.extensions.get::<Arc<Connection>>())
+        let (Some(origin), Some(Source::Address(address))) =
+            (parts.extensions.get::<Origin>(), parts.extensions.get::<Connection>().map(Connection::source))
         else {
             return Err(ApiError::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the request bypassed the origin check",
             ));
         };
-        Ok(RequestInfo { headers: parts.headers.clone(), origin: origin.clone(), address: connection.peer })
+        Ok(RequestInfo { headers: parts.headers.clone(), origin: origin.clone(), address })
     }
 }
 
@@ -169,16 +169,23 @@ impl Authenticator {
 
     /// Forwards a signed webhook event to a server, which authorizes it by its signature alone, never by the
     /// client's permissions.
-    pub(crate) async fn emit_signed(&self, request: EmitSignedRequest) -> Result<EmitReply, ApiError> {
-        let client = self.login_methods.by_token.as_ref().or(self.login_methods.by_link.as_ref());
-        Ok(client.ok_or_else(|| self.unauthenticated())?.emit_signed(request).await?)
+    pub(crate) async fn emit_signed(
+        &self,
+        request: EmitSignedRequest,
+        sender: &RequestInfo,
+    ) -> Result<EmitReply, ApiError> {
+        let client = match &self.login_methods.by_token {
+            Some(client) => client.relaying(None, sender.address)?,
+            None => self.client(&Identity::ProcessOwner, sender)?,
+        };
+        Ok(client.emit_signed(request).await?)
     }
 
     fn client(&self, identity: &Identity, request: &RequestInfo) -> Result<Client, ApiError> {
         match (identity, &self.login_methods) {
             (Identity::ProcessOwner, LoginMethods { by_link: Some(client), .. }) => Ok(client.clone()),
             (Identity::Token(token), LoginMethods { by_token: Some(client), .. }) => {
-                Ok(client.relaying(token, request.address)?)
+                Ok(client.relaying(Some(token), request.address)?)
             }
             _ => Err(self.unauthenticated()),
         }

@@ -15,21 +15,21 @@ use axum::middleware::{Next, from_fn, map_request_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use axum::{Extension, Router};
+use berth_listener::Connection;
 use berth_proto::v1::EmitSignedRequest;
 
 use crate::assets::{self, docs};
 use crate::auth::origins::Origins;
-use crate::auth::{self, Authenticator, Caller};
+use crate::auth::{self, Authenticator, Caller, RequestInfo};
 use crate::body::RawBody;
 use crate::error::ApiError;
-use crate::listener::connections::Connection;
 use crate::rest::{self, live};
 use crate::{openapi, response};
 
 const WEBHOOK_BYTES_MAX: usize = 4 << 10;
 const WEBHOOKS: &str = "/v1/hooks/";
 
-/// Builds the router. Each request must have its `Arc<Connection>` as an extension.
+/// Builds the router. Each request must have its [`Connection`] as an extension.
 pub(crate) fn router(origins: Origins, authenticator: Arc<Authenticator>) -> Router {
     let authenticated = rest::router()
         .route("/v1/live", unrouted().post(live::follow))
@@ -78,13 +78,13 @@ async fn check_origin(
 /// evicted at the connection limit. Only a successful response proves that a server has accepted the caller's
 /// token.
 async fn exempt_from_eviction(
-    Extension(connection): Extension<Arc<Connection>>,
+    Extension(connection): Extension<Connection>,
     request: Request,
     next: Next,
 ) -> Response {
     let response = next.run(request).await;
     if response.status().is_success() {
-        connection.mark_authenticated();
+        connection.authenticate(Some(&connection.source().network().to_string()));
     }
     response
 }
@@ -94,6 +94,7 @@ async fn webhook(
     State(authenticator): State<Arc<Authenticator>>,
     uri: Uri,
     headers: HeaderMap,
+    sender: RequestInfo,
     RawBody(body): RawBody<WEBHOOK_BYTES_MAX>,
 ) -> Result<Response, ApiError> {
     let event = uri.path().strip_prefix(WEBHOOKS).and_then(|event| event.split_once('/'));
@@ -109,5 +110,5 @@ async fn webhook(
         signature: header("webhook-signature"),
         body,
     };
-    Ok(response::json(&berth_json::render(&authenticator.emit_signed(request).await?)))
+    Ok(response::json(&berth_json::render(&authenticator.emit_signed(request, &sender).await?)))
 }

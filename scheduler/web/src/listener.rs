@@ -1,7 +1,5 @@
 //! Accepts TCP and TLS connections, and serves the router on them over HTTP/1.1.
 
-pub(crate) mod connections;
-
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -10,13 +8,14 @@ use axum::Router;
 use axum::extract::Request;
 use berth_daemon::listen;
 use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_listener::{Connection, Limiter, Limits};
 use berth_tls::{PublicCertificate, Stream};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_blocking;
-use tokio::time::{interval, sleep};
+use tokio::time::interval;
 use tokio_io_timeout::TimeoutStream;
 use tower_service::Service;
 
@@ -24,7 +23,6 @@ use crate::auth::origins::Origins;
 use crate::auth::{Authenticator, LoginMethods};
 use crate::config::{Config, Error};
 use crate::gateway;
-use crate::listener::connections::{Connection, Connections};
 
 /// A connection is closed if the client accepts no response data for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,8 +30,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay after `accept` fails, for example because the process is out of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The owner of a connection is its network. Reads need no budget, because HTTP/1.1 handles one request at a time.
+pub(crate) const LIMITS: Limits =
+    Limits { unauthenticated: 1_024, read_bytes: usize::MAX, authenticated: 2_048, per_owner: 512 };
 
 /// A bound port. Requests are handled once [`Listener::serve`] is called.
 #[derive(Debug)]
@@ -113,23 +112,18 @@ struct Acceptor {
 
 impl Acceptor {
     async fn run(mut self, router: Router, tasks: Tasks) {
-        let (mut connections, mut reloads) = (Connections::default(), interval(CERTIFICATE_RELOAD_INTERVAL));
+        let (limiter, mut reloads) = (Limiter::new("web UI", LIMITS), interval(CERTIFICATE_RELOAD_INTERVAL));
         loop {
-            let accepted = tokio::select! {
-                accepted = self.socket.accept() => accepted,
+            let (stream, connection) = tokio::select! {
+                accepted = limiter.accept(&self.socket) => accepted,
                 _ = reloads.tick(), if self.certificate.is_some() => {
                     self.reload_certificate().await;
                     continue;
                 }
                 () = tasks.stopping() => return,
             };
-            let Ok((stream, from)) = accepted else {
-                sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            };
-            let Some(connection) = connections.admit(from.ip(), tasks.child_token()) else { continue };
             let (router, certificate) = (router.clone(), self.certificate.clone());
-            tasks.spawn("web UI connection", OnFailure::Log, async move {
+            tasks.spawn_until_stop("web UI connection", OnFailure::Log, async move {
                 let served = Box::pin(async {
                     serve_connection(
                         handshake(stream, certificate).await?,
@@ -139,8 +133,8 @@ impl Acceptor {
                     )
                     .await
                 });
-                if let Some(Err(error)) = connection.closed.run_until_cancelled(served).await {
-                    tracing::debug!(%from, %error, "web UI connection closed");
+                if let Some(Err(error)) = connection.run(served).await {
+                    tracing::debug!(from = %connection.source(), %error, "web UI connection closed");
                 }
             });
         }
@@ -159,7 +153,6 @@ impl Acceptor {
 }
 
 async fn handshake(stream: TcpStream, certificate: Option<PublicCertificate>) -> io::Result<Stream> {
-    stream.set_nodelay(true)?;
     match certificate {
         Some(certificate) => certificate.accept(stream).await,
         None => Ok(Box::new(stream)),
@@ -170,13 +163,13 @@ async fn handshake(stream: TcpStream, certificate: Option<PublicCertificate>) ->
 async fn serve_connection(
     stream: Stream,
     router: &Router,
-    connection: &Arc<Connection>,
+    connection: &Connection,
     write_timeout: Duration,
 ) -> io::Result<()> {
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(write_timeout));
     let service = service_fn(|mut request: Request<_>| {
-        request.extensions_mut().insert(Arc::clone(connection));
+        request.extensions_mut().insert(connection.clone());
         router.clone().call(request)
     });
     let mut http = http1::Builder::new();
@@ -188,16 +181,15 @@ async fn serve_connection(
 mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio::time::timeout;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
     #[tokio::test]
     async fn closes_connection_when_client_stops_reading() {
-        let address = "127.0.0.1:80".parse().unwrap();
+        let address: std::net::SocketAddr = "127.0.0.1:80".parse().unwrap();
         let (authenticator, _) = Authenticator::new(LoginMethods { by_link: None, by_token: None });
         let router = gateway::router(Origins::new(None, address, false), Arc::new(authenticator));
-        let connection = Connections::default().admit(address.ip(), CancellationToken::new()).unwrap();
+        let connection = Limiter::new("test", LIMITS).admit(address.ip().into());
         let (mut caller, stream) = duplex(64);
         caller.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
         let served = serve_connection(Box::new(stream), &router, &connection, Duration::from_millis(10));

@@ -28,7 +28,7 @@ pub struct TokenOptions {
     /// The name recorded in the audit log.
     pub name: String,
     pub role: Role,
-    /// Time until the token expires. `None` means that it never expires.
+    /// Time until the token expires. `None` means that it expires with the caller's own token, if that does.
     pub lifetime: Option<Duration>,
 }
 
@@ -40,6 +40,13 @@ pub struct JoinTerms {
     pub node: Option<String>,
     /// The binding of the nodes that join with the token.
     pub binding: Option<NodeBinding>,
+}
+
+/// What happens to the tokens that were created with a token when it is revoked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CreatedTokens {
+    Revoke,
+    Keep,
 }
 
 /// Generates a token secret. Returns the secret and the hash to send to the servers.
@@ -89,18 +96,25 @@ impl Client {
         Ok(self.read(call!(TokensClient::list, request)).await?.tokens)
     }
 
-    /// Revokes a token. `tenant` is empty for a cluster-wide token.
+    /// Revokes a token. `tenant` is empty for a cluster-wide token. Returns the names of the other tokens that were
+    /// revoked with it.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the token does not exist.
-    pub async fn revoke_token(&self, tenant: &str, name: &str) -> Result<(), Error> {
+    pub async fn revoke_token(
+        &self,
+        tenant: &str,
+        name: &str,
+        created: CreatedTokens,
+    ) -> Result<Vec<String>, Error> {
         let key = IdempotencyKey::random();
         let request = RevokeTokenRequest {
+            keep_created: created == CreatedTokens::Keep,
             tenant: tenant.to_owned(),
             name: name.to_owned(),
             idempotency_key: key.wire(),
         };
-        self.write(key, call!(TokensClient::revoke, request)).await.map(drop)
+        Ok(self.write(key, call!(TokensClient::revoke, request)).await?.also_revoked)
     }
 
     /// Returns the identity that the servers associate with this client.

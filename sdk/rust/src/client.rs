@@ -79,18 +79,17 @@ impl Client {
     }
 
     /// Returns a client that sends requests on behalf of a caller at address `from`, using the caller's
-    /// token. Intended for a gateway on the same host as a server. Requests have only the token's
+    /// token if it has one. Intended for a gateway on the same host as a server. Requests have only the token's
     /// permissions, not this process's.
     ///
     /// # Errors
-    /// Returns [`Error::Token`] if the token is malformed, or if any endpoint is not a Unix socket.
-    pub fn relaying(&self, token: &str, from: IpAddr) -> Result<Client, Error> {
-        let token_error = |message: String| Error::Token(Rejection { code: String::new(), message });
+    /// Returns [`Error::Token`] if any endpoint is not a Unix socket.
+    pub fn relaying(&self, token: Option<&str>, from: IpAddr) -> Result<Client, Error> {
         if !self.pool.configured().iter().all(|endpoint| endpoint.is_local()) {
-            return Err(token_error("tokens can only be forwarded over a server's Unix socket".to_owned()));
+            let message = "tokens can only be forwarded over a server's Unix socket".to_owned();
+            return Err(Error::Token(Rejection { code: String::new(), message }));
         }
-        let bearer = Bearer::relayed(token, from).map_err(|error| token_error(error.to_string()))?;
-        Ok(Client { relayed: Some(Arc::new(bearer)), ..self.clone() })
+        Ok(Client { relayed: Some(Arc::new(Bearer::relayed(token, from))), ..self.clone() })
     }
 
     /// Returns a connection to `endpoint` that sends this client's token.

@@ -52,7 +52,7 @@ mod runs;
 mod tasks;
 mod tenants;
 
-pub use access::{JoinTerms, TokenOptions, generate_token};
+pub use access::{CreatedTokens, JoinTerms, TokenOptions, generate_token};
 pub use client::Client;
 pub use client::config::Config;
 pub use client::encoded::RetryMode;

@@ -92,6 +92,26 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_auth_failed_requests_total{cluster="healthy"}', values: 0+2x60 }
+      - { series: 'berth_auth_denied_requests_total{cluster="healthy"}', values: 0+2x60 }
+      - { series: 'berth_auth_failed_requests_total{cluster="faulty"}', values: 0+0x55 300x4 }
+      - { series: 'berth_auth_denied_requests_total{cluster="faulty"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthRejectedRequests",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_auth_dropped_connections_total{cluster="healthy"}', values: 0+0x55 900x4 }
+      - { series: 'berth_auth_dropped_connections_total{cluster="faulty"}', values: 0+900x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthConnectionFlood",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_skewed_clocks{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_skewed_clocks{cluster="faulty"}', values: 1x60 }
     promql_expr_test:

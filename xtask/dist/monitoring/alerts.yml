@@ -97,6 +97,21 @@ groups:
           summary: A tenant has nearly used up its share of the state memory on {{ $labels.instance }}.
           runbook: docs/alerts/BerthTenantNearShare.md
 
+      - alert: BerthRejectedRequests
+        expr: increase(berth_auth_failed_requests_total[10m]) + increase(berth_auth_denied_requests_total[10m]) > 100
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} is rejecting many unauthenticated or unauthorized requests.
+          runbook: docs/alerts/BerthRejectedRequests.md
+
+      - alert: BerthConnectionFlood
+        expr: rate(berth_auth_dropped_connections_total[5m]) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} keeps dropping unauthenticated connections.
+          runbook: docs/alerts/BerthConnectionFlood.md
+
       - alert: BerthClockSkew
         expr: berth_scheduler_skewed_clocks > 0
         for: 5m

@@ -1,7 +1,7 @@
 //! `berth token create | list | revoke`
 
 use berth_client::api::TokenView;
-use berth_client::{Role, TokenOptions};
+use berth_client::{Client, CreatedTokens, Role, TokenOptions};
 use berth_spec::escape;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
@@ -27,7 +27,7 @@ pub(crate) enum Token {
         /// access) or operator (full access); for agents, see `berth operator join-token`
         #[arg(long)]
         role: Role,
-        /// Token lifetime (e.g. 90d) [default: never expires]
+        /// Token lifetime (e.g. 90d) [default: expires with your own token, if that does]
         #[arg(long, value_name = "DURATION")]
         expires: Option<DurationArg>,
     },
@@ -37,11 +37,14 @@ pub(crate) enum Token {
         #[arg(long, env = "BERTH_TENANT")]
         tenant: Option<String>,
     },
-    /// Revoke a token immediately
+    /// Revoke a token immediately, with all tokens that were created with it
     Revoke {
         /// Token name, as shown by `berth token list`
         #[arg(add = ArgValueCandidates::new(completion::tokens))]
         name: String,
+        /// Keep the tokens that were created with it
+        #[arg(long)]
+        keep_created: bool,
     },
 }
 
@@ -58,6 +61,9 @@ impl Token {
                     lifetime: expires.map(DurationArg::get),
                 };
                 let token = client.create_token(access).await?;
+                if expires.is_none() {
+                    report_inherited_expiry(session, &client, tenant, short).await;
+                }
                 session.output.info(&format!(
                     "created token {} with role {role}. It is shown only once; save it with `berth \
                      login`:",
@@ -71,13 +77,25 @@ impl Token {
                 let json = || json!({ "tokens": json::render_all(&tokens) });
                 session.output.data(|| table(&tokens), json)
             }
-            Token::Revoke { name } => {
+            Token::Revoke { name, keep_created } => {
                 let (tenant, short) = split_name(&name);
-                client.revoke_token(tenant, short).await?;
-                let text = format!("{}: revoked\n", escape(&name));
-                session.output.data(|| text, || json!({ "name": name, "revoked": true }))
+                let created = if keep_created { CreatedTokens::Keep } else { CreatedTokens::Revoke };
+                let others = client.revoke_token(tenant, short, created).await?;
+                let lines = [&name].into_iter().chain(&others).map(|name| escape(name) + ": revoked\n");
+                let json = || json!({ "name": name, "revoked": true, "also_revoked": others });
+                session.output.data(|| lines.collect(), json)
             }
         }
+    }
+}
+
+/// Tells the user if a token that was created without `--expires` expires with their own. The token exists either
+/// way, so a failed lookup is not an error.
+async fn report_inherited_expiry(session: &Session, client: &Client, tenant: &str, name: &str) {
+    let tokens = client.tokens(tenant).await.unwrap_or_default();
+    let created = tokens.iter().find(|token| token.tenant == tenant && token.name == name);
+    if let Some(at) = created.and_then(|token| token.expires_ms) {
+        session.output.warn(&format!("the token expires with your own, at {}", units::timestamp(at)));
     }
 }
 
@@ -87,7 +105,7 @@ fn split_name(name: &str) -> (&str, &str) {
 }
 
 fn table(tokens: &[TokenView]) -> String {
-    let mut table = Table::new(["TOKEN", "ROLE", "CREATED", "BY", "EXPIRES"]);
+    let mut table = Table::new(["TOKEN", "ROLE", "CREATED", "BY", "EXPIRES", "LAST USED"]);
     for token in tokens {
         table.row([
             labels::token_name(token),
@@ -95,6 +113,7 @@ fn table(tokens: &[TokenView]) -> String {
             units::timestamp(token.created_ms),
             token.by.clone(),
             token.expires_ms.map_or_else(|| "never".to_owned(), units::timestamp),
+            token.last_used_ms.map_or_else(|| "never".to_owned(), units::timestamp),
         ]);
     }
     table.render()

@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tokio::net::TcpListener;
+use berth_listener::{Guarded, Limiter, Limits, Source};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::{Health, Registry};
@@ -17,6 +19,9 @@ use crate::listen;
 
 /// The content type of OpenMetrics text.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Maximum number of connections. None of them is authenticated, and each can hold one response in memory.
+pub(super) const CONNECTIONS_MAX: usize = 64;
 
 /// An error from the running endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -55,12 +60,40 @@ impl Endpoint {
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let router = Router::new()
             .route("/metrics", get(metrics).with_state(self.registry))
-            .route("/health", get(health).with_state(self.health));
-        axum::serve(self.listener, router)
+            .route("/health", get(health).with_state(self.health))
+            .layer(map_response(close_connection));
+        let limiter =
+            Limiter::new("metrics", Limits { unauthenticated: CONNECTIONS_MAX, ..Limits::default() });
+        axum::serve(LimitedListener { listener: self.listener, limiter }, router)
             .with_graceful_shutdown(shutdown.cancelled_owned())
             .await
             .map_err(Error::Serve)
     }
+}
+
+struct LimitedListener {
+    listener: TcpListener,
+    limiter: Limiter,
+}
+
+impl axum::serve::Listener for LimitedListener {
+    type Io = Guarded<TcpStream>;
+    type Addr = Source;
+
+    async fn accept(&mut self) -> (Guarded<TcpStream>, Source) {
+        let (stream, connection) = self.limiter.accept(&self.listener).await;
+        (connection.guard(stream), connection.source())
+    }
+
+    fn local_addr(&self) -> io::Result<Source> {
+        Ok(self.listener.local_addr()?.ip().into())
+    }
+}
+
+/// Disables keep-alive, because a reused connection could reach its time limit in the middle of a scrape.
+async fn close_connection(mut response: Response) -> Response {
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
 }
 
 async fn metrics(State(registry): State<Registry>) -> impl IntoResponse {

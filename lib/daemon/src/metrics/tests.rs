@@ -1,8 +1,10 @@
 use std::net::SocketAddr;
 
+use berth_listener::UNAUTHENTICATED_LIFETIME;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::endpoint::CONNECTIONS_MAX;
 use super::{Endpoint, Health, Registry, Status};
 use crate::tasks::{OnFailure, Tasks};
 
@@ -92,4 +94,18 @@ async fn serves_metrics_and_health_until_shutdown() {
     tasks.begin_shutdown();
     served.await.unwrap();
     assert_eq!(tasks.failure(), None);
+}
+
+#[tokio::test]
+async fn scrape_evicts_an_idle_connection() {
+    let (tasks, loopback) = (Tasks::new(), "127.0.0.1:0".parse().unwrap());
+    let (endpoint, address) = Endpoint::bind(loopback, false, Registry::new(), Health::new()).await.unwrap();
+    tasks.spawn("metrics", OnFailure::StopProcess, endpoint.run(tasks.token()));
+    let mut idle = Vec::new();
+    for _ in 0..CONNECTIONS_MAX {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    assert!(get(address, "/metrics").await.starts_with("HTTP/1.1 200"));
+    let closed = tokio::time::timeout(UNAUTHENTICATED_LIFETIME / 2, idle[0].read_u8()).await;
+    assert!(closed.unwrap().is_err());
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::encoding::canonical::canonical;
-use crate::id::TenantHandle;
+use crate::id::{TenantHandle, TokenHash};
 use crate::job_spec::upload::Bytes;
 use crate::model::JoinTerms;
 use crate::time::Timestamp;
@@ -24,9 +24,27 @@ pub struct Token {
     pub by: String,
     /// Applies only to a token with the node role.
     pub join: JoinTerms,
+    /// The token whose revocation also revokes this one, and which does not expire earlier. That is the token that
+    /// created it, if any.
+    pub parent: Option<TokenHash>,
+    /// When a server last reported that the token was used. It can lag by a few minutes.
+    pub last_used: Option<Timestamp>,
+    /// The user who got the token through single sign-on. Requests are attributed to this name.
+    pub user: Option<String>,
 }
 
-canonical!(Token { 1: name, 2: role, 3: tenant, 4: created, 5: expires, 6: by, 12: join });
+canonical!(Token {
+    1: name,
+    2: role,
+    3: tenant,
+    4: created,
+    5: expires,
+    6: by,
+    7: parent,
+    8: last_used,
+    9: user,
+    12: join,
+});
 
 /// An RBAC role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,9 +163,11 @@ pub enum AuditEventKind {
     Work,
     /// Starting, cancelling and retrying runs.
     Run,
+    /// Requests that failed authentication or were denied.
+    Rejection,
 }
 
-canonical!(enum AuditEventKind { 1: Rule, 2: Work, 3: Run });
+canonical!(enum AuditEventKind { 1: Rule, 2: Work, 3: Run, 4: Rejection });
 
 /// An audit event with its time and actor.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,7 +29,8 @@ pub(crate) fn serve(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let tasks = transport.shared.tasks.clone();
     transport.shared.tasks.spawn(async move {
-        let incoming = incoming(listener, peering.keys.clone(), peering.accept_policy());
+        let incoming =
+            incoming(listener, peering.keys.clone(), peering.accept_policy(), peering.limiter.clone());
         let served = tonic::transport::Server::builder()
             .add_service(service)
             .serve_with_incoming_shutdown(incoming, tasks.shutdown.cancelled())

@@ -27,16 +27,20 @@ impl Audit for Api {
             record.at.0 >= request.since_ms && admitted.scope().includes(&record.audit_event.tenant)
         };
         let size = pagination::size(request.page_size);
-        // Take one page of the newest events from each of the three audit logs, which is enough to build the
+        // Take one page of the newest events from each audit log, which is enough to build the
         // combined page.
-        let mut audit_events: Vec<(u64, &AuditRecord)> =
-            [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log]
-                .into_iter()
-                .flat_map(|table| {
-                    let newest = table.range(..=last).rev().filter(|(_, record)| is_visible(record));
-                    newest.map(|(index, record)| (*index, record)).take(size + 1)
-                })
-                .collect();
+        let mut audit_events: Vec<(u64, &AuditRecord)> = [
+            &tables.admin_audit_log,
+            &tables.job_audit_log,
+            &tables.run_audit_log,
+            &tables.rejection_audit_log,
+        ]
+        .into_iter()
+        .flat_map(|table| {
+            let newest = table.range(..=last).rev().filter(|(_, record)| is_visible(record));
+            newest.map(|(index, record)| (*index, record)).take(size + 1)
+        })
+        .collect();
         audit_events.sort_unstable_by_key(|(index, _)| std::cmp::Reverse(*index));
         let (audit_events, next_page_token) = pagination::paginate(
             audit_events.into_iter(),

@@ -4,13 +4,14 @@ use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::{binding, token};
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
-use berth_types::command::Command;
+use berth_types::command::{Command, TokenSpec};
 use berth_types::model::Role;
 use tonic::{Request, Response, Status};
 
 use crate::api::authorize::Authorized;
 use crate::api::{Api, error_status, malformed, parse_idempotency_key};
 use crate::auth::Resource;
+use crate::raft_log::audit::tokens_created_by;
 
 /// Returns the resource that owns a token: the tenant, or the cluster if the name is empty.
 fn owned_by(tenant: &str) -> Resource<'_> {
@@ -30,6 +31,11 @@ fn check_grantable(admitted: &Authorized<'_>, role: Role) -> Result<(), Status> 
     }
 }
 
+/// Returns the fingerprint that a new token must pin, or an empty string if the cluster has no CA.
+pub(super) fn ca_fingerprint(admitted: &Authorized<'_>) -> String {
+    admitted.server.keys.as_ref().map(|keys| keys.fingerprint().to_string()).unwrap_or_default()
+}
+
 #[tonic::async_trait]
 impl Tokens for Api {
     async fn create(
@@ -38,12 +44,10 @@ impl Tokens for Api {
     ) -> Result<Response<v1::CreateTokenReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| owned_by(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let spec = token::from_proto(request).map_err(malformed)?;
+        let spec = TokenSpec { parent: admitted.token(), ..token::from_proto(request).map_err(malformed)? };
         check_grantable(&admitted, spec.role)?;
         let (index, _) = admitted.write(key, Command::CreateToken(spec)).await?;
-        let keys = admitted.server.keys.as_ref();
-        let authority = keys.map(|keys| keys.fingerprint().to_string()).unwrap_or_default();
-        Ok(Response::new(v1::CreateTokenReply { index, ca_fingerprint: authority }))
+        Ok(Response::new(v1::CreateTokenReply { index, ca_fingerprint: ca_fingerprint(&admitted) }))
     }
 
     async fn list(
@@ -52,7 +56,7 @@ impl Tokens for Api {
     ) -> Result<Response<v1::ListTokensReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let tokens = view.state.tables().tokens.iter().filter_map(|(_, token)| {
+        let tokens = view.state.tables().tokens.iter().filter_map(|(hash, token)| {
             let tenant = token.tenant.map(|tenant| view.state.tenant(tenant).name.clone());
             let is_visible = admitted.scope().includes(tenant.as_deref().unwrap_or_default());
             is_visible.then(|| v1::TokenView {
@@ -64,6 +68,7 @@ impl Tokens for Api {
                 by: token.by.clone(),
                 node: token.join.node.clone(),
                 binding: token.join.binding.as_ref().map(binding::to_proto),
+                last_used_ms: admitted.server.token_use.last(*hash, token).map(|at| at.0),
             })
         });
         let mut tokens: Vec<v1::TokenView> = tokens.collect();
@@ -76,9 +81,20 @@ impl Tokens for Api {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| owned_by(&request.tenant))?;
-        let command = Command::RevokeToken { tenant: request.tenant, name: request.name };
-        let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
-        Ok(Response::new(v1::RevokeTokenReply { index }))
+        let v1::RevokeTokenRequest { tenant, name, idempotency_key, keep_created } = request;
+        let view = admitted.read(false).await?;
+        let created = tokens_created_by(&view.state, &tenant, &name);
+        let mut tree = created.iter().map(|(hash, _)| *hash).chain(view.state.find_token(&tenant, &name));
+        // Otherwise, a thief could create a token with a stolen one and then cut the link between them.
+        if keep_created && tree.any(|hash| Some(hash) == admitted.token()) {
+            let message = "cannot keep the created tokens: your own token is the revoked one or descends from it; \
+                           ask another admin or an operator";
+            return Err(error_status(ErrorCode::Denied, message));
+        }
+        let command = Command::RevokeToken { tenant, name, keep_created };
+        let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
+        let also_revoked = created.into_iter().filter(|_| !keep_created).map(|(_, name)| name).collect();
+        Ok(Response::new(v1::RevokeTokenReply { index, also_revoked }))
     }
 
     async fn who_am_i(

@@ -5,13 +5,14 @@ use std::iter;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{ReencryptedValue, TokenSpec};
 use berth_types::encoding::hash;
-use berth_types::id::TenantHandle;
+use berth_types::id::{TenantHandle, TokenHash};
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     AuditEvent, AuditEventKind, AuditRecord, JoinTerms, PREVIOUS_VALUES_MAX, Role, Secret, Token,
 };
 use berth_types::name::{NameKind, is_secret_name};
+use berth_types::time::Timestamp;
 
 use super::Change;
 use crate::State;
@@ -21,6 +22,8 @@ use crate::shares::{Holder, Memory, SharedResource};
 const ROOT: &str = "root";
 /// Maximum number of cluster-wide tokens. Tenants' tokens do not count toward it.
 const CLUSTER_TOKENS_MAX: usize = 10_000;
+/// Maximum number of single sign-on tokens per user. A further sign-in revokes the oldest one.
+const TOKENS_PER_USER_MAX: usize = 16;
 
 impl Change<'_> {
     pub(super) fn create_token(&mut self, spec: TokenSpec) -> Result<Reply, Rejection> {
@@ -54,6 +57,7 @@ impl Change<'_> {
             return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
         }
         self.check_binding_tenants(spec.join.binding.as_ref())?;
+        let expires = self.token_expiry(&spec)?;
         self.remove_expired_tokens();
         if self.state.token_named(tenant, &spec.name).is_some() {
             return Err(Rejection::InUse(format!(
@@ -71,11 +75,17 @@ impl Change<'_> {
             role: spec.role,
             tenant,
             created: self.now,
-            expires: spec.lifetime.map(|lifetime| self.now + lifetime),
+            expires,
             by: self.actor.clone(),
             join: spec.join,
+            parent: spec.parent,
+            last_used: None,
+            user: spec.user.clone(),
         };
         tokens.insert(spec.hash, token);
+        if let Some(user) = &spec.user {
+            self.revoke_oldest_sign_in(user, spec.hash);
+        }
         Ok(Reply::Done)
     }
 
@@ -93,12 +103,74 @@ impl Change<'_> {
         Ok(())
     }
 
-    pub(super) fn revoke_token(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
-        let handle = self.token_tenant(tenant)?;
-        let unknown = || Rejection::UnknownToken(name.to_owned());
-        let (hash, _) = self.state.token_named(handle, name).ok_or_else(unknown)?;
-        self.state.tables.tokens.remove(&hash);
+    /// Returns when a new token expires, which is never later than its parent.
+    fn token_expiry(&self, spec: &TokenSpec) -> Result<Option<Timestamp>, Rejection> {
+        let requested = spec.lifetime.map(|lifetime| self.now + lifetime);
+        let Some(parent) = spec.parent else { return Ok(requested) };
+        let parent = self.state.tables.tokens.get(&parent);
+        let parent =
+            parent.filter(|parent| parent.expires.is_none_or(|at| at > self.now)).ok_or_else(|| {
+                Rejection::Invalid(
+                    "cannot create the token: your own token has expired or was revoked".into(),
+                )
+            })?;
+        match (requested, parent.expires) {
+            (Some(requested), Some(limit)) if requested > limit => Err(Rejection::Invalid(format!(
+                "cannot create the token: it would outlive your own, which expires at {}; choose a shorter \
+                 lifetime, or none to let both expire together",
+                limit.rfc3339()
+            ))),
+            (requested, limit) => Ok(requested.or(limit)),
+        }
+    }
+
+    /// Keeps a user who has just received the token `new` within [`TOKENS_PER_USER_MAX`].
+    fn revoke_oldest_sign_in(&mut self, user: &str, new: TokenHash) {
+        let tokens = self.state.tables.tokens.iter();
+        let others = tokens.filter(|(hash, token)| **hash != new && token.user.as_deref() == Some(user));
+        let others: Vec<_> = others.map(|(hash, token)| (token.created, *hash)).collect();
+        if others.len() >= TOKENS_PER_USER_MAX
+            && let Some((_, oldest)) = others.into_iter().min()
+        {
+            self.remove_token_tree(oldest);
+        }
+    }
+
+    pub(super) fn revoke_token_tree(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
+        let hash = self.resolve_token(tenant, name)?;
+        self.remove_token_tree(hash);
         Ok(Reply::Done)
+    }
+
+    /// Revokes one token. Its children pass to its parent, so they can still be revoked with that.
+    pub(super) fn revoke_token_only(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
+        let hash = self.resolve_token(tenant, name)?;
+        let tokens = &mut self.state.tables.tokens;
+        let parent = tokens.remove(&hash).and_then(|token| token.parent);
+        let children: Vec<_> =
+            tokens.iter().filter(|(_, token)| token.parent == Some(hash)).map(|(child, _)| *child).collect();
+        for child in children {
+            tokens.update(&child, |token| token.parent = parent);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn record_token_use(&mut self, tokens: &[TokenHash]) -> Reply {
+        for hash in tokens {
+            self.state.tables.tokens.update(hash, |token| token.last_used = Some(self.now));
+        }
+        Reply::Done
+    }
+
+    fn resolve_token(&self, tenant: &str, name: &str) -> Result<TokenHash, Rejection> {
+        let found = self.state.token_named(self.token_tenant(tenant)?, name);
+        found.map(|(hash, _)| hash).ok_or_else(|| Rejection::UnknownToken(name.to_owned()))
+    }
+
+    fn remove_token_tree(&mut self, root: TokenHash) {
+        for hash in self.state.token_descendants(root).into_iter().chain([root]) {
+            self.state.tables.tokens.remove(&hash);
+        }
     }
 
     pub(super) fn require_auth(&mut self) -> Reply {
@@ -198,6 +270,7 @@ impl Change<'_> {
             AuditEventKind::Rule => &mut tables.admin_audit_log,
             AuditEventKind::Work => &mut tables.job_audit_log,
             AuditEventKind::Run => &mut tables.run_audit_log,
+            AuditEventKind::Rejection => &mut tables.rejection_audit_log,
         };
         let cache = index.ledger.audit(audit_event.kind);
         let record = AuditRecord { at: self.now, by: self.actor.clone(), from, audit_event, payer };

@@ -26,7 +26,7 @@ pub(crate) struct Ledger {
     /// Cached replies.
     pub(crate) replies: FairCache<(Timestamp, RequestId)>,
     /// Audit records by log index, in bytes, for each [`AuditEventKind`].
-    audit: [FairCache<u64>; 3],
+    audit: [FairCache<u64>; 4],
     pub(crate) notifications: FairCache<(NotificationState, NotificationHandle)>,
     /// Pages of materialization records, in bytes.
     pub(crate) pages: FairCache<(DatasetHandle, u32)>,
@@ -214,7 +214,7 @@ impl Index {
         for (key, request) in tables.requests.iter() {
             ledger.replies.insert(quotas, request.payer, (request.at, *key), 1);
         }
-        for table in [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log] {
+        for table in [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log] {
             for (index, record) in table.iter() {
                 ledger.audit(record.audit_event.kind).insert(quotas, record.payer, *index, record.memory());
             }

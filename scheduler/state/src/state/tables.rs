@@ -171,6 +171,7 @@ tables! {
     72: admin_audit_log: ColdTable<u64, AuditRecord>,
     73: job_audit_log: ColdTable<u64, AuditRecord>,
     74: run_audit_log: ColdTable<u64, AuditRecord>,
+    77: rejection_audit_log: ColdTable<u64, AuditRecord>,
     /// The certificate and binding of each node name.
     79: identities: ColdTable<String, NodeIdentity>,
     /// Attempts that nodes reported after a restore and that the cluster has not adopted yet, each with its

@@ -7,6 +7,7 @@ use berth_types::command::{
 };
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RunHandle, TaskHandle,
+    TokenHash,
 };
 use berth_types::model::UserIds;
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -95,6 +96,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 bytes: Some(3),
             }),
         ),
+        ("record-token-use", Command::RecordTokenUse(vec![TokenHash(1), TokenHash(2)])),
         ("raise-level", Command::RaiseLevel(2)),
         ("reset-clock", Command::ResetClock(Timestamp(7))),
         ("set-state-memory", Command::SetStateMemory { bytes: 1 << 30 }),

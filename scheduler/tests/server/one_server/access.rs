@@ -35,7 +35,7 @@ struct TrustHeaders;
 impl Identify for TrustHeaders {
     fn identify(&self, headers: &HeaderMap, from: Peer) -> Result<Caller, AuthError> {
         let header = |name| headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-        let role: Role = header("role").expect("a role").parse().unwrap();
+        let role: Role = header("role").ok_or(AuthError::NoToken)?.parse().unwrap();
         let Peer::Remote(caller) = from else { panic!("expected a remote peer: {from:?}") };
         assert!(caller.is_private());
         let scope = header("scope").map_or(Scope::Everything, Scope::Tenant);

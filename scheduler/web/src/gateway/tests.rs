@@ -7,21 +7,21 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::request::Builder;
 use berth_client::{Client, Config};
+use berth_listener::Limiter;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 use tower_service::Service;
 
 use super::*;
 use crate::auth::LoginMethods;
-use crate::listener::connections::Connections;
+use crate::listener::LIMITS;
 use crate::rest::routes::ROUTES;
 
 const FORWARDED: u16 = 503;
 
 struct Fixture {
     router: Router,
-    connection: Arc<Connection>,
+    connection: Connection,
     cookie: String,
     csrf_token: String,
 }
@@ -36,7 +36,7 @@ impl Fixture {
             Authenticator::new(LoginMethods { by_link: Some(client.clone()), by_token: Some(client) });
         let mut fixture = Fixture {
             router: router(Origins::new(None, address, false), Arc::new(authenticator)),
-            connection: Connections::default().admit(address.ip(), CancellationToken::new()).unwrap(),
+            connection: Limiter::new("test", LIMITS).admit(address.ip().into()),
             cookie: String::new(),
             csrf_token: String::new(),
         };
@@ -52,7 +52,7 @@ impl Fixture {
 
     /// Sends a request to the router, and asserts that the response has the security headers.
     async fn send(&self, request: Builder, body: impl Into<Body>) -> Response {
-        let request = request.extension(Arc::clone(&self.connection)).body(body.into()).unwrap();
+        let request = request.extension(self.connection.clone()).body(body.into()).unwrap();
         let response = self.router.clone().call(request).await.unwrap();
         assert!(header(&response, "content-security-policy").starts_with("default-src 'none'"));
         assert!(["no-store", "no-cache"].contains(&header(&response, "cache-control")));

@@ -182,6 +182,8 @@ fn tokens_last_their_lifetime_whatever_the_clock_showed() {
             tenant,
             hash,
             lifetime: Some(HOUR),
+            parent: None,
+            user: None,
             join: JoinTerms::default(),
         };
         assert_eq!(cluster.execute(Command::CreateToken(spec)), Reply::Done);
