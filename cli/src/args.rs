@@ -101,7 +101,7 @@ pub(crate) enum Command {
     /// List and delete volumes
     #[command(subcommand)]
     Volume(volume::Volume),
-    /// Log in to a cluster with a token
+    /// Log in to a cluster with a token or by single sign-on
     Login(login::Login),
     /// Show your identity and role
     Whoami,

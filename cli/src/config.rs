@@ -3,6 +3,7 @@
 
 mod agent;
 mod server;
+mod sso;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,10 @@ impl Sections for Settings {
         ("server.ui_url", Kind::String),
         ("server.ui_certificate", Kind::String),
         ("server.ui_key", Kind::String),
+        ("server.sso.issuer", Kind::String),
+        ("server.sso.client_id", Kind::String),
+        ("server.sso.client_secret_file", Kind::String),
+        ("server.sso.ca_file", Kind::String),
         ("agent.name", Kind::String),
         ("agent.pool", Kind::String),
         ("agent.join", Kind::String),
@@ -98,6 +103,9 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         );
     }
     if let Err((key, message)) = server.logs() {
+        report(key, Some(message));
+    }
+    if let Err((key, message)) = server.sso.check() {
         report(key, Some(message));
     }
     report("server.election_timeout", server.raft().err());

@@ -111,6 +111,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         channels: config.channels.clone(),
         providers: config.providers.clone(),
         ui_url: config.ui_url.clone(),
+        sso: config.sso.load()?,
         logs: config.logs().map_err(|(key, reason)| Failure::usage(format!("{key}: {reason}")))?,
     };
     let server = Server::start(settings, tasks, &registry, &health)

@@ -24,6 +24,7 @@ mod middleware;
 mod rejections;
 mod relayed;
 pub(crate) mod rotation;
+pub mod sso;
 mod token_use;
 pub mod vault;
 
@@ -47,6 +48,7 @@ pub(crate) use methods::{AccessRule, access_rule};
 pub(crate) use middleware::PUBLIC_MESSAGE_BYTES_MAX;
 pub use middleware::{Access, AccessLayer, AccessService};
 pub use rejections::Rejections;
+pub(crate) use relayed::Source;
 pub use token_use::TokenUse;
 
 /// The sender of a request.

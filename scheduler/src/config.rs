@@ -9,6 +9,7 @@ use berth_raft::membership::MemberId;
 use berth_raft::node::INITIALIZED_MARKER;
 use berth_types::id::ClusterId;
 
+use crate::auth::sso;
 use crate::raft_log::rate_limit::RateLimit;
 use crate::{leader, logs};
 
@@ -43,6 +44,8 @@ pub struct Config {
     pub providers: Option<PathBuf>,
     /// The URL of the web UI, such as `https://berth.example.org`. If set, notifications include links.
     pub ui_url: Option<String>,
+    /// Enables single sign-on.
+    pub sso: Option<sso::Config>,
     /// Retention and rate limits for task logs.
     pub logs: logs::Config,
 }

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{ExecBroker, Subsystems};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
+use crate::auth::sso::Sso;
 use crate::auth::vault::Vault;
 use crate::auth::{AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, listener};
 use crate::autoscaler::Autoscaler;
@@ -250,6 +251,7 @@ impl Server {
             connections,
             known_agents: KnownAgents::default(),
             token_use,
+            sso: config.sso.map(Sso::new),
             exec_broker: ExecBroker::new(hub.clone()),
             hub,
             tasks: tasks.clone(),

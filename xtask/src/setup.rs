@@ -12,14 +12,15 @@ mod stores;
 mod venv;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
 use self::docker::Engine;
 pub(crate) use self::docker::Lifetime;
 pub(crate) use self::venv::Venv;
-use crate::command::find;
+use crate::command::{command, find, quiet};
 use crate::host::{Host, Missing};
 use crate::{dist, guest, test};
 
@@ -44,6 +45,7 @@ pub(crate) enum Prerequisite {
     Elasticsearch,
     OpenSearch,
     Chromium,
+    OidcProvider,
     Python,
     GoAndNode,
     Promtool,
@@ -124,6 +126,7 @@ impl Environment {
             Yarn => ("BERTH_TEST_YARN", remote::yarn(host)?),
             Elasticsearch => ("BERTH_TEST_ELASTICSEARCH", search::elasticsearch(host)?),
             OpenSearch => ("BERTH_TEST_OPENSEARCH", search::opensearch(host)?),
+            OidcProvider => ("BERTH_TEST_OIDC_PROVIDER", oidc_provider(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
@@ -173,6 +176,17 @@ impl Environment {
         }
         Ok(())
     }
+}
+
+/// Installs the OpenID Connect provider that the tests sign in to, and returns the directory with its `node_modules`.
+fn oidc_provider(host: &Host) -> Result<PathBuf> {
+    const PACKAGE: &str = "oidc-provider@9.16.1";
+    host.require(&[("npm", "npm"), ("openssl", "openssl")])?;
+    packages::cached("oidc-provider", PACKAGE, |dir| {
+        fs::create_dir(dir)?;
+        let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", PACKAGE, "--prefix"];
+        quiet(command("npm", &install).arg(dir)).map(drop)
+    })
 }
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.

@@ -12,6 +12,7 @@ use berth_scheduler::logs;
 use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
+use super::sso::Sso;
 use crate::args::duration::DurationArg;
 use crate::daemons::join::JoinToken;
 use crate::output::units;
@@ -73,6 +74,7 @@ pub(crate) struct Server {
     pub(crate) tenant_log_quota: String,
     /// Per-tenant limit on log ingestion, in bytes per second. Excess output is buffered on the nodes.
     pub(crate) tenant_log_rate: String,
+    pub(crate) sso: Sso,
 }
 
 impl Server {
@@ -138,6 +140,7 @@ impl Default for Server {
             max_log_size: units::exact(MEMORY, logs.limits.total),
             tenant_log_quota: units::exact(MEMORY, logs.limits.per_group),
             tenant_log_rate: units::exact(MEMORY, logs.rate),
+            sso: Sso::default(),
         }
     }
 }

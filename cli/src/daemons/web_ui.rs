@@ -66,7 +66,8 @@ impl ServerUi<'_> {
         }
         let client = Client::connect(Config::new([local_socket::address(&socket)]))?;
         let listener = Listener::bind(self.config.clone()).await.map_err(|error| startup_error(&error))?;
-        Ok(listener.serve(LoginMethods { by_link: None, by_token: Some(client) }, tasks).link(""))
+        let by_sso = self.server.sso.issuer.is_some();
+        Ok(listener.serve(LoginMethods { by_link: None, by_token: Some(client), by_sso }, tasks).link(""))
     }
 }
 

@@ -10,8 +10,9 @@ use crate::config::Settings;
 use crate::session::local_socket;
 
 /// Each section, and the source file that defines its struct.
-const SECTIONS: [(&str, &str); 4] = [
+const SECTIONS: [(&str, &str); 5] = [
     ("server", include_str!("../config/server.rs")),
+    ("server.sso", include_str!("../config/sso.rs")),
     ("agent", include_str!("../config/agent.rs")),
     ("policy", include_str!("../../../executors/src/policy.rs")),
     ("log", include_str!("../../../lib/daemon/src/telemetry.rs")),
@@ -31,7 +32,9 @@ pub(super) fn page() -> String {
     for (section, source) in SECTIONS {
         text += &format!("\n## [{section}]\n\n| Key | Default | Description |\n|---|---|---|\n");
         for (key, default, _) in defaults.settings() {
-            let Some(field) = key.strip_prefix(&format!("{section}.")) else { continue };
+            let Some((_, field)) = key.rsplit_once('.').filter(|(parent, _)| *parent == section) else {
+                continue;
+            };
             let default = default.map(|value| format!("`{value}`")).unwrap_or_default();
             text += &format!("| `{field}` | {default} | {} |\n", comment(source, field));
             rows += 1;

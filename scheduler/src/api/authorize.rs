@@ -22,6 +22,7 @@ use tracing::field::display;
 use super::tasks::broker::ExecBroker;
 use super::{error_status, failed};
 use crate::auth::known_agents::KnownAgents;
+use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
 use crate::auth::{
     Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
@@ -64,6 +65,21 @@ impl Authorizer {
             .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
         span.record("caller", &grant.caller().subject);
         Ok((Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() }, request.into_inner()))
+    }
+
+    /// Returns the single sign-on subsystem, which requests use before they are authorized.
+    pub(super) fn sso(&self) -> Result<&Sso, Status> {
+        let message = "cannot sign in: this server has no single sign-on; log in with a token, or ask an operator to \
+                       configure `server.sso`";
+        self.0.sso.as_ref().ok_or_else(|| error_status(ErrorCode::NotReady, message))
+    }
+
+    /// Authorizes the creation of the token for a user whom the identity provider has authenticated.
+    pub(super) fn admit_sign_in(&self, sign_in: &SignIn, from: String) -> Result<Authorized<'_>, Status> {
+        let issuer = Caller { from, ..Caller::new(sign_in.subject.clone(), Scope::Everything, Role::Admin) };
+        let grant = authorize(&issuer, Action::Manage, Resource::within(&sign_in.tenant))
+            .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
+        Ok(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
 
     /// Authorizes a request that has a signature instead of credentials. If `is_signed` accepts the
@@ -237,6 +253,7 @@ pub struct Subsystems {
     /// Connected agents that have authenticated.
     pub known_agents: KnownAgents,
     pub token_use: TokenUse,
+    pub sso: Option<Sso>,
     pub hub: LogHub,
     pub task_logs: TaskLogs,
     pub exec_broker: ExecBroker,

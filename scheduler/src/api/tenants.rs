@@ -3,6 +3,7 @@
 mod audit;
 mod queue;
 mod secrets;
+mod sso;
 mod tokens;
 
 use berth_proto::convert::tenant;

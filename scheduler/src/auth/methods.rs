@@ -120,8 +120,9 @@ const PUBLIC: &[&str] = &[
     "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
-/// A method that authenticates by request signature, which its handler verifies.
-const SIGNED: &str = "berth.v1.Events/EmitSigned";
+/// Methods whose handlers authenticate the caller, by a request signature or through the identity provider.
+const SELF_AUTHENTICATING: &[&str] =
+    &["berth.v1.Events/EmitSigned", "berth.v1.Sso/Begin", "berth.v1.Sso/Finish"];
 
 /// The access rule of a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,7 +139,9 @@ pub(crate) fn access_rule(path: &str) -> Option<AccessRule> {
     // Most names differ in length, so a linear search is cheaper than hashing.
     let action =
         METHODS.iter().find(|(known, _)| *known == name).map(|(_, action)| AccessRule::Action(*action));
-    action.or_else(|| (name == SIGNED || PUBLIC.contains(&name)).then_some(AccessRule::Public))
+    action.or_else(|| {
+        (SELF_AUTHENTICATING.contains(&name) || PUBLIC.contains(&name)).then_some(AccessRule::Public)
+    })
 }
 
 #[cfg(test)]
@@ -158,8 +161,12 @@ mod tests {
             })
         });
         let served: BTreeSet<String> = methods.collect();
-        let known: BTreeSet<String> =
-            METHODS.iter().map(|(name, _)| *name).chain([SIGNED]).map(str::to_owned).collect();
+        let known: BTreeSet<String> = METHODS
+            .iter()
+            .map(|(name, _)| *name)
+            .chain(SELF_AUTHENTICATING.iter().copied())
+            .map(str::to_owned)
+            .collect();
         assert_eq!(served, known);
     }
 

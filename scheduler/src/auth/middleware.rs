@@ -18,7 +18,7 @@ use super::listener::ClientConnection;
 use super::rejections::Rejection;
 use super::{
     AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Identity, Peer, Rejections, Resource,
-    TokenUse, access_rule, authorize, check_role, relayed,
+    Source, TokenUse, access_rule, authorize, check_role, relayed,
 };
 
 /// Maximum message size of a service that has a method without authentication. The decoder allocates the size that
@@ -151,7 +151,7 @@ impl Guard {
             Some(ClientConnection { peer, connection }) => (peer, Some(connection)),
             None => (Peer::unknown(), None),
         };
-        let (from, security) = relayed::source(&parts.headers, &peer);
+        let Source { from, security } = relayed::source(&parts.headers, &peer);
         let rule = access_rule(parts.uri.path());
         let mut caller = self.identify.identify(&parts.headers, peer.clone());
         if caller == Err(AuthError::StaleState) && matches!(rule, Some(AccessRule::Action(_))) {
@@ -170,6 +170,7 @@ impl Guard {
             .map_or(Ok(()), |connection| account(&connection, caller.as_ref().ok(), rule))
             .and_then(|()| check(parts, rule, &caller));
         parts.extensions.insert(peer);
+        parts.extensions.insert(Source { from: from.clone(), security });
         Admission { from, caller: caller.ok(), verdict }
     }
 

@@ -7,12 +7,19 @@ use http::HeaderMap;
 
 use super::{ConnectionSecurity, Identity, Peer};
 
-/// Returns a request's client address and connection security.
-pub(super) fn source(headers: &HeaderMap, peer: &Peer) -> (String, ConnectionSecurity) {
+/// Where a request came from. The auth middleware adds this to every request.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    /// The client's address, `local` for the Unix socket, or empty if unknown.
+    pub(crate) from: String,
+    pub(crate) security: ConnectionSecurity,
+}
+
+pub(super) fn source(headers: &HeaderMap, peer: &Peer) -> Source {
     let claim = headers.get(RELAYED_HEADER).filter(|_| may_relay(peer));
     match claim.and_then(|address| address.to_str().ok()?.parse::<IpAddr>().ok()) {
-        Some(address) => (address.to_string(), ConnectionSecurity::Private),
-        None => (peer.address(), peer.security()),
+        Some(address) => Source { from: address.to_string(), security: ConnectionSecurity::Private },
+        None => Source { from: peer.address(), security: peer.security() },
     }
 }
 
@@ -55,7 +62,7 @@ mod tests {
             (remote_peer(Some(Identity::Node("n1".to_owned()))), "10.0.0.1"),
             (remote_peer(None), "10.0.0.1"),
         ] {
-            assert_eq!(source(&headers, &peer).0, recorded, "{peer:?}");
+            assert_eq!(source(&headers, &peer).from, recorded, "{peer:?}");
         }
         strip_untrusted_header(&mut headers, &Peer::Local { user: own + 1 });
         assert!(headers.is_empty());

@@ -25,6 +25,7 @@ use berth_proto::v1::recovery_server::RecoveryServer;
 use berth_proto::v1::runs_server::RunsServer;
 use berth_proto::v1::search_server::SearchServer;
 use berth_proto::v1::secrets_server::SecretsServer;
+use berth_proto::v1::sso_server::SsoServer;
 use berth_proto::v1::tasks_server::TasksServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
@@ -87,6 +88,9 @@ pub(super) fn routes(
         )
         .add_service(TenantsServer::from_arc(Arc::clone(&api)))
         .add_service(TokensServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            SsoServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),
+        )
         .add_service(AuditServer::from_arc(Arc::clone(&api)))
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
         .add_service(NotificationsServer::from_arc(Arc::clone(&api)))

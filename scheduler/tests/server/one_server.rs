@@ -61,6 +61,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         channels: None,
         providers: None,
         ui_url: None,
+        sso: None,
         logs: Default::default(),
     }
 }

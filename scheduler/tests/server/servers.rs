@@ -65,6 +65,7 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> C
         channels: None,
         providers: None,
         ui_url: None,
+        sso: None,
         logs: Default::default(),
     }
 }

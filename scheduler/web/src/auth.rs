@@ -13,7 +13,7 @@ use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
-use berth_client::{Client, RetryMode};
+use berth_client::{Client, RetryMode, SsoRedirect};
 use berth_listener::{Connection, Source};
 use berth_proto::v1::{EmitReply, EmitSignedRequest, ListTenantsRequest};
 use prost::Message;
@@ -33,15 +33,20 @@ pub(crate) const CSRF_HEADER: &str = "berth-csrf";
 /// the wall clock, which keeps advancing while a laptop sleeps. A timer set for the expiry time would fire
 /// late.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const SIGN_IN_BYTES_MAX: usize = 1 << 10;
+/// Authorization codes can be a few kilobytes long.
+const SIGN_IN_BYTES_MAX: usize = 8 << 10;
+/// The page to which the identity provider redirects. The UI reads the query, and passes it to [`sign_in`].
+const SSO_REDIRECT_PATH: &str = "/sso";
 
 /// The enabled authentication methods.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LoginMethods {
     /// Enables login by one-time link. The browser that opens the link acts with this client's permissions.
     pub by_link: Option<Client>,
     /// Enables login by bearer token. This client forwards each caller's token; see [`Client::relaying`].
     pub by_token: Option<Client>,
+    /// Enables single sign-on, through the server behind `by_token`.
+    pub by_sso: bool,
 }
 
 /// The body of a sign-in request.
@@ -50,6 +55,7 @@ pub struct LoginMethods {
 pub(crate) enum SignIn {
     Code(String),
     Token(String),
+    Sso { code: String, verifier: String, tenant: String },
 }
 
 /// The headers, origin and peer address of a request.
@@ -191,6 +197,18 @@ impl Authenticator {
         }
     }
 
+    /// Returns the client that forwards a browser's single sign-on requests.
+    fn sso_client(&self, request: &RequestInfo) -> Result<Client, ApiError> {
+        let client = self.login_methods.by_token.as_ref().filter(|_| self.login_methods.by_sso);
+        Ok(client.ok_or_else(|| self.unauthenticated())?.relaying(None, request.address)?)
+    }
+
+    async fn create_session(&self, token: &str, request: &RequestInfo) -> Result<Secrets, ApiError> {
+        let identity = Identity::Token(token.to_owned());
+        let tenant = self.client(&identity, request)?.who_am_i().await?.tenant;
+        Ok(self.sessions().create(identity, tenant, SystemTime::now()))
+    }
+
     fn unauthenticated(&self) -> ApiError {
         let message = if self.accepts_tokens() {
             "authentication required; sign in, or send `Authorization: Bearer TOKEN` with a \
@@ -207,6 +225,10 @@ impl Authenticator {
 }
 
 impl RequestInfo {
+    fn redirect_uri(&self) -> String {
+        format!("{}{SSO_REDIRECT_PATH}", self.origin)
+    }
+
     fn token(&self) -> Option<&str> {
         let (scheme, token) = self.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -226,12 +248,23 @@ impl RequestInfo {
     }
 }
 
-/// Handles `GET /v1/session`, which reports whether this listener accepts tokens.
+/// Handles `GET /v1/session`, which reports the sign-in methods of this listener.
 pub(crate) async fn describe(State(authenticator): State<Arc<Authenticator>>) -> Response {
-    response::json(&json!({ "accepts_tokens": authenticator.accepts_tokens() }))
+    let (accepts_tokens, accepts_sso) = (authenticator.accepts_tokens(), authenticator.login_methods.by_sso);
+    response::json(&json!({ "accepts_tokens": accepts_tokens, "accepts_sso": accepts_sso }))
 }
 
-/// Handles `POST /v1/session`, which signs a browser in with a token or a login link's code.
+/// Handles `POST /v1/session/sso`, which starts a single sign-on. The browser keeps its state.
+pub(crate) async fn begin_sso(
+    State(authenticator): State<Arc<Authenticator>>,
+    request: RequestInfo,
+) -> Result<Response, ApiError> {
+    let begun = authenticator.sso_client(&request)?.begin_sso(&request.redirect_uri()).await?;
+    Ok(response::json(&berth_json::render(&begun)))
+}
+
+/// Handles `POST /v1/session`, which signs a browser in with a token, a login link's code or the result of a
+/// single sign-on.
 pub(crate) async fn sign_in(
     State(authenticator): State<Arc<Authenticator>>,
     request: RequestInfo,
@@ -245,10 +278,11 @@ pub(crate) async fn sign_in(
                 ApiError::new(StatusCode::UNAUTHORIZED, message)
             })?
         }
-        SignIn::Token(token) => {
-            let identity = Identity::Token(token.trim().to_owned());
-            let tenant = authenticator.client(&identity, &request)?.who_am_i().await?.tenant;
-            authenticator.sessions().create(identity, tenant, SystemTime::now())
+        SignIn::Token(token) => authenticator.create_session(token.trim(), &request).await?,
+        SignIn::Sso { code, verifier, tenant } => {
+            let redirect = SsoRedirect { redirect_uri: request.redirect_uri(), code, verifier, tenant };
+            let issued = authenticator.sso_client(&request)?.finish_sso(redirect).await?;
+            authenticator.create_session(&issued.token, &request).await?
         }
     };
     Ok(with_cookie(&json!({ "csrf_token": csrf_token }), &request.origin, &cookie, LIFETIME))

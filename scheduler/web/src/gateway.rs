@@ -40,6 +40,7 @@ pub(crate) fn router(origins: Origins, authenticator: Arc<Authenticator>) -> Rou
     Router::new()
         .merge(authenticated)
         .route("/v1/session", session)
+        .route("/v1/session/sso", unrouted().post(auth::begin_sso))
         .route("/v1/openapi.json", api().get(openapi::get))
         .route("/v1/hooks/", unrouted().post(webhook))
         .route("/v1/hooks/{*event}", unrouted().post(webhook))

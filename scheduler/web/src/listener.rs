@@ -187,7 +187,7 @@ mod tests {
     #[tokio::test]
     async fn closes_connection_when_client_stops_reading() {
         let address: std::net::SocketAddr = "127.0.0.1:80".parse().unwrap();
-        let (authenticator, _) = Authenticator::new(LoginMethods { by_link: None, by_token: None });
+        let (authenticator, _) = Authenticator::new(LoginMethods::default());
         let router = gateway::router(Origins::new(None, address, false), Arc::new(authenticator));
         let connection = Limiter::new("test", LIMITS).admit(address.ip().into());
         let (mut caller, stream) = duplex(64);

@@ -2,6 +2,7 @@
 
 import "./rest.js";
 import "./pages.js";
+import "./sso.js";
 import "./lineage.js";
 import "./scale.js";
 import "./failover.js";

@@ -64,7 +64,7 @@ export async function send(method, target, body) {
 
 export const request = async (method, target, body) => (await send(method, target, body)).json();
 
-/** Starts a session with `{ code }` or `{ token }`. */
+/** Starts a session with `{ code }`, `{ token }` or `{ sso }`. */
 export async function signIn(credentials) {
   localStorage.setItem(CSRF_KEY, (await request("POST", "/v1/session", credentials)).csrf_token);
 }

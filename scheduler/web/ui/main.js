@@ -5,6 +5,7 @@ import { Caller } from "./caller.js";
 import { Layout } from "./layout.js";
 import { SignIn } from "./pages/sign-in.js";
 import { useEvent } from "./router.js";
+import { takeSsoRedirect } from "./sso.js";
 import { html, render, useLayoutEffect, useState } from "./ui.js";
 
 const SESSION_ENDED = { message: "Your session has ended. Sign in again to continue." };
@@ -30,7 +31,13 @@ async function authenticate(credentials) {
 function App() {
   const [state, setState] = useState(null);
   const startSession = (credentials) => void authenticate(credentials).then(setState);
-  useLayoutEffect(() => startSession(takeCode()), []);
+  useLayoutEffect(() => {
+    try {
+      startSession(takeSsoRedirect() ?? takeCode());
+    } catch (error) {
+      setState({ error });
+    }
+  }, []);
   useEvent("hashchange", () => startSession(takeCode()));
   useEvent("storage", (event) => event.key === CSRF_KEY && startSession());
   useEvent(SIGNED_OUT, () => state?.caller && setState({ error: SESSION_ENDED }));

@@ -49,6 +49,7 @@ mod nodes;
 mod notifications;
 mod operator;
 mod runs;
+mod sso;
 mod tasks;
 mod tenants;
 
@@ -74,6 +75,7 @@ pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};
 pub use runs::{Cancel, Retry, RunFilter, TaskFilter};
+pub use sso::{SsoRedirect, SsoToken};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
 
 /// The type of [`Config::epoch`].

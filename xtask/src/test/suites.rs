@@ -154,8 +154,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "web",
-        about: "the web UI in Chromium, and the REST API",
-        steps: &[other("web", &[Chromium], |context| node::test_web_ui(context, "suite.js"))],
+        about: "the web UI in Chromium, the REST API, and single sign-on",
+        steps: &[
+            tests("single sign-on", &[OidcProvider], "sso", &[]),
+            other("web", &[Chromium, OidcProvider], |context| node::test_web_ui(context, "suite.js")),
+        ],
     },
     Suite {
         name: "python",

@@ -1,5 +1,7 @@
 //! `berth login` and `berth whoami`
 
+mod sso;
+
 use std::io::{self, BufRead, IsTerminal};
 
 use berth_client::api::WhoAmIReply;
@@ -16,12 +18,14 @@ use crate::session::cache::is_same_server;
 use crate::session::contexts::{Context, Contexts, DEFAULT_CONTEXT, SERVER_VARIABLE};
 
 /// Prompts for a token, or reads it from stdin, and saves it in the current context along with the server
-/// addresses.
+/// addresses. With --sso, gets a short-lived token by signing in to your organization's identity provider.
 #[derive(Debug, Args)]
 pub(crate) struct Login {
     /// Context to save the token in [default: the current context]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    #[command(flatten)]
+    sso: sso::Options,
 }
 
 impl Login {
@@ -34,7 +38,11 @@ impl Login {
             Some(context) if !session.has_explicit_servers() => context.servers.clone(),
             _ => session.config()?.endpoints,
         };
-        let token = read_token()?;
+        let token = if self.sso.enabled {
+            self.sso.sign_in(session, &servers, contexts.all.get(&name)).await?
+        } else {
+            read_token()?
+        };
         let client = Client::connect(Config::new(servers.clone()).token(&token))?;
         let caller = client.who_am_i().await?;
         // Save every server's address, so that the context still works when one is down.

@@ -43,7 +43,8 @@ impl Ui {
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let listener = web_ui::bind_loopback(self.port.unwrap_or(0)).await?;
-        let mut ui = listener.serve(LoginMethods { by_link: Some(client), by_token: None }, &tasks);
+        let mut ui =
+            listener.serve(LoginMethods { by_link: Some(client), ..LoginMethods::default() }, &tasks);
         let print = |link: &str| {
             if session.output.is_json() {
                 session.output.json_line(&json!({ "link": link, "subject": subject }))
@@ -76,7 +77,7 @@ impl Ui {
 
 /// Opens `link` in a browser through a private HTML file that redirects to it. Passing the link as an
 /// argument would expose it to other users in the process list.
-fn open(link: &str) -> io::Result<NamedTempFile> {
+pub(crate) fn open(link: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix("berth-ui-").suffix(".html").tempfile()?;
     write!(file, r#"<!doctype html><title>Berth</title><meta http-equiv="refresh" content="0;url={link}">"#)?;
     let mut browser = Command::new("xdg-open");

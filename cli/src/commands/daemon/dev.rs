@@ -136,7 +136,8 @@ impl Dev {
         match &self.run {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
-                let login_methods = LoginMethods { by_link: Some(client.clone()), by_token: Some(client) };
+                let login_methods =
+                    LoginMethods { by_link: Some(client.clone()), by_token: Some(client), by_sso: false };
                 let link = ui.map(|ui| ui.serve(login_methods, tasks).link("/")).unwrap_or_default();
                 let is_default = session
                     .config()

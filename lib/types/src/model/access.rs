@@ -80,6 +80,22 @@ impl Role {
         }
     }
 
+    /// Checks whether a token can have this role with a tenant, or without one.
+    ///
+    /// # Errors
+    /// Returns the reason why it cannot.
+    pub fn check_scope(self, has_tenant: bool) -> Result<(), String> {
+        match self {
+            Role::Operator | Role::Node | Role::Server if has_tenant => {
+                Err(format!("the {self} role is cluster-wide and cannot be scoped to a tenant"))
+            }
+            Role::Admin if !has_tenant => {
+                Err("the admin role requires a tenant; use the operator role for cluster-wide access".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether this role has all the permissions of `other`.
     pub fn includes(self, other: Role) -> bool {
         // The node and server roles are outside the hierarchy of user roles, and neither includes the other.

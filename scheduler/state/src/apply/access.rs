@@ -39,20 +39,7 @@ impl Change<'_> {
             )));
         }
         let tenant = self.token_tenant(&spec.tenant)?;
-        match (spec.role, tenant) {
-            (Role::Operator | Role::Node | Role::Server, Some(_)) => {
-                return Err(Rejection::Invalid(format!(
-                    "the {} role is cluster-wide and cannot be scoped to a tenant",
-                    spec.role
-                )));
-            }
-            (Role::Admin, None) => {
-                return Err(Rejection::Invalid(
-                    "the admin role requires a tenant; use the operator role for cluster-wide access".into(),
-                ));
-            }
-            _ => {}
-        }
+        spec.role.check_scope(tenant.is_some()).map_err(Rejection::Invalid)?;
         if spec.role != Role::Node && spec.join != JoinTerms::default() {
             return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
         }

@@ -177,6 +177,8 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Tokens/List", None),
         ("berth.v1.Tokens/Revoke", Some(ErrorCode::UnknownToken)),
         ("berth.v1.Tokens/WhoAmI", None),
+        ("berth.v1.Sso/Begin", Some(ErrorCode::NotReady)),
+        ("berth.v1.Sso/Finish", Some(ErrorCode::NotReady)),
         ("berth.v1.Audit/List", None),
         ("berth.v1.Join/JoinNode", Some(Invalid)),
         ("berth.v1.Join/RenewNode", Some(Invalid)),
@@ -283,8 +285,8 @@ async fn every_method_enforces_its_role() {
             ("server", &[Action::JoinServer]),
         ] {
             let result = cluster.call(TestCaller { role, scope: None }, method).await;
-            // Signed webhooks are authorized by their signature, so they have no entry in `actions` and
-            // ignore roles.
+            // The handlers of signed webhooks and sign-ins authenticate their callers, so these methods have
+            // no entry in `actions` and ignore roles.
             if actions.get(method).is_some_and(|action| !allowed.contains(action)) {
                 assert_eq!(failure(result), denied(), "{method} for a {role}");
                 continue;

@@ -32,8 +32,11 @@ impl Fixture {
         let address = "127.0.0.1:7080".parse().unwrap();
         let config = Config::new(["unix:/nonexistent/berth.sock"]).deadline(Duration::from_millis(1));
         let client = Client::connect(config).unwrap();
-        let (authenticator, code) =
-            Authenticator::new(LoginMethods { by_link: Some(client.clone()), by_token: Some(client) });
+        let (authenticator, code) = Authenticator::new(LoginMethods {
+            by_link: Some(client.clone()),
+            by_token: Some(client),
+            by_sso: true,
+        });
         let mut fixture = Fixture {
             router: router(Origins::new(None, address, false), Arc::new(authenticator)),
             connection: Limiter::new("test", LIMITS).admit(address.ip().into()),
@@ -184,7 +187,7 @@ async fn a_session_requires_both_the_cookie_and_the_csrf_token() {
 async fn bodies_have_size_limits() {
     let fixture = Fixture::new().await;
     for (line, limit, status_at_limit) in [
-        ("POST /v1/session", 1 << 10, 400),
+        ("POST /v1/session", 8 << 10, 400),
         ("POST /v1/hooks/acme/order", 4 << 10, FORWARDED),
         ("POST /v1/jobs/a/b", 2 << 20, 400),
         ("POST /v1/live", 2 << 20, 400),
@@ -239,6 +242,8 @@ async fn public_routes_need_no_authentication() {
         ("GET /docs/none.html", 404, "application/json"),
         ("GET /v1/openapi.json", 200, "application/json"),
         ("GET /v1/session", 200, "application/json"),
+        ("GET /sso?code=a&state=b", 200, "text/html"),
+        ("POST /v1/session/sso", FORWARDED, "application/json"),
         ("POST /v1/hooks/", 400, "application/json"),
         ("POST /v1/hooks/acme", 400, "application/json"),
     ] {

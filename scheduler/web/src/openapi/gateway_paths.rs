@@ -12,6 +12,7 @@ pub(super) fn paths(schemas: &mut Schemas) -> Value {
         "/v1/hooks/{tenant}/{name}": { "post": webhook(schemas) },
         "/v1/live": { "post": live() },
         "/v1/session": session(),
+        "/v1/session/sso": { "post": begin_sso(schemas) },
     })
 }
 
@@ -77,8 +78,20 @@ fn live() -> Value {
         "description": "Subscribes to multiple GET requests (topics) over one stream. Whenever the response for a \
             topic changes, a line is sent with `topic` and either `data` or `error`. An empty object is \
             sent every five seconds as a heartbeat.",
-        "requestBody": body(&single_field("topics", &topics)),
+        "requestBody": body(&object(&["topics"], &topics)),
         "responses": responses(JSON_LINES, &json!({ "type": "object", "properties": line })),
+    })
+}
+
+fn begin_sso(schemas: &mut Schemas) -> Value {
+    let reply = DESCRIPTORS.get_message_by_name("berth.v1.BeginSsoReply").expect("defined in sso.proto");
+    json!({
+        "operationId": "Session_BeginSso",
+        "tags": ["Session"],
+        "description": "Starts a single sign-on. The identity provider redirects the browser to /sso, with the code \
+            for POST /v1/session.",
+        "security": [],
+        "responses": responses(JSON, &schemas.describe(&reply)),
     })
 }
 
@@ -92,27 +105,29 @@ fn session() -> Value {
             "responses": responses(JSON, reply),
         })
     };
-    let text = |name| single_field(name, &json!({ "type": "string" }));
-    let methods = single_field("accepts_tokens", &json!({ "type": "boolean" }));
+    let text = |name| object(&[name], &json!({ "type": "string" }));
+    let methods = object(&["accepts_tokens", "accepts_sso"], &json!({ "type": "boolean" }));
     let get = operation(
         "GetOptions",
-        "Returns whether users can sign in with a token, or only with a one-time login link.",
+        "Returns whether users can sign in with a token or by single sign-on. Otherwise, they need a one-time login link.",
         &methods,
     );
     let mut post = operation(
         "Create",
-        "Signs in with a token or a login link's code, and sets the session cookie.",
+        "Signs in with a token, a login link's code or the result of a single sign-on, and sets the session cookie.",
         &text("csrf_token"),
     );
-    post["requestBody"] = body(&json!({ "oneOf": [text("token"), text("code")] }));
+    let sso = object(&["sso"], &object(&["code", "verifier", "tenant"], &json!({ "type": "string" })));
+    post["requestBody"] = body(&json!({ "oneOf": [text("token"), text("code"), sso] }));
     let mut delete = operation("Delete", "Ends the caller's session, if any.", &json!({ "type": "object" }));
     delete["security"] = json!([{ "session": [] }, {}]);
     json!({ "get": get, "post": post, "delete": delete })
 }
 
-/// Returns the schema of an object with exactly one field.
-fn single_field(name: &str, schema: &Value) -> Value {
-    json!({ "type": "object", "properties": { name: schema }, "required": [name], "additionalProperties": false })
+/// Returns the schema of an object with exactly these fields, all of the same type.
+fn object(names: &[&str], schema: &Value) -> Value {
+    let properties: Value = names.iter().map(|name| (*name, schema.clone())).collect();
+    json!({ "type": "object", "properties": properties, "required": names, "additionalProperties": false })
 }
 
 fn body(schema: &Value) -> Value {

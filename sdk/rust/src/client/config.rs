@@ -16,6 +16,8 @@ pub struct Config {
     pub endpoints: Vec<String>,
     /// A bearer token. It authenticates the client, and pins the CA that the client trusts.
     pub token: Option<String>,
+    /// The fingerprint of the CA to trust if there is no token that pins one, as before single sign-on.
+    pub ca_fingerprint: Option<String>,
     /// TLS client credentials, which agents and servers use instead of a token.
     pub keys: Option<Arc<Credentials>>,
     /// The latest cluster epoch that the client has seen. A restore starts a new epoch, and a server left
@@ -46,6 +48,7 @@ impl Config {
         Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             token: None,
+            ca_fingerprint: None,
             keys: None,
             epoch: KnownEpoch::default(),
             deadline: Duration::from_secs(15),
@@ -77,6 +80,7 @@ impl fmt::Debug for Config {
         f.debug_struct("Config")
             .field("endpoints", &self.endpoints)
             .field("has_token", &self.token.is_some())
+            .field("ca_fingerprint", &self.ca_fingerprint)
             .field("keys", &self.keys)
             .field("epoch", &self.epoch)
             .field("deadline", &self.deadline)

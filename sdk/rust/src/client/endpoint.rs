@@ -101,6 +101,11 @@ impl Endpoint {
         self.name.starts_with(SOCKET_PREFIX)
     }
 
+    /// Returns true if nobody on the network can read the connection or pose as the server.
+    pub(crate) fn is_private(&self) -> bool {
+        !matches!(self.dialer, Dialer::Plain) || is_same_host(&self.address)
+    }
+
     /// Returns true if a server responds at this address, even with an error.
     pub(crate) async fn is_reachable(&self) -> bool {
         let mut client = Grpc::new(self.connection(None));
@@ -140,7 +145,7 @@ fn is_same_host(address: &Address) -> bool {
 /// credentials. If neither pins a CA, connections are unencrypted.
 fn dialer(config: &Config) -> Result<Dialer, String> {
     let ca = config.token.as_deref().and_then(|token| bearer::split_token(token).1);
-    let ca = ca.map(str::parse::<Fingerprint>).transpose();
+    let ca = ca.or(config.ca_fingerprint.as_deref()).map(str::parse::<Fingerprint>).transpose();
     let ca = ca.map_err(|error| {
         format!("invalid token: cannot parse the CA fingerprint (the part after the dot): {error}")
     })?;

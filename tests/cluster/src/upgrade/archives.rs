@@ -151,6 +151,7 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
     raft.snapshots.every_entries = 1;
     let config = Config {
         ui_url: None,
+        sso: None,
         logs: Default::default(),
         data_dir: stopped.data_dir.clone(),
         listen: stopped.clients,

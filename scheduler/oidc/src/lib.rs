@@ -1,0 +1,194 @@
+//! An OpenID Connect relying party for the authorization code flow (OpenID Connect Core 1.0, section 3.1) with PKCE
+//! (RFC 7636). The `openidconnect` crate implements the protocol and verifies ID tokens.
+//!
+//! No state is kept between the two halves of a sign-in. The client holds the PKCE verifier, and the nonce is the
+//! verifier's hash (Core, section 15.5.2), so an ID token is accepted only from the client that started its sign-in.
+
+#![forbid(unsafe_code)]
+
+mod claims;
+mod http;
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use berth_daemon::tasks::with_causes;
+use berth_scheduler::auth::sso::{Challenge, IdentityProvider, Proof, ProviderError, User};
+use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreIdToken, CoreProviderMetadata};
+use openidconnect::{
+    AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
+    EndpointNotSet, EndpointSet, IssuerUrl, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope,
+    TokenResponse as _,
+};
+
+use crate::http::HttpClient;
+
+/// How long the provider's metadata and signing keys are cached.
+const METADATA_LIFETIME: Duration = Duration::from_secs(300);
+/// The lengths that RFC 7636 allows. The library panics on others.
+const VERIFIER_BYTES: RangeInclusive<usize> = 43..=128;
+
+/// A client that was configured from the provider's metadata.
+type Client = CoreClient<
+    EndpointSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointMaybeSet,
+    EndpointMaybeSet,
+>;
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The provider's issuer URL, exactly as in its ID tokens.
+    pub issuer: String,
+    pub client_id: String,
+    /// A file with the client secret. It is read for each sign-in, so that it can be replaced. `None` for a public
+    /// client.
+    pub client_secret_file: Option<PathBuf>,
+    /// A PEM file with the CAs to trust instead of the host's.
+    pub ca_file: Option<PathBuf>,
+    /// The scopes to request in addition to `openid`.
+    pub scopes: Vec<String>,
+    pub username_claim: String,
+    pub groups_claim: String,
+}
+
+/// Messages include their causes, because clients receive only the text.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid issuer `{0}`; use an https:// URL")]
+    Issuer(String),
+    #[error("cannot read {}: {cause}", path.display())]
+    File { path: PathBuf, cause: io::Error },
+    #[error("found no CA certificates; set `server.sso.ca_file` to a PEM file, or install `ca-certificates`")]
+    NoCaCertificates,
+    #[error("invalid {0}")]
+    Request(&'static str),
+    #[error(
+        "cannot get the identity provider's metadata: {0}; check `server.sso.issuer` and `server.sso.ca_file`"
+    )]
+    Discovery(String),
+    #[error("cannot redeem the authorization code: {0}")]
+    Exchange(String),
+    #[error("cannot verify the ID token: {}", with_causes(.0))]
+    Verification(ClaimsVerificationError),
+    #[error("the ID token has no usable `{0}` claim; configure the identity provider to include it")]
+    Claim(String),
+    #[error(
+        "the user has too many groups to list in an ID token; configure the identity provider to send only the \
+         groups that are assigned to this application"
+    )]
+    TooManyGroups,
+}
+
+/// An OpenID Connect provider. It is first contacted at a sign-in, so a server can start while it is down.
+#[derive(Debug)]
+pub struct Provider {
+    config: Config,
+    issuer: IssuerUrl,
+    http: HttpClient,
+    metadata: Mutex<Option<(Instant, Arc<CoreProviderMetadata>)>>,
+}
+
+impl Provider {
+    /// Checks the configuration and loads the CA certificates, using blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if the issuer is not an HTTPS URL or a file cannot be read.
+    pub fn new(config: Config) -> Result<Provider, Error> {
+        let issuer = IssuerUrl::new(config.issuer.clone()).ok().filter(|url| url.url().scheme() == "https");
+        let issuer = issuer.ok_or_else(|| Error::Issuer(config.issuer.clone()))?;
+        let http = HttpClient::new(config.ca_file.as_deref())?;
+        let provider = Provider { config, issuer, http, metadata: Mutex::default() };
+        provider.client_secret()?;
+        Ok(provider)
+    }
+
+    fn client_secret(&self) -> Result<Option<ClientSecret>, Error> {
+        let Some(path) = &self.config.client_secret_file else { return Ok(None) };
+        let text = fs::read_to_string(path).map_err(|cause| Error::File { path: path.clone(), cause })?;
+        Ok(Some(ClientSecret::new(text.trim().to_owned())))
+    }
+
+    fn client(&self, redirect_uri: &str) -> Result<Client, Error> {
+        let redirect =
+            RedirectUrl::new(redirect_uri.to_owned()).map_err(|_| Error::Request("redirect URI"))?;
+        let (metadata, id) = (self.metadata()?, ClientId::new(self.config.client_id.clone()));
+        let client = CoreClient::from_provider_metadata((*metadata).clone(), id, self.client_secret()?);
+        Ok(client.set_redirect_uri(redirect))
+    }
+
+    fn metadata(&self) -> Result<Arc<CoreProviderMetadata>, Error> {
+        if let Some((fetched, metadata)) = &*self.cache()
+            && fetched.elapsed() < METADATA_LIFETIME
+        {
+            return Ok(Arc::clone(metadata));
+        }
+        let metadata = CoreProviderMetadata::discover(&self.issuer, &self.http);
+        let metadata = Arc::new(metadata.map_err(|error| Error::Discovery(with_causes(&error)))?);
+        *self.cache() = Some((Instant::now(), Arc::clone(&metadata)));
+        Ok(metadata)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Option<(Instant, Arc<CoreProviderMetadata>)>> {
+        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn redeem(&self, proof: &Proof) -> Result<CoreIdToken, Error> {
+        let failed = |error: &(dyn std::error::Error + 'static)| Error::Exchange(with_causes(error));
+        let client = self.client(&proof.redirect_uri)?;
+        let request = client.exchange_code(AuthorizationCode::new(proof.code.clone()));
+        let request = request.map_err(|error| failed(&error))?;
+        let response =
+            request.set_pkce_verifier(PkceCodeVerifier::new(proof.verifier.clone())).request(&self.http);
+        let id_token = response.map_err(|error| failed(&error))?.id_token().cloned();
+        id_token.ok_or_else(|| Error::Exchange("the response has no ID token".to_owned()))
+    }
+
+    /// Checks an ID token's signature, issuer, audience, expiry and nonce, and returns its user.
+    fn verify(&self, id_token: &CoreIdToken, proof: &Proof, nonce: &Nonce) -> Result<User, Error> {
+        let client = self.client(&proof.redirect_uri)?;
+        let id_token: claims::IdToken = claims::reparse(id_token)?;
+        let verified = id_token.claims(&client.id_token_verifier(), nonce).map_err(Error::Verification)?;
+        claims::user(verified, &self.config)
+    }
+}
+
+impl IdentityProvider for Provider {
+    fn begin(&self, redirect_uri: &str) -> Result<Challenge, ProviderError> {
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let nonce = nonce_for(&challenge);
+        let (url, state, _) = self
+            .client(redirect_uri)?
+            .authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, || nonce)
+            .add_scopes(self.config.scopes.iter().cloned().map(Scope::new))
+            .set_pkce_challenge(challenge)
+            .url();
+        Ok(Challenge { url: url.into(), state: state.into_secret(), verifier: verifier.into_secret() })
+    }
+
+    fn finish(&self, proof: &Proof) -> Result<User, ProviderError> {
+        if !VERIFIER_BYTES.contains(&proof.verifier.len()) {
+            return Err(Error::Request("code verifier").into());
+        }
+        let verifier = PkceCodeVerifier::new(proof.verifier.clone());
+        let nonce = nonce_for(&PkceCodeChallenge::from_code_verifier_sha256(&verifier));
+        let id_token = self.redeem(proof)?;
+        match self.verify(&id_token, proof, &nonce) {
+            // The provider may have rotated its keys since they were cached.
+            Err(Error::Verification(ClaimsVerificationError::SignatureVerification(_))) => {
+                *self.cache() = None;
+                Ok(self.verify(&id_token, proof, &nonce)?)
+            }
+            verified => Ok(verified?),
+        }
+    }
+}
+
+fn nonce_for(challenge: &PkceCodeChallenge) -> Nonce {
+    Nonce::new(challenge.as_str().to_owned())
+}

@@ -1,0 +1,74 @@
+//! The `Sso` service.
+
+use berth_proto::convert::token::parse_hash;
+use berth_proto::v1::sso_server::Sso;
+use berth_proto::v1::{self, ErrorCode};
+use berth_types::command::{Command, TokenSpec};
+use berth_types::id::{RequestId, TokenHash};
+use berth_types::model::JoinTerms;
+use tonic::{Request, Response, Status};
+
+use super::tokens::ca_fingerprint;
+use crate::api::{Api, error_status, malformed};
+use crate::auth::sso::{Challenge, Error, Proof, SignIn};
+use crate::auth::{ConnectionSecurity, Source};
+
+#[tonic::async_trait]
+impl Sso for Api {
+    async fn begin(
+        &self,
+        request: Request<v1::BeginSsoRequest>,
+    ) -> Result<Response<v1::BeginSsoReply>, Status> {
+        let from = private_source(&request)?;
+        let begun = self.auth.sso()?.begin(&from, request.into_inner().redirect_uri).await;
+        let Challenge { url, state, verifier } = begun.map_err(to_status)?;
+        Ok(Response::new(v1::BeginSsoReply { url, state, verifier }))
+    }
+
+    async fn finish(
+        &self,
+        request: Request<v1::FinishSsoRequest>,
+    ) -> Result<Response<v1::FinishSsoReply>, Status> {
+        let (from, sso) = (private_source(&request)?, self.auth.sso()?);
+        let v1::FinishSsoRequest { redirect_uri, code, verifier, tenant, hash } = request.into_inner();
+        let hash = parse_hash(&hash).map_err(malformed)?;
+        let sign_in =
+            sso.finish(&from, Proof { redirect_uri, code, verifier }, &tenant).await.map_err(to_status)?;
+        let admitted = self.auth.admit_sign_in(&sign_in, from)?;
+        let (SignIn { subject, tenant, role, tenants }, lifetime) = (sign_in, sso.token_lifetime());
+        let spec = TokenSpec {
+            tenant,
+            name: token_name(hash),
+            role,
+            hash,
+            lifetime: Some(lifetime),
+            parent: None,
+            user: Some(subject),
+            join: JoinTerms::default(),
+        };
+        // The hash is random, so it can serve as the idempotency key if the leader changes.
+        admitted.write(Some(RequestId(hash.0)), Command::CreateToken(spec)).await?;
+        let ca_fingerprint = ca_fingerprint(&admitted);
+        Ok(Response::new(v1::FinishSsoReply { ca_fingerprint, lifetime_ms: lifetime.0, tenants }))
+    }
+}
+
+/// Returns the client's address, unless an eavesdropper could use the request to sign in.
+fn private_source<T>(request: &Request<T>) -> Result<String, Status> {
+    let source = request.extensions().get::<Source>();
+    let private = source.filter(|source| source.security != ConnectionSecurity::Plaintext);
+    private.map(|source| source.from.clone()).ok_or_else(|| {
+        error_status(ErrorCode::Token, "cannot sign in: the connection is not encrypted; use TLS")
+    })
+}
+
+/// Derives a token's name from the low 40 bits of its hash.
+fn token_name(hash: TokenHash) -> String {
+    format!("sso-{:010x}", hash.0 & 0xff_ffff_ffff)
+}
+
+/// Failures count as failed authentications, so the middleware logs and audits their reasons.
+fn to_status(error: Error) -> Status {
+    let code = if matches!(error, Error::Busy) { ErrorCode::Overloaded } else { ErrorCode::Token };
+    error_status(code, error.to_string())
+}
