@@ -93,8 +93,8 @@ pub enum Command {
     Fire(Vec<Fire>),
     /// Tells waiting runs with `join: window` which scheduled times of their upstream jobs they depend on.
     SetIntervals(Vec<RunInterval>),
-    /// Processes the timers that are due, except for job schedules. Performs at most [`TRANSITIONS_MAX`]
-    /// state transitions.
+    /// Processes the timers that are due, except for job schedules, and the work queues of all tenants. Each of the
+    /// two has a budget of [`TRANSITIONS_MAX`] state transitions.
     Advance,
     /// Carries the leader's state hash after entry `index`, for each member to compare with its own.
     CheckHash {

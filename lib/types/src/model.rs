@@ -15,6 +15,7 @@ mod task;
 mod tenant;
 mod timer;
 pub mod transition;
+mod work;
 
 pub use access::{
     AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, Role, Secret, Token,
@@ -33,8 +34,8 @@ pub use job::{
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,
-    PARALLEL_DEFAULT, Rebuild, RebuildState, Stale, StaleCause, TargetWindow, TenantScope, WINDOWS_PER_PAGE,
-    Window, WorkItem,
+    PARALLEL_DEFAULT, Rebuild, RebuildState, RevisionId, Stale, StaleCause, TargetWindow, TenantScope,
+    WINDOWS_PER_PAGE, Window,
 };
 pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
@@ -57,6 +58,7 @@ pub use tenant::{
     TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
+pub use work::{CancelCause, DownstreamRequest, PostponedWork, WorkItem};
 
 #[cfg(test)]
 mod tests {

@@ -27,8 +27,15 @@ impl Leader {
             (Purpose::Registration(connection), Ok((entry, applied))) => {
                 self.on_registered(connection, entry, &applied.reply, now);
             }
-            (Purpose::Reports(connection, report), Ok((_, applied))) => {
+            (Purpose::Reports(connection, mut report), Ok((_, applied))) => {
                 self.on_reported(connection, report.epoch, &applied.reply);
+                // Reports that exceeded the entry's work budget continue in another entry.
+                if let Reply::Reported { up_to } = applied.reply {
+                    report.reports.retain(|report| report.sequence > up_to);
+                    if !report.reports.is_empty() && self.sessions.contains_key(&connection) {
+                        self.propose_reports(connection, report);
+                    }
+                }
             }
             (Purpose::Reports(connection, report), Err(NotApplied::Busy { retry_after })) => {
                 let until = now.monotonic + retry_after;

@@ -301,6 +301,26 @@ impl State {
             || self.has_too_many_waiting(job)
     }
 
+    /// Returns an upper bound on the number of reads that [`State::admission`] needs.
+    pub(crate) fn admission_cost(&self, run: &Run) -> usize {
+        let upstream = self.required_upstream(run).map_or(0, |after| after.jobs.len());
+        let times = run.interval.as_ref().map_or(0, |interval| interval.count());
+        let inputs =
+            run.target.as_ref().map_or(0, |target| self.inputs_of(target.window, target.revision).count());
+        let is_limited = run.cause.batch().is_some() || self.limits_concurrency(run.job);
+        upstream + times + inputs + if is_limited { self.index.running_runs_of(run.job).count() } else { 0 }
+    }
+
+    /// Returns an upper bound on the number of reads that [`State::is_busy`] needs.
+    pub(crate) fn busy_cost(&self, job: JobHandle) -> usize {
+        let running = if self.limits_concurrency(job) { self.index.running_runs_of(job).count() } else { 0 };
+        running + self.index.queued_runs_of(job, false).count()
+    }
+
+    fn limits_concurrency(&self, job: JobHandle) -> bool {
+        self.spec(self.job(job).spec).max_active_runs.is_some() || self.overlap_slots(job).is_some()
+    }
+
     pub(crate) fn has_too_many_waiting(&self, job: JobHandle) -> bool {
         self.index.count_waiting(job) >= WAITING_MAX
     }

@@ -3,9 +3,13 @@
 //! `apply` is total: every well-formed command yields a result or a rejection. It is also deterministic,
 //! because IDs come from counters in the state and the time comes from the command. Assertions fail only if
 //! the state is corrupt.
+//!
+//! The cost of an entry is bounded: no function recurses over a graph that users define, and work beyond the entry's
+//! budget continues in later entries (`docs/adr/0076`).
 
 mod access;
 mod advance;
+mod budget;
 mod clock;
 mod data;
 mod job;
@@ -18,21 +22,25 @@ mod run;
 mod task;
 mod tenant;
 mod trigger;
+mod work;
 #[cfg(test)]
 mod tests;
 
 pub use job::after;
 pub use trigger::backfill;
 
+use std::collections::BTreeSet;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope};
 use berth_types::encoding::hash;
-use berth_types::id::{EntryId, RequestId, StepHandle};
+use berth_types::id::{EntryId, RequestId, StepHandle, TenantHandle};
 use berth_types::model::RequestRecord;
 use berth_types::time::Timestamp;
 
 use crate::State;
+use budget::Budget;
 
 /// Applies the command in one log entry. The state is left unchanged if the command's term or cluster epoch
 /// is stale, or if its idempotency key has already been processed.
@@ -55,7 +63,9 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         now: state.tables.header.time,
         entry,
         actor: envelope.actor,
-        budget: state.limits.transitions,
+        budget: Budget::new(state.limits.transitions),
+        queues: BTreeSet::new(),
+        serving: None,
         to_open: Vec::new(),
         suppress_notifications: false,
         is_adopting: matches!(envelope.command, Command::Adopt),
@@ -66,7 +76,6 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     let compaction = change.state.next_to_compact().map(|(at, _)| at);
     match change.dispatch(envelope.command) {
         Ok(reply) => {
-            change.open_steps();
             change.process_work_items();
             change.rearm_compaction(compaction);
             if let Some(audit_event) = envelope.audit_event {
@@ -104,9 +113,11 @@ struct Change<'a> {
     entry: EntryId,
     now: Timestamp,
     actor: String,
-    /// Number of state transitions that this Raft log entry may still perform. A timer resumes any work that
-    /// exceeds this budget.
-    budget: usize,
+    budget: Budget,
+    /// The tenants whose work queues are served at the end of the command.
+    queues: BTreeSet<TenantHandle>,
+    /// The tenant whose work item is being processed.
+    serving: Option<TenantHandle>,
     /// Steps to open (make available for placement) at the end of the command. They are opened in a loop
     /// instead of recursively, because a chain of empty steps can be long.
     to_open: Vec<StepHandle>,
@@ -208,16 +219,4 @@ impl Change<'_> {
         self.events.push(event);
     }
 
-    /// Charges one transition to the Raft log entry's budget. Returns false if the budget was already
-    /// exhausted.
-    fn try_spend(&mut self) -> bool {
-        let has_budget = self.budget > 0;
-        self.budget = self.budget.saturating_sub(1);
-        has_budget
-    }
-
-    /// Charges `changes` transitions to the Raft log entry's budget, saturating at zero.
-    fn spend_saturating(&mut self, changes: usize) {
-        self.budget = self.budget.saturating_sub(changes);
-    }
 }

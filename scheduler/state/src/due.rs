@@ -7,11 +7,13 @@ mod intervals;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, VecDeque};
+
 use decisions::Evaluator;
 pub use intervals::intervals;
 
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
-use berth_types::id::JobHandle;
+use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
 use berth_types::model::{Job, Superseded, Timer};
 use berth_types::reason::SkipReason;
@@ -22,34 +24,122 @@ use crate::State;
 /// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
 /// rest.
 pub const DECISIONS_MAX: usize = 100;
-/// Maximum number of scheduled times evaluated for one command. The next command continues with the rest.
+/// The number of calendar evaluations that the tenants share in one command. The next command continues with the rest.
 const EVALUATIONS_MAX: usize = 50_000;
+/// Minimum share of [`EVALUATIONS_MAX`] for one tenant.
+const TENANT_EVALUATIONS_MIN: usize = 1_000;
+/// A single calendar call can exceed a tenant's share many times over. That does not reduce the shares of the other
+/// tenants until this many have used [`EVALUATIONS_MAX`] each.
+const OVERDRAFTS_MAX: usize = 4;
+/// Maximum number of due timers or runs that are divided among their tenants for one command.
+const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
 
 /// Decides whether to run or skip each scheduled time that is due at `now`. Makes at most `max` decisions,
 /// and no more than fit in one command; the remaining times stay due. Also computes the first scheduled time
-/// of each new schedule.
+/// of each new schedule. Tenants get equal shares of the decisions and of the calendar evaluations.
 pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: usize) -> Vec<Fire> {
-    let mut left = max.min(TRANSITIONS_MAX);
-    let mut evaluator = Evaluator::new(calendar, now, EVALUATIONS_MAX);
-    let mut fires = Vec::new();
-    for handle in jobs_due(state, now) {
-        let Some(job) = state.tables().jobs.get(handle) else { continue };
+    let tenants = shortest_first(jobs_due(state, now), |job| state.owner_of_job(job));
+    let evaluations = (EVALUATIONS_MAX / tenants.len().max(1)).max(TENANT_EVALUATIONS_MIN);
+    let (mut fires, mut left, mut evaluated) = (Vec::new(), max.min(TRANSITIONS_MAX), 0);
+    for (served, jobs) in tenants.iter().enumerate() {
+        if left == 0 || evaluated >= OVERDRAFTS_MAX * EVALUATIONS_MAX {
+            break;
+        }
+        let mut evaluator = Evaluator::new(calendar, now, evaluations);
+        let own = fires_of(state, &mut evaluator, jobs, now, left.div_ceil(tenants.len() - served));
+        left = left.saturating_sub(own.iter().map(|fire| fire.decisions.len().max(1)).sum());
+        evaluated += evaluator.spent().min(EVALUATIONS_MAX);
+        fires.extend(own);
+    }
+    fires
+}
+
+/// Makes up to `max` decisions for these jobs.
+fn fires_of(
+    state: &State,
+    evaluator: &mut Evaluator<'_>,
+    jobs: &[JobHandle],
+    now: Timestamp,
+    max: usize,
+) -> Vec<Fire> {
+    let (mut fires, mut left) = (Vec::new(), max);
+    for &handle in jobs {
+        let job = state.job(handle);
         let owner = ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name };
-        let supported: Vec<&Superseded> =
-            job.superseded.iter().take(left).filter(|old| evaluator.supports(&old.when, owner)).collect();
-        for schedule in supported {
-            fires.push(fire_superseded(&mut evaluator, handle, owner, schedule, now));
-            left -= 1;
+        for schedule in &job.superseded {
+            if left > 0 && !evaluator.is_exhausted() && evaluator.supports(&schedule.when, owner) {
+                fires.push(fire_superseded(evaluator, handle, owner, schedule, now));
+                left -= 1;
+            }
         }
         if left == 0 || evaluator.is_exhausted() {
             break;
         }
-        if let Some(fire) = fire(state, &mut evaluator, handle, job, owner, left.min(DECISIONS_MAX)) {
+        if let Some(fire) = fire(state, evaluator, handle, job, owner, left.min(DECISIONS_MAX)) {
             left = left.saturating_sub(fire.decisions.len().max(1));
             fires.push(fire);
         }
     }
     fires
+}
+
+/// Groups items by tenant. The tenants with the fewest items come first, so that the others can use what they leave
+/// of their shares.
+fn shortest_first<T: Copy>(
+    items: impl Iterator<Item = T>,
+    owner_of: impl Fn(T) -> Option<TenantHandle>,
+) -> Vec<Vec<T>> {
+    let mut groups: BTreeMap<TenantHandle, Vec<T>> = BTreeMap::new();
+    for (tenant, item) in items.take(SCANNED_MAX).filter_map(|item| Some((owner_of(item)?, item))) {
+        groups.entry(tenant).or_default().push(item);
+    }
+    let mut groups: Vec<Vec<T>> = groups.into_values().collect();
+    groups.sort_by_key(Vec::len);
+    groups
+}
+
+/// Returns the due timers other than schedule timers, by tenant and oldest first. Those that belong to the cluster
+/// have no tenant.
+pub fn timers_by_tenant(
+    state: &State,
+    now: Timestamp,
+) -> BTreeMap<Option<TenantHandle>, VecDeque<(Timestamp, Timer)>> {
+    let due = state.tables().timers.iter().map(|(key, ())| *key).take_while(|(at, _)| *at <= now);
+    let mut groups: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+    for (at, timer) in due.filter(|(_, timer)| !matches!(timer, Timer::Fire(_))).take(SCANNED_MAX) {
+        groups.entry(owner_of(state, timer)).or_default().push_back((at, timer));
+    }
+    groups
+}
+
+fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
+    let tables = state.tables();
+    let owner_of_step = |step| state.owner_of_run(tables.steps.get(step)?.run);
+    match timer {
+        Timer::Fire(job)
+        | Timer::StopJob(job)
+        | Timer::Resume(job)
+        | Timer::EventQueue(job)
+        | Timer::Missing { job, .. } => state.owner_of_job(job),
+        Timer::Cancel(run)
+        | Timer::Kill(run)
+        | Timer::CompactRun(run)
+        | Timer::Start(run)
+        | Timer::Timeout(run)
+        | Timer::QueueTimeout(run)
+        | Timer::Deadline(run) => state.owner_of_run(run),
+        Timer::RetryStep(step) | Timer::GangTimeout { step, .. } | Timer::CompactArray { step, .. } => {
+            owner_of_step(step)
+        }
+        Timer::Retry(task) => owner_of_step(tables.tasks.get(task)?.step),
+        Timer::ExpireRun(id) => state.owner_of_job(tables.summaries.get(&id)?.job),
+        Timer::Evacuate(_)
+        | Timer::DrainDeadline(_)
+        | Timer::ClearUnhealthy(_)
+        | Timer::ExpireRequest(_)
+        | Timer::ExpireDetails
+        | Timer::WorkItems => None,
+    }
 }
 
 /// Returns the time of the earliest timer of any kind, including schedule timers.
@@ -64,32 +154,7 @@ pub fn advance_needed(state: &State, now: Timestamp) -> bool {
 }
 
 fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + '_ {
-    timers_due(state, now).filter_map(|timer| match timer {
-        Timer::Fire(job) => Some(job),
-        Timer::Retry(_)
-        | Timer::Cancel(_)
-        | Timer::Kill(_)
-        | Timer::Evacuate(_)
-        | Timer::DrainDeadline(_)
-        | Timer::StopJob(_)
-        | Timer::CompactRun(_)
-        | Timer::ExpireRun(_)
-        | Timer::ExpireRequest(_)
-        | Timer::ClearUnhealthy(_)
-        | Timer::Start(_)
-        | Timer::Resume(_)
-        | Timer::RetryStep(_)
-        | Timer::WorkItems
-        | Timer::Postponed(_)
-        | Timer::EventQueue(_)
-        | Timer::Timeout(_)
-        | Timer::QueueTimeout(_)
-        | Timer::GangTimeout { .. }
-        | Timer::Deadline(_)
-        | Timer::Missing { .. }
-        | Timer::CompactArray { .. }
-        | Timer::ExpireDetails => None,
-    })
+    timers_due(state, now).filter_map(|timer| if let Timer::Fire(job) = timer { Some(job) } else { None })
 }
 
 fn timers_due(state: &State, now: Timestamp) -> impl Iterator<Item = Timer> + '_ {

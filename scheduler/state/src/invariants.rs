@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{RunHandle, StepHandle};
 use berth_types::model::transition::Phased;
-use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer};
+use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem};
 
 use crate::State;
 use crate::shares::Memory;
@@ -223,6 +223,8 @@ fn steps_can_progress(state: &State) -> Check {
         let sweeps = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
         let retries =
             || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
+        let opens =
+            || state.tables.work_items.get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
         // The `finally` steps of a cancelled run progress like the steps of an active run.
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
@@ -230,7 +232,7 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => {
-                step.waits_for > 0 || state.unfinished_sources(step).next().is_some()
+                step.waits_for > 0 || state.unfinished_sources(step).next().is_some() || opens()
             }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),

@@ -83,24 +83,32 @@ impl State {
     /// Returns the jobs whose schedules determine a job's logical dates: the job itself if it has a schedule, and
     /// otherwise its nearest upstream jobs that have one, in the order of `after`.
     pub fn scheduled_sources(&self, job: JobHandle) -> Vec<JobHandle> {
-        let (mut sources, mut visited, mut stack) = (Vec::new(), BTreeSet::new(), vec![job]);
-        while let Some(handle) = stack.pop().filter(|_| visited.len() < ANCESTORS_MAX) {
-            if !visited.insert(handle) {
-                continue;
-            }
-            let job = self.job(handle);
-            let spec = self.spec(job.spec);
-            if spec.schedule.is_some() {
-                sources.push(handle);
-            } else if let Some(after) = &spec.after {
-                stack.extend(after.jobs.iter().rev().filter_map(|name| self.job_named(job.tenant, name)));
-            }
-        }
-        sources
+        self.ancestors(job).filter(|job| self.spec(self.job(*job).spec).schedule.is_some()).collect()
     }
 
-    /// Returns the time zone of a new run of a job, or `None` for UTC.
-    pub(crate) fn timezone_of(&self, job: JobHandle, fallback: Timezone) -> Option<Arc<String>> {
+    /// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.
+    fn ancestors(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> {
+        let (mut visited, mut stack) = (BTreeSet::new(), vec![job]);
+        let ancestors = std::iter::from_fn(move || {
+            let handle = std::iter::from_fn(|| stack.pop()).find(|job| visited.insert(*job))?;
+            let job = self.job(handle);
+            let spec = self.spec(job.spec);
+            if let (None, Some(after)) = (&spec.schedule, &spec.after) {
+                stack.extend(after.jobs.iter().rev().filter_map(|name| self.job_named(job.tenant, name)));
+            }
+            Some(handle)
+        });
+        ancestors.take(ANCESTORS_MAX)
+    }
+
+    /// Returns the time zone of a new run of a job, or `None` for UTC. Adds the number of dependencies that it
+    /// followed to `reads`.
+    pub(crate) fn timezone_of(
+        &self,
+        job: JobHandle,
+        fallback: Timezone,
+        reads: &mut usize,
+    ) -> Option<Arc<String>> {
         let spec = self.spec(self.job(job).spec);
         let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
         let zone = match (&spec.schedule, of_data, fallback) {
@@ -108,9 +116,12 @@ impl State {
             (None, Some(zone), _) => zone,
             (None, None, Timezone::Inherited(zone)) => return zone,
             (None, None, Timezone::OfSource) => {
-                spec.after.as_ref()?;
-                let source = *self.scheduled_sources(job).first()?;
-                &self.spec(self.job(source).spec).schedule.as_ref()?.when.timezone
+                let mut specs = self.ancestors(job).map(|job| self.spec(self.job(job).spec));
+                let schedule = specs.find_map(|spec| {
+                    *reads += spec.after.as_ref().map_or(0, |after| after.jobs.len());
+                    spec.schedule.as_ref()
+                });
+                &schedule?.when.timezone
             }
         };
         (!zone.is_empty()).then(|| Arc::new(zone.clone()))

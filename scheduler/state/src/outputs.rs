@@ -145,10 +145,9 @@ impl State {
     /// before they have finished, even if its trigger rule is satisfied, because their outputs can still change.
     pub fn unfinished_sources<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = u16> + 'a {
         let run = self.run(step.run);
-        let edges = self.spec_record(run.spec).output_edges.iter();
-        edges
-            .filter(|(_, reader)| *reader == step.position && step.state == StepState::Waiting)
-            .map(|(source, _)| *source)
+        self.spec_record(run.spec)
+            .output_sources(step.position)
+            .take_while(|_| step.state == StepState::Waiting)
             .filter(|source| !self.step(run.step(*source)).is_ended())
     }
 }

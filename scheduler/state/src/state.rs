@@ -38,7 +38,7 @@ pub use identity::CertificateStatus;
 pub(crate) use index::tenant_of;
 pub use index::{Index, NodeAllocation, QueueKey};
 pub(crate) use limits::Limits;
-pub(crate) use links::Links;
+pub(crate) use links::{Addresses, Links};
 pub use quota_tree::{Account, Balance, Party, QuotaTree};
 pub use tables::Tables;
 
@@ -208,6 +208,16 @@ impl State {
             }
             OnDisconnect::KeepRunning => None,
         }
+    }
+
+    /// Returns a job's tenant, or `None` if the job no longer exists.
+    pub(crate) fn owner_of_job(&self, job: JobHandle) -> Option<TenantHandle> {
+        self.tables.jobs.get(job).map(|job| job.tenant)
+    }
+
+    /// Returns a run's tenant, or `None` if the run no longer exists.
+    pub(crate) fn owner_of_run(&self, run: RunHandle) -> Option<TenantHandle> {
+        self.owner_of_job(self.tables.runs.get(run)?.job)
     }
 
     pub fn task_spec(&self, step: &Step) -> &TaskSpec {

@@ -15,6 +15,17 @@ pub(crate) use slab::Slab;
 
 const DUPLICATE_KEY: Error = Error::Invalid("duplicate key in snapshot");
 
+#[cfg(test)]
+thread_local! {
+    /// The number of records that this thread has looked up or modified. Tests bound the cost of a log entry with it.
+    pub(crate) static ACCESSES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+fn count_access() {
+    #[cfg(test)]
+    ACCESSES.set(ACCESSES.get() + 1);
+}
+
 /// The handle of a record in a [`HotTable`].
 pub trait Handle: Copy + Ord + Canonical + Stored + std::fmt::Debug + Into<u64> {
     fn from_number(number: u64) -> Self;
@@ -55,6 +66,7 @@ impl<K: Handle, V: Clone + Canonical> HotTable<K, V> {
     }
 
     pub fn get(&self, key: K) -> Option<&V> {
+        count_access();
         self.slab.get(key.into())
     }
 
@@ -63,6 +75,7 @@ impl<K: Handle, V: Clone + Canonical> HotTable<K, V> {
     /// # Panics
     /// Panics if the handle is already in use.
     pub fn insert(&mut self, key: K, record: V) {
+        count_access();
         self.hash.insert(&key, &record);
         let before = self.slab.insert(key.into(), record);
         assert!(before.is_none(), "{key:?} is already in use");
@@ -86,6 +99,7 @@ impl<K: Handle, V: Clone + Canonical> HotTable<K, V> {
     /// # Panics
     /// Panics if the record does not exist.
     pub fn update<R>(&mut self, key: K, change: impl FnOnce(&mut V) -> R) -> R {
+        count_access();
         let record = self.slab.get_mut(key.into()).unwrap_or_else(|| panic!("{key:?} is not in its table"));
         self.hash.remove(&key, record);
         let result = change(record);
@@ -94,6 +108,7 @@ impl<K: Handle, V: Clone + Canonical> HotTable<K, V> {
     }
 
     pub fn remove(&mut self, key: K) -> Option<V> {
+        count_access();
         let record = self.slab.remove(key.into())?;
         self.hash.remove(&key, &record);
         Some(record)
@@ -143,11 +158,13 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
+        count_access();
         self.map.get(key)
     }
 
     /// Inserts or replaces a record, and returns the previous one.
     pub fn insert(&mut self, key: K, record: V) -> Option<V> {
+        count_access();
         self.hash.insert(&key, &record);
         let before = self.map.insert(key.clone(), record);
         if let Some(before) = &before {
@@ -170,6 +187,7 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
 
     /// Modifies a record in place and returns the result of `change`, or `None` if the record does not exist.
     pub fn update<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
+        count_access();
         let record = self.map.get_mut(key)?;
         self.hash.remove(key, record);
         let result = change(record);
@@ -178,6 +196,7 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
+        count_access();
         let record = self.map.remove(key)?;
         self.hash.remove(key, &record);
         Some(record)
@@ -190,6 +209,7 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
 
     /// Iterates over the records in a key range, in key order.
     pub fn range(&self, keys: impl std::ops::RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        count_access();
         self.map.range(keys)
     }
 

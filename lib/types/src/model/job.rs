@@ -195,9 +195,11 @@ pub struct SpecRecord {
     pub users: u64,
     /// For each task, the positions in the spec of the tasks that directly depend on it. Derived from `spec`.
     pub dependents: Arc<Vec<Vec<u16>>>,
-    /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs. Derived
-    /// from `spec`.
-    pub output_edges: Arc<[(u16, u16)]>,
+    /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs, in
+    /// ascending order. Derived from `spec`.
+    output_edges: Arc<[(u16, u16)]>,
+    /// The same pairs as `(reader, source)`, in ascending order.
+    input_edges: Arc<[(u16, u16)]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
     /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
@@ -207,15 +209,27 @@ pub struct SpecRecord {
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, memory });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, input_edges, memory });
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
-        let output_edges = output_edges_of(&spec).into_iter().collect();
+        let edges = output_edges_of(&spec);
+        let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
+        let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
         let memory = SpecRecord::memory_of(&spec);
-        SpecRecord { spec, users, dependents, output_edges, classes: classes.into(), key, memory }
+        SpecRecord { spec, users, dependents, output_edges, input_edges, classes: classes.into(), key, memory }
+    }
+
+    /// Returns the positions of the tasks that read the outputs of the task at `source`.
+    pub fn output_readers(&self, source: u16) -> impl Iterator<Item = u16> {
+        neighbors(&self.output_edges, source)
+    }
+
+    /// Returns the positions of the tasks whose outputs the task at `reader` reads.
+    pub fn output_sources(&self, reader: u16) -> impl Iterator<Item = u16> {
+        neighbors(&self.input_edges, reader)
     }
 
     /// Estimates the memory in bytes that a server needs for a spec, including the request classes and resource
@@ -231,7 +245,13 @@ impl SpecRecord {
     }
 }
 
-/// `dependents`, `output_edges`, `key` and `memory` are not stored, because they are derived from the spec.
+/// Returns the second element of each sorted pair whose first element is `position`.
+fn neighbors(edges: &[(u16, u16)], position: u16) -> impl Iterator<Item = u16> {
+    let rest = &edges[edges.partition_point(|(first, _)| *first < position)..];
+    rest.iter().take_while(move |(first, _)| *first == position).map(|(_, second)| *second)
+}
+
+/// `dependents`, the edges, `key` and `memory` are not stored, because they are derived from the spec.
 impl Stored for SpecRecord {
     fn write(&self, to: &mut Writer) {
         self.spec.write(to);

@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Range;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, TenantHandle};
+use crate::id::{DatasetHandle, JobHandle, RunId, TenantHandle};
 use crate::time::window::Size;
 use crate::time::{Millis, Timestamp};
 
@@ -221,45 +221,18 @@ pub enum StaleCause {
 
 canonical!(enum StaleCause { 1: Input(window), 2: Repair(id), 3: Failed });
 
-/// Follow-up work after a run, a job or a dataset window changes. Items are processed in variant order, so all
-/// downstream windows are marked as stale before any run starts, and waiting runs start before new ones are
-/// requested.
+/// Identifies one revision of a dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WorkItem {
-    /// Creates a run for a job's due trigger events. This variant comes first so that other tenants' work
-    /// cannot delay it.
-    EventQueue(JobHandle),
-    /// Marks the windows downstream of this one as stale.
-    MarkReaders(Window),
-    /// Notifies the downstream time windows that read `window`: queues a `Check` for each, and a `Start` for
-    /// those that are stale. If `starts` is set, downstream windows that were never materialized are started
-    /// too.
-    Wake { window: Window, starts: bool },
-    /// Resumes the runs and repairs that are waiting to materialize the window.
-    Check(Window),
-    /// Decides again whether a waiting run may start.
-    Admit(RunHandle),
-    /// Starts the next of a job's queued runs, if the job's concurrency limits allow it.
-    Dispatch(JobHandle),
-    /// Requests a batch's next run, or finishes the batch.
-    Batch(u64),
-    /// Creates a run for the window if its job is configured to do so.
-    Start(Window),
-    /// Starts a run for the first time window in a dataset's queue.
-    StartQueued(DatasetHandle),
+pub struct RevisionId {
+    pub dataset: DatasetHandle,
+    pub number: u16,
 }
 
-canonical!(enum WorkItem {
-    1: MarkReaders(window),
-    2: Wake { 1: window, 2: starts },
-    3: Check(window),
-    4: Batch(id),
-    5: Start(window),
-    6: EventQueue(job),
-    7: StartQueued(dataset),
-    8: Admit(run),
-    9: Dispatch(job),
-});
+canonical!(RevisionId { 1: dataset, 2: number });
+
+impl RevisionId {
+    pub const FIRST: RevisionId = RevisionId { dataset: DatasetHandle(0), number: 0 };
+}
 
 /// The tenants whose jobs a user may run: one tenant's subtree, or all tenants if `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

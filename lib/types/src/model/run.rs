@@ -193,7 +193,7 @@ impl RunCause {
 }
 
 /// What started the first run in a chain of upstream and downstream runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RootCause {
     Manual,
     Schedule,

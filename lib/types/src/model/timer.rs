@@ -2,7 +2,7 @@
 
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use crate::model::WorkItem;
+use crate::model::PostponedWork;
 use crate::time::Timestamp;
 
 /// A deferred action. The timer table is ordered by `(due time, timer)`.
@@ -58,7 +58,7 @@ pub enum Timer {
     /// Continues killing the attempts of a run when there were too many for one log entry.
     Kill(RunHandle),
     /// Enqueues a work item again that could not create runs because its tenant had used up its share.
-    Postponed(WorkItem),
+    Postponed(PostponedWork),
 }
 
 canonical!(enum Timer {

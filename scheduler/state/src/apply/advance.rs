@@ -1,29 +1,37 @@
-//! The `Advance` command: processes all due timers except those that fire schedules.
+//! The `Advance` command: processes all due timers except those that fire schedules, and all work queues.
+
+use std::collections::VecDeque;
 
 use berth_types::command::reply::Reply;
-use berth_types::id::JobHandle;
 use berth_types::model::{TaskState, Timer};
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::Timestamp;
 
 use super::Change;
+use crate::due;
 
 impl Change<'_> {
-    /// Processes due timers, except those that fire schedules, until the Raft log entry's work budget is
-    /// exhausted. The remaining timers stay due.
+    /// Processes due timers, except those that fire schedules. Tenants take turns, and the timers that exceed the
+    /// budget stay due.
     pub(super) fn advance(&mut self) -> Reply {
-        let later = (self.now + Millis(1), Timer::Fire(JobHandle(0)));
-        let due: Vec<(Timestamp, Timer)> = self
-            .state
-            .tables
-            .timers
-            .range(..later)
-            .map(|(key, ())| *key)
-            .filter(|(_, timer)| !matches!(timer, Timer::Fire(_)))
-            .take(self.budget)
-            .collect();
-        for (at, timer) in due {
+        let queues = due::timers_by_tenant(self.state, self.now).into_values().collect();
+        // The work queues keep the entry's own budget, so that timers cannot starve them.
+        self.with_separate_budget(self.state.limits.transitions, |change| {
+            change.take_turns(queues, Change::serve_timers);
+        });
+        self.queues.extend(self.state.tenants_with_work());
+        Reply::Done
+    }
+
+    /// Processes one tenant's timers. Returns true if it stopped because the budget is exhausted.
+    fn serve_timers(&mut self, timers: &mut VecDeque<(Timestamp, Timer)>) -> bool {
+        while let Some(&(at, timer)) = timers.front() {
             if !self.try_spend() {
-                break;
+                return true;
+            }
+            timers.pop_front();
+            // An earlier timer may have disarmed this one.
+            if self.state.tables.timers.get(&(at, timer)).is_none() {
+                continue;
             }
             self.disarm(at, timer);
             match self.state.gap_holding(self.now) {
@@ -35,7 +43,7 @@ impl Change<'_> {
                 Some(_) | None => self.handle_timer(timer),
             }
         }
-        Reply::Done
+        false
     }
 
     fn handle_timer(&mut self, timer: Timer) {
@@ -67,9 +75,9 @@ impl Change<'_> {
             Timer::CompactRun(run) => self.compact_run(run),
             Timer::ExpireRun(run) => self.delete_summary(run),
             Timer::ExpireRequest(request) => self.delete_cached_reply(request),
-            // Pending work items are processed at the end of every command.
+            // This timer only makes the leader propose `Advance`, which serves the work queues.
             Timer::WorkItems => {}
-            Timer::Postponed(work_item) => self.enqueue_work(work_item),
+            Timer::Postponed(work) => self.enqueue_work(work.into()),
             Timer::EventQueue(job) => self.recheck_event_queue(job),
             Timer::RetryStep(step) => self.continue_retry(step),
             Timer::CompactArray { step, from } => self.compact_step(step, from),

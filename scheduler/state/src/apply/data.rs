@@ -1,8 +1,8 @@
 //! Data lineage: links jobs by their declared inputs and outputs, records which time windows of each dataset
 //! are materialized, propagates staleness and runs repairs.
 //!
-//! A change to a window only enqueues work items. Every command ends by processing as many as its budget
-//! allows, so a change that affects a million windows does not block other commands (`docs/adr/0045`).
+//! A change to a window only enqueues work items, so a change that affects a million windows does not block other
+//! commands (`docs/adr/0045`).
 
 mod link;
 mod notify;
@@ -11,95 +11,52 @@ mod repair;
 mod run;
 mod start;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
-use berth_types::id::{DatasetHandle, RunHandle, TenantHandle};
+use berth_types::id::{DatasetHandle, RunHandle};
 use berth_types::model::{
-    Materialization, Run, RunState, RunWait, Stale, StaleCause, Timer, Window, WorkItem,
+    Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
 };
 use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
 use crate::lineage::ALL_WINDOWS;
 
-const EDGES_PER_TRANSITION: usize = 16;
-/// The interval at which a postponed work item is retried.
-const POSTPONEMENT: Millis = Millis::from_secs(5);
-
 impl Change<'_> {
-    pub(super) fn process_work_items(&mut self) {
-        while let Some(work_item) = self.next_work_item() {
-            let must_wait = match work_item {
-                WorkItem::EventQueue(_) | WorkItem::MarkReaders(_) => false,
-                // After a restore, wait until the attempts reported by agents show which runs already exist.
-                WorkItem::Wake { .. }
-                | WorkItem::Check(_)
-                | WorkItem::Admit(_)
-                | WorkItem::Dispatch(_)
-                | WorkItem::Batch(_)
-                | WorkItem::Start(_)
-                | WorkItem::StartQueued(_) => self.state.is_frozen(),
-            };
-            if must_wait {
-                // Round up, so that all commands within the same second arm the same timer.
-                return self.arm(Timestamp((self.now.0 + 1).next_multiple_of(1000)), Timer::WorkItems);
-            }
-            if !self.try_spend() {
-                return self.arm(self.now, Timer::WorkItems);
-            }
-            self.state.tables.work_items.remove(&work_item);
-            match work_item {
-                WorkItem::MarkReaders(window) => self.mark_readers(window),
-                WorkItem::Wake { window, starts } => self.wake_readers(window, starts),
-                WorkItem::Check(window) => self.check_window(window),
-                WorkItem::Admit(run) => self.readmit(run),
-                WorkItem::Dispatch(job) => self.dispatch_queue(job),
-                WorkItem::Batch(id) => self.advance_batch(id),
-                WorkItem::Start(window) => self.start_window(window),
-                WorkItem::StartQueued(dataset) => self.start_queued(dataset),
-                WorkItem::EventQueue(job) => self.start_event_run(job),
-            }
-            self.open_steps();
-        }
-    }
-
-    /// Postpones a work item that creates runs, and returns true, if its tenant has no room for them. The item leaves
-    /// the queue meanwhile, so that it does not hold up those of other tenants.
-    pub(super) fn postpone_if_full(&mut self, tenant: TenantHandle, work_item: WorkItem) -> bool {
-        let is_full = self.state.check_room_for_run(tenant).is_err();
-        if is_full {
-            // Round up, so that postponing an item repeatedly arms one timer.
-            self.arm(
-                Timestamp((self.now.0 / POSTPONEMENT.0 + 1) * POSTPONEMENT.0),
-                Timer::Postponed(work_item),
-            );
-        }
-        is_full
-    }
-
     /// Re-evaluates all pending time windows of a dataset after its job, or its links to other datasets, have
     /// changed.
     pub(super) fn recheck_dataset(&mut self, dataset: DatasetHandle) {
-        let mut work_items: Vec<WorkItem> = self.checks_in(dataset, ALL_WINDOWS).collect();
-        if self.auto_rebuilds(dataset) {
-            work_items.extend(self.state.stale_in(dataset, ALL_WINDOWS).map(WorkItem::Start));
-        }
-        work_items.into_iter().for_each(|work_item| self.enqueue_work(work_item));
+        self.recheck_windows(dataset, ALL_WINDOWS);
         self.recheck_queued(dataset);
     }
 
-    fn next_work_item(&self) -> Option<WorkItem> {
-        Some(&self.state.tables.work_items)
-            .filter(|work_items| !work_items.is_empty())?
-            .iter()
-            .next()
-            .map(|(work_item, ())| *work_item)
+    /// Enqueues a `Check` for each window in the range that has a pending run or repair, and a `Start` for each
+    /// stale one if the job rebuilds those.
+    pub(super) fn recheck_windows(&mut self, dataset: DatasetHandle, mut numbers: Range<u32>) {
+        let rebuilds = self.auto_rebuilds(dataset);
+        while let Some(window) = self.first_to_recheck(dataset, numbers.clone()) {
+            if !self.has_budget() {
+                return self.enqueue_work(WorkItem::Recheck { from: window, until: numbers.end });
+            }
+            self.spend_on_reads(4);
+            if self.state.runs_for(window).next().is_some() || self.state.rebuilds_of(window).next().is_some()
+            {
+                self.enqueue_work(WorkItem::Check(window));
+            }
+            if rebuilds && self.state.is_stale(window) {
+                self.enqueue_work(WorkItem::Start(window));
+            }
+            numbers.start = window.number + 1;
+        }
     }
 
-    pub(super) fn enqueue_work(&mut self, work_item: WorkItem) {
-        self.try_spend();
-        self.state.tables.work_items.insert(work_item, ());
+    /// Returns the first window in the range that has a run, is part of a repair, or is stale and should be rebuilt.
+    fn first_to_recheck(&self, dataset: DatasetHandle, numbers: Range<u32>) -> Option<Window> {
+        let Range { start, end } = Window::range(dataset, numbers.clone());
+        let rebuild = self.state.tables.rebuilds.range((start, 0)..(end, 0)).next();
+        let run = self.state.index.links.runs.range((start, RunHandle(0))..(end, RunHandle(0))).next();
+        let stale = self.state.stale_in(dataset, numbers).next().filter(|_| self.auto_rebuilds(dataset));
+        [rebuild.map(|(key, _)| key.0), run.map(|key| key.0), stale].into_iter().flatten().min()
     }
 
     /// Returns a strictly increasing timestamp at or slightly after the current time.
@@ -109,16 +66,50 @@ impl Change<'_> {
         *last
     }
 
-    fn mark_readers(&mut self, input: Window) {
-        self.spend_on_edges(self.state.count_readers(input, |_| true));
-        let outdated = self
-            .state
-            .dependents_of_window(input, |_| true)
-            .filter(|(_, started)| self.state.has_changed_since(input, *started));
-        let outdated: Vec<(Window, Timestamp)> = outdated.collect();
-        for (window, started) in outdated {
-            self.mark_stale(window, Stale { since: started, cause: StaleCause::Input(input) });
+    /// Calls `visit` for each dataset revision that reads `input`, beginning with `from`. If the budget runs out,
+    /// returns the revision with which to continue.
+    fn visit_readers(
+        &mut self,
+        input: DatasetHandle,
+        mut from: RevisionId,
+        mut visit: impl FnMut(&mut Self, RevisionId),
+    ) -> Option<RevisionId> {
+        loop {
+            let reader = self.state.revisions_reading(input, from).next()?;
+            if !self.has_budget() {
+                return Some(reader);
+            }
+            self.spend_on_reads(self.state.revision(reader.dataset, reader.number).reads.len());
+            visit(self, reader);
+            from = match reader.number.checked_add(1) {
+                Some(number) => RevisionId { number, ..reader },
+                None => RevisionId { dataset: DatasetHandle(reader.dataset.0 + 1), number: 0 },
+            };
         }
+    }
+
+    pub(super) fn mark_readers(&mut self, input: Window, from: RevisionId) {
+        let rest = self.visit_readers(input.dataset, from, |change, reader| {
+            let readers = [reader];
+            change.spend_on_reads(change.state.count_readers(input, &readers));
+            let dependents = change.state.dependents_of_window(input, &readers);
+            let outdated: Vec<(Window, Timestamp)> =
+                dependents.filter(|(_, started)| change.state.has_changed_since(input, *started)).collect();
+            for (window, started) in outdated {
+                change.mark_stale(window, Stale { since: started, cause: StaleCause::Input(input) });
+            }
+        });
+        if let Some(from) = rest {
+            self.enqueue_work(WorkItem::MarkReaders { window: input, from });
+        }
+    }
+
+    fn mark_readers_later(&mut self, window: Window) {
+        self.enqueue_work(WorkItem::MarkReaders { window, from: RevisionId::FIRST });
+    }
+
+    fn wake_readers_later(&mut self, window: Window, starts: bool) {
+        self.enqueue_work(WorkItem::Wake { window, starts, from: RevisionId::FIRST });
     }
 
     /// Marks a dataset's time window as stale, and enqueues a work item to propagate this to its downstream
@@ -129,27 +120,29 @@ impl Change<'_> {
             self.state.tables.stale.insert(window, stale);
         }
         if before.is_none() {
-            self.enqueue_work(WorkItem::MarkReaders(window));
+            self.mark_readers_later(window);
             self.notify_stale(window);
         }
     }
 
-    fn wake_readers(&mut self, input: Window, starts: bool) {
+    pub(super) fn wake_readers(&mut self, input: Window, starts: bool, from: RevisionId) {
         // An input that a user marked as fresh, without a run producing it, does not trigger runs for missing
         // downstream windows.
         let has_run =
             self.state.materializations(input).iter().any(|record| record.run != Materialization::ACCEPTED);
-        self.spend_on_edges(self.state.count_readers(input, |_| starts));
-        let mut work_items = BTreeSet::new();
-        for (dataset, numbers, _) in self.state.readers_of(input) {
-            work_items.extend(self.checks_in(dataset, numbers.clone()));
-            if starts && has_run {
-                work_items.extend(self.start_candidates(dataset, numbers).map(WorkItem::Start));
-            } else if self.auto_rebuilds(dataset) {
-                work_items.extend(self.state.stale_in(dataset, numbers).map(WorkItem::Start));
+        let rest = self.visit_readers(input.dataset, from, |change, reader| {
+            let ranges: Vec<Range<u32>> =
+                change.state.readers_of(input, &[reader]).map(|(_, numbers, _)| numbers).collect();
+            for numbers in ranges {
+                if starts && has_run {
+                    change.start_later(reader.dataset, numbers.clone());
+                }
+                change.recheck_windows(reader.dataset, numbers);
             }
+        });
+        if let Some(from) = rest {
+            return self.enqueue_work(WorkItem::Wake { window: input, starts, from });
         }
-        work_items.into_iter().for_each(|work_item| self.enqueue_work(work_item));
         if let Some(job) = self.state.dataset(input.dataset).job {
             // These are the logical dates whose runs materialize the window.
             let Range { start, end } =
@@ -158,23 +151,8 @@ impl Change<'_> {
         }
     }
 
-    /// Returns a `Check` work item for each time window in the range that has a pending run or repair.
-    fn checks_in(&self, dataset: DatasetHandle, numbers: Range<u32>) -> impl Iterator<Item = WorkItem> {
-        let Range { start, end } = Window::range(dataset, numbers);
-        let rebuilds = self.state.tables.rebuilds.range((start, 0)..(end, 0));
-        let rebuilds = rebuilds.filter(|(_, rebuild)| !rebuild.state.is_finished()).map(|(key, _)| key.0);
-        let runs = self.state.index.links.runs.range((start, RunHandle(0))..(end, RunHandle(0)));
-        rebuilds.chain(runs.map(|key| key.0)).map(WorkItem::Check)
-    }
-
-    /// Charges the traversal of `edges` lineage edges to the work budget, to bound the time spent on one log
-    /// entry.
-    pub(super) fn spend_on_edges(&mut self, edges: usize) {
-        self.spend_saturating(edges / EDGES_PER_TRANSITION);
-    }
-
     fn spend_on_inputs(&mut self, window: Window) {
-        self.spend_on_edges(
+        self.spend_on_reads(
             self.state.inputs_of(window, self.state.dataset(window.dataset).revision).count(),
         );
     }
@@ -189,13 +167,15 @@ impl Change<'_> {
         self.state.rebuilds_of(target.window).next().map(|(id, _)| id)
     }
 
-    fn check_window(&mut self, window: Window) {
+    pub(super) fn check_window(&mut self, window: Window) {
         self.spend_on_inputs(window);
         let runs: Vec<RunHandle> = self.state.runs_for(window).collect();
+        self.spend_on_reads(runs.len());
         for handle in runs {
-            if self.state.run(handle).state == RunState::Waiting(RunWait::Inputs) {
-                self.admit(handle);
+            if self.state.run(handle).state != RunState::Waiting(RunWait::Inputs) {
+                continue;
             }
+            if self.has_budget() { self.admit(handle) } else { self.enqueue_work(WorkItem::Admit(handle)) }
         }
         self.check_rebuilds(window);
     }

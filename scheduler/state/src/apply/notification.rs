@@ -136,6 +136,7 @@ impl Change<'_> {
 
     /// Notifies that a run has missed its deadline, and cancels the run if the spec requires it.
     pub(super) fn on_deadline(&mut self, handle: RunHandle) {
+        self.spend_on_steps(handle);
         let Some(run) = self.state.tables.runs.get(handle) else { return };
         let (Some(deadline), Some(due)) = (self.state.spec(run.spec).deadline, self.state.deadline_of(run))
         else {
@@ -176,6 +177,9 @@ impl Change<'_> {
 
     /// Notifies that a scheduled run never started, unless a later run has succeeded since.
     pub(super) fn on_missed_run(&mut self, job: JobHandle, logical_date: Timestamp) {
+        self.spend_on_reads(
+            self.state.tables.outcomes.range((job, logical_date)..=(job, Timestamp::MAX)).count(),
+        );
         if let Some((due, reason)) = self.state.missed_deadline(job, logical_date) {
             self.notify(
                 job,

@@ -104,6 +104,7 @@ impl Change<'_> {
             };
             self.store_summary(run.id, summary);
             self.emit(StateEvent::RunCompacted { run: handle, id: run.id });
+            self.spend_on_steps(handle);
         }
         for step in run.step_handles().collect::<Vec<_>>().into_iter().rev() {
             if !self.remove_step(handle, step) {
@@ -136,6 +137,7 @@ impl Change<'_> {
             }
             let mut attempt = record.map(|task| task.latest);
             while let Some(handle) = attempt {
+                self.spend_on_reads(4);
                 self.state.tables.usages.remove(&handle);
                 self.state.tables.progress.remove(&handle);
                 self.state.tables.preemptions.remove(&handle);
@@ -147,6 +149,7 @@ impl Change<'_> {
         }
         self.state.tables.steps.remove(handle);
         self.state.tables.runs.update(run, |run| run.steps -= 1);
+        self.spend_on_reads(8);
         true
     }
 
@@ -257,6 +260,7 @@ impl Change<'_> {
         let (tenant, bytes) = (self.state.job(run.job).tenant, Details::of(&self.state.tables, run).bytes);
         let index = &mut self.state.index;
         index.ledger.finished.insert(&index.quotas, Some(tenant), (end.failed, end.at, handle), bytes);
+        self.spend_on_steps(handle);
     }
 
     /// Replaces a task's records with a compact one. Returns false if the task cannot be compacted.

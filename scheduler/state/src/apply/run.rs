@@ -16,10 +16,11 @@ use std::sync::Arc;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult, Values};
-use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState};
+use berth_types::job_spec::{JobSpec, Values};
+use berth_types::model::{
+    FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, WorkItem,
+};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
@@ -100,22 +101,20 @@ impl Change<'_> {
     /// Creates a run of a job's current version, submits it to admission, and returns its ID. Does nothing if a
     /// run or summary with that ID already exists.
     pub(super) fn request_run(&mut self, job: JobHandle, request: RunRequest) -> RunId {
+        let id = run_id(self.state, job, request.cause, request.logical_date);
+        self.request_run_with_id(id, job, request);
+        id
+    }
+
+    /// Like [`Change::request_run`], for a run whose ID is already known.
+    pub(super) fn request_run_with_id(&mut self, id: RunId, job: JobHandle, request: RunRequest) {
         let record = self.state.job(job);
-        // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result.
-        let after = self.state.spec(record.spec).after.as_ref();
-        let is_per_result = after
-            .is_some_and(|after| after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest);
-        let id = match request.upstream.filter(|_| is_per_result) {
-            Some(upstream) => self.downstream_run_id(job, upstream),
-            None => run_id(self.state, job, request.cause, request.logical_date),
-        };
         if let Some(handle) = self.create_run(id, job, record.spec, record.version, request) {
             self.admit(handle);
             if let RunState::Waiting(_) = self.state.run(handle).state {
                 self.record_waiting_run(handle);
             }
         }
-        id
     }
 
     /// Creates a waiting run, which the caller must admit or start. Returns `None` if the ID is taken.
@@ -145,7 +144,7 @@ impl Change<'_> {
             version,
             cause,
             logical_date,
-            timezone: self.state.timezone_of(job, request.timezone),
+            timezone: self.timezone_for(job, request.timezone),
             created: self.now,
             first_step,
             steps,
@@ -200,12 +199,16 @@ impl Change<'_> {
         (StepHandle(first), count(spec.tasks.len()))
     }
 
-    /// Derives the ID of a run triggered by an upstream run's result. The ID depends on the upstream run's
-    /// retry count, because a retried run finishes more than once.
-    fn downstream_run_id(&self, job: JobHandle, earlier: RunHandle) -> RunId {
-        let run = self.state.run(earlier);
-        let retry_count = run.retries.as_ref().map_or(0, |retries| retries.count);
-        RunId(hash::of(&(job, (run.id, retry_count))))
+    fn timezone_for(&mut self, job: JobHandle, fallback: Timezone) -> Option<Arc<String>> {
+        let mut reads = 0;
+        let timezone = self.state.timezone_of(job, fallback, &mut reads);
+        self.spend_on_reads(reads);
+        timezone
+    }
+
+    /// Charges for a scan of a run's steps.
+    pub(super) fn spend_on_steps(&mut self, run: RunHandle) {
+        self.spend_on_reads(self.state.tables.runs.get(run).map_or(0, |run| run.steps.into()));
     }
 
     pub(super) fn cancel_run_with_id(&mut self, id: RunId, skip_finally: bool) -> Result<Reply, Rejection> {
@@ -265,6 +268,8 @@ impl Change<'_> {
 
     /// Finishes a run after all of its steps have finished.
     pub(super) fn end_run(&mut self, handle: RunHandle) {
+        // The outcome, the timeouts, the window and the history each scan the steps.
+        self.spend_on_reads(4 * usize::from(self.state.run(handle).steps));
         let run = self.state.run(handle);
         let (job, id, logical_date, files) = (run.job, run.id, run.logical_date, run.files.clone());
         let reason = self.state.outcome_of(run, run.step_handles(), self.now);
@@ -302,7 +307,7 @@ impl Change<'_> {
         self.track_backfill_run(handle);
         self.schedule_array_compaction(handle);
         if self.state.tables.runs.get(handle).is_some_and(|run| run.retry_pending) {
-            self.retry_downstream(id);
+            self.enqueue_work(WorkItem::Retry(handle));
         }
     }
 }

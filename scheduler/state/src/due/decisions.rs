@@ -8,38 +8,55 @@ use berth_types::model::Cursor;
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
-use super::{Calendar, MISFIRE_GRACE, ScheduleOwner};
+use super::{Calendar, EVALUATIONS_MAX, MISFIRE_GRACE, ScheduleOwner};
 
 /// Iterates over scheduled times, with an evaluation budget that is shared across schedules.
 pub(super) struct Evaluator<'a> {
     calendar: &'a mut dyn Calendar,
     now: Timestamp,
-    /// Remaining number of scheduled times that may be evaluated.
-    left: usize,
+    /// The budget, in calendar evaluations.
+    limit: usize,
+    spent: usize,
 }
 
 /// A range of consecutive scheduled times that one decision skips, as `(last time, number of times)`.
 type SkippedRange = (Timestamp, u32);
 
 impl Evaluator<'_> {
-    pub(super) fn new(calendar: &mut dyn Calendar, now: Timestamp, left: usize) -> Evaluator<'_> {
-        Evaluator { calendar, now, left }
+    pub(super) fn new(calendar: &mut dyn Calendar, now: Timestamp, limit: usize) -> Evaluator<'_> {
+        Evaluator { calendar, now, limit, spent: 0 }
+    }
+
+    pub(super) fn spent(&self) -> usize {
+        self.spent
+    }
+
+    fn left(&self) -> usize {
+        self.limit.saturating_sub(self.spent)
     }
 
     /// Returns true if the remaining evaluation budget is too small to process another schedule.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.left <= 2 * CATCH_UP_MAX as usize
+        self.left() <= 2 * CATCH_UP_MAX as usize
     }
 
     pub(super) fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool {
-        self.calendar.supports(when, owner)
+        self.charge(|calendar| calendar.supports(when, owner))
     }
 
     fn next(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, after: Timestamp) -> Option<Timestamp> {
-        self.left = self.left.saturating_sub(1);
         // Ignore a time that is not after `after`. Otherwise, the leader would process the same times
         // forever.
-        self.calendar.next_after(when, owner, after).filter(|next| *next > after)
+        self.charge(|calendar| calendar.next_after(when, owner, after)).filter(|next| *next > after)
+    }
+
+    /// Calls the calendar and charges the evaluations that it took. A cached result counts as one.
+    fn charge<T>(&mut self, call: impl FnOnce(&mut dyn Calendar) -> T) -> T {
+        let before = self.calendar.evaluations();
+        let result = call(self.calendar);
+        let evaluations = usize::try_from(self.calendar.evaluations() - before).unwrap_or(usize::MAX);
+        self.spent = self.spent.saturating_add(evaluations.max(1));
+        result
     }
 
     /// Counts the scheduled times in `(after, until]`. Also returns the first time that was not counted.
@@ -51,7 +68,7 @@ impl Evaluator<'_> {
         until: Timestamp,
     ) -> (Option<SkippedRange>, Option<Timestamp>) {
         let (mut range, mut next) = (None, self.next(when, owner, after));
-        while let Some(at) = next.filter(|at| *at <= until && (self.left > 0 || range.is_none())) {
+        while let Some(at) = next.filter(|at| *at <= until && (self.left() > 0 || range.is_none())) {
             add(&mut range, at);
             next = self.next(when, owner, at);
         }
@@ -67,7 +84,7 @@ impl Evaluator<'_> {
         cursor: Cursor,
         max: usize,
     ) -> (Vec<FireDecision>, Option<Timestamp>) {
-        let (now, rule) = (self.now, schedule.catch_up);
+        let (now, rule, spent_before) = (self.now, schedule.catch_up, self.spent);
         let (runs_max, window) = match rule.missed {
             Missed::Skip => (1, rule.window.or(Some(MISFIRE_GRACE))),
             Missed::Latest => (1, rule.window),
@@ -83,11 +100,16 @@ impl Evaluator<'_> {
             _ => self.next(&schedule.when, owner, cursor.last),
         };
         while let Some(at) = next.filter(|at| *at <= now && remaining > 0) {
-            if self.left == 0 && skipped.is_some() {
+            if self.left() == 0 && skipped.is_some() {
                 // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
                 // them to the next command.
                 next = runs.pop_front().or(next);
                 runs.clear();
+                break;
+            }
+            // A schedule that needs a whole budget to find this few times cannot look far enough ahead to tell
+            // which are the newest, so those that it has found run.
+            if (1..runs_max).contains(&runs.len()) && self.spent - spent_before >= EVALUATIONS_MAX {
                 break;
             }
             runs.push_back(at);

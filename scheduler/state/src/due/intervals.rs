@@ -3,53 +3,56 @@
 //!
 //! The interval depends only on the schedules, so it is the same whatever requested the run.
 
-use std::collections::BTreeSet;
-
 use berth_types::command::RunInterval;
-use berth_types::id::JobHandle;
+use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
 use berth_types::model::{Interval, Job, Run};
 use berth_types::time::{Millis, Timestamp};
 
+use super::shortest_first;
 use crate::State;
 use crate::outcomes::DateStatus;
 
 /// Maximum number of runs per command.
 const RUNS_MAX: usize = 256;
-/// Maximum number of calendar evaluations for one run. A command takes no further runs once it has used this many,
-/// so that a schedule with expensive exceptions cannot stall the leader.
+/// Maximum number of calendar evaluations for one run. A command takes no further runs of a tenant once they have
+/// used this many, so that a schedule with expensive exceptions cannot stall the leader.
 const EVALUATIONS_MAX: u64 = 150_000;
+/// Maximum number of calendar evaluations after which a command takes another run.
+const COMMAND_EVALUATIONS_MAX: u64 = 4 * EVALUATIONS_MAX;
 
-/// Computes the missing intervals of waiting runs, as many as fit in one command. Computes none for a tenant that
-/// has used up its share of memory, because intervals count toward it.
+/// Computes the missing intervals of waiting runs, as many as fit in one command and with an equal share for each
+/// tenant. Computes none for a tenant that has used up its share of memory, because intervals count toward it.
 pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval> {
+    let runs = state.index().runs_without_interval.iter().copied();
+    let runs = runs.filter(|run| state.has_memory(state.job(state.run(*run).job).tenant));
+    let tenants = shortest_first(runs, |run| state.owner_of_run(run));
     let (mut intervals, mut times, first) = (Vec::new(), 0, calendar.evaluations());
-    let mut blocked = BTreeSet::new();
-    for &handle in &state.index().runs_without_interval {
-        if intervals.len() >= RUNS_MAX
-            || times >= Interval::TIMES_MAX
-            || calendar.evaluations() - first >= EVALUATIONS_MAX
-        {
-            break;
+    for (served, runs) in tenants.iter().enumerate() {
+        let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(tenants.len() - served);
+        let limit = (calendar.evaluations() + EVALUATIONS_MAX).min(first + COMMAND_EVALUATIONS_MAX);
+        for &run in runs {
+            if intervals.len() >= until || times >= Interval::TIMES_MAX || calendar.evaluations() >= limit {
+                break;
+            }
+            let Some(found) = limited_interval(state, calendar, run) else { continue };
+            times += found.interval.count();
+            intervals.push(found);
         }
-        let run = state.run(handle);
-        if blocked.contains(&run.job) {
-            continue;
-        }
-        let mut limited = LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar };
-        let has_memory = state.has_memory(state.job(run.job).tenant);
-        let Some(mut interval) = has_memory.then(|| interval_of(state, &mut limited, run)).flatten() else {
-            blocked.insert(run.job);
-            continue;
-        };
-        times += interval.count();
-        interval.overflowed |= limited.is_exhausted();
-        if interval.overflowed {
-            interval.times.clear();
-        }
-        intervals.push(RunInterval { run: handle, version: run.version, interval });
     }
     intervals
+}
+
+/// Computes one run's interval. It overflows if that takes more than [`EVALUATIONS_MAX`].
+fn limited_interval(state: &State, calendar: &mut dyn Calendar, handle: RunHandle) -> Option<RunInterval> {
+    let run = state.run(handle);
+    let mut limited = LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar };
+    let mut interval = interval_of(state, &mut limited, run)?;
+    interval.overflowed |= limited.is_exhausted();
+    if interval.overflowed {
+        interval.times.clear();
+    }
+    Some(RunInterval { run: handle, version: run.version, interval })
 }
 
 /// A calendar that finds no more times once it has reached a number of evaluations.

@@ -4,28 +4,42 @@ use std::collections::BTreeSet;
 
 use berth_types::id::{DatasetHandle, TenantHandle};
 use berth_types::job_spec::address::{directory, overlaps};
-use berth_types::job_spec::{JobSpec, Uri};
+use berth_types::job_spec::{Input, JobSpec, Uri};
 use berth_types::model::{DatasetInput, DatasetOutput, DatasetRevision};
 use berth_types::time::window::format;
-use imbl::OrdSet;
 
 use crate::State;
+use crate::state::Addresses;
 
 /// Maximum number of input windows that one time window may read. Also limits how many windows of one
 /// downstream job may read the same window. The limit is needed because applying a single log entry may visit
 /// all of them.
 pub(crate) const EDGES_OF_WINDOW_MAX: u64 = 3_000;
 
-/// Returns the datasets whose address overlaps `address`.
+/// Parsing and canonicalizing a URI costs about as much as reading this many records.
+const READS_PER_URI: usize = 16;
+
+/// Returns a tenant's datasets whose address overlaps `address`.
 pub(crate) fn datasets_at(
-    datasets: &OrdSet<(String, DatasetHandle)>,
+    datasets: &Addresses,
+    tenant: TenantHandle,
     address: &str,
 ) -> BTreeSet<DatasetHandle> {
+    let near = datasets_near(datasets, tenant, address);
+    near.filter(|(other, _)| overlaps(address, other)).map(|(_, dataset)| dataset).collect()
+}
+
+/// Returns the addresses and datasets that [`datasets_at`] has to compare.
+pub(crate) fn datasets_near<'a>(
+    datasets: &'a Addresses,
+    tenant: TenantHandle,
+    address: &'a str,
+) -> impl Iterator<Item = (&'a str, DatasetHandle)> {
     let mut dirs = address.match_indices('/').map(|(at, _)| &address[..at]);
     let top = dirs.find(|dir| format::size(dir).is_some()).unwrap_or(address);
-    let near =
-        datasets.range((top.to_owned(), DatasetHandle(0))..).take_while(|(other, _)| other.starts_with(top));
-    near.filter(|(other, _)| overlaps(address, other)).map(|(_, dataset)| *dataset).collect()
+    let from = datasets.range((tenant, top.to_owned(), DatasetHandle(0))..);
+    from.take_while(move |(owner, other, _)| *owner == tenant && other.starts_with(top))
+        .map(|(_, other, dataset)| (other.as_str(), *dataset))
 }
 
 impl State {
@@ -42,12 +56,12 @@ impl State {
         let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
         let reads = inputs.map(|(size, input)| {
             let (address, back) = (self.address(tenant, job, spec, &input.uri), u64::from(input.lookback));
-            let from = if input.from.is_empty() { owner } else { &input.from };
-            let producers = self.producers_at(tenant, &address).filter(|producer| {
-                let producer = self.dataset(*producer);
-                self.tenant(producer.tenant).name == *from
-                    && (producer.tenant, producer.name.as_str()) != (tenant, job)
-            });
+            let from = self.source_tenant(tenant, input).into_iter();
+            let producers =
+                from.flat_map(|from| self.producers_in(from, tenant, &address)).filter(|producer| {
+                    let producer = self.dataset(*producer);
+                    (producer.tenant, producer.name.as_str()) != (tenant, job)
+                });
             let mut producers: Vec<DatasetHandle> = producers.collect();
             let sizes = producers.iter().map(|producer| self.dataset(*producer).size);
             edges += sizes
@@ -75,14 +89,50 @@ impl State {
         (DatasetRevision { reads, writes: writes.collect() }, omitted)
     }
 
-    /// Returns the datasets that write to an address and that `tenant` is allowed to depend on.
+    /// Returns the number of reads that it took to resolve `spec` to `revision`.
+    pub(crate) fn resolve_cost(
+        &self,
+        tenant: TenantHandle,
+        spec: &JobSpec,
+        revision: &DatasetRevision,
+    ) -> usize {
+        let inputs = spec.data.iter().flat_map(|data| &data.inputs).zip(&revision.reads);
+        let compared = inputs.filter_map(|(input, read)| {
+            let from = self.source_tenant(tenant, input)?;
+            Some(datasets_near(&self.index.links.writers, from, &read.address).count())
+        });
+        let uris = revision.reads.len() + revision.writes.len();
+        compared.sum::<usize>() + uris * (READS_PER_URI + spec.tasks.len())
+    }
+
+    /// Returns the tenant whose jobs produce an input of `tenant`, or `None` if it does not exist.
+    fn source_tenant(&self, tenant: TenantHandle, input: &Input) -> Option<TenantHandle> {
+        if input.from.is_empty() { Some(tenant) } else { self.tenant_named(&input.from) }
+    }
+
+    /// Returns the datasets of all tenants that write to an address and that `tenant` is allowed to depend on.
     pub fn producers_at(&self, tenant: TenantHandle, address: &str) -> impl Iterator<Item = DatasetHandle> {
+        let first_from = |owner| {
+            let first = (TenantHandle(owner), String::new(), DatasetHandle(0));
+            self.index.links.writers.get_next(&first).map(|(owner, ..)| *owner)
+        };
+        let owners = std::iter::successors(first_from(0), move |owner| first_from(owner.0 + 1));
+        owners.flat_map(move |owner| self.producers_in(owner, tenant, address))
+    }
+
+    /// Like [`State::producers_at`], for the datasets of `owner`.
+    pub(crate) fn producers_in(
+        &self,
+        owner: TenantHandle,
+        tenant: TenantHandle,
+        address: &str,
+    ) -> impl Iterator<Item = DatasetHandle> {
         let allows = move |write: &DatasetOutput| {
             overlaps(&write.address, address) && write.readers.contains(&self.tenant(tenant).name)
         };
-        datasets_at(&self.index.links.writers, address).into_iter().filter(move |dataset| {
-            self.dataset(*dataset).tenant == tenant
-                || self.current_revision(*dataset).writes.iter().any(allows)
+        let writers = datasets_at(&self.index.links.writers, owner, address).into_iter();
+        writers.filter(move |dataset| {
+            owner == tenant || self.current_revision(*dataset).writes.iter().any(allows)
         })
     }
 

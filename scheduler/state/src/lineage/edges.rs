@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use berth_types::id::DatasetHandle;
 use berth_types::job_spec::address::directory;
-use berth_types::model::{DatasetInput, Run, RunState, TargetWindow, Window};
+use berth_types::model::{DatasetInput, RevisionId, Run, RunState, TargetWindow, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -47,33 +47,44 @@ impl State {
         window: Window,
         revision: u16,
     ) -> impl Iterator<Item = (Window, &DatasetInput)> {
-        self.revision(window.dataset, revision).reads.iter().flat_map(move |read| {
-            let range = self.range_read(window, read);
-            read.producers.iter().flat_map(move |&dataset| {
-                let grid = self.grid(dataset);
-                grid.covering(&range)
-                    .filter(move |number| grid.has(*number))
-                    .map(move |number| (Window { dataset, number }, read))
-            })
+        let reads = self.revision(window.dataset, revision).reads.iter();
+        reads.flat_map(move |read| self.windows_read(window, read).map(move |input| (input, read)))
+    }
+
+    fn windows_read(&self, window: Window, read: &DatasetInput) -> impl Iterator<Item = Window> {
+        let range = self.range_read(window, read);
+        read.producers.iter().flat_map(move |&dataset| {
+            let grid = self.grid(dataset);
+            grid.covering(&range)
+                .filter(move |number| grid.has(*number))
+                .map(move |number| Window { dataset, number })
         })
     }
 
-    /// Returns the downstream windows that would read `window` under any revision of their dataset. The
+    /// Returns the dataset revisions that read a dataset, beginning with `from`.
+    pub(crate) fn revisions_reading(
+        &self,
+        dataset: DatasetHandle,
+        from: RevisionId,
+    ) -> impl Iterator<Item = RevisionId> {
+        let links = self.index.links.read_by.range((dataset, from)..);
+        links.take_while(move |(producer, _)| *producer == dataset).map(|(_, reader)| *reader)
+    }
+
+    /// Returns the downstream windows that would read `window` under these revisions of their datasets. The
     /// returned ranges may overlap.
     pub(crate) fn readers_of(
         &self,
         window: Window,
+        revisions: &[RevisionId],
     ) -> impl Iterator<Item = (DatasetHandle, Range<u32>, &DatasetInput)> {
         let (range, mut seen) = (self.grid(window.dataset).range(window.number), BTreeSet::new());
-        let links = self.index.links.read_by.range((window.dataset, (DatasetHandle(0), 0))..);
-        let reads = links.take_while(move |link| link.0 == window.dataset).flat_map(
-            move |&(_, (dataset, revision))| {
-                let reads = self.revision(dataset, revision).reads.iter();
-                reads
-                    .filter(move |read| read.producers.contains(&window.dataset))
-                    .map(move |read| (dataset, read))
-            },
-        );
+        let reads = revisions.iter().flat_map(move |&RevisionId { dataset, number }| {
+            let reads = self.revision(dataset, number).reads.iter();
+            reads
+                .filter(move |read| read.producers.contains(&window.dataset))
+                .map(move |read| (dataset, read))
+        });
         reads.filter(move |(dataset, read)| seen.insert((*dataset, &read.address, read.lookback))).map(
             move |(dataset, read)| {
                 let Range { start, end } = self.grid(dataset).covering(&range);
@@ -82,12 +93,10 @@ impl State {
         )
     }
 
-    /// Counts the downstream windows that [`State::dependents_of_window`] would visit.
-    pub(crate) fn count_readers(&self, window: Window, include: impl Fn(DatasetHandle) -> bool) -> usize {
-        self.readers_of(window)
-            .filter(|(dataset, ..)| include(*dataset))
-            .map(|(_, numbers, _)| numbers.len())
-            .sum()
+    /// Counts the revisions and downstream windows that [`State::dependents_of_window`] would visit.
+    pub(crate) fn count_readers(&self, window: Window, revisions: &[RevisionId]) -> usize {
+        revisions.len()
+            + self.readers_of(window, revisions).map(|(_, numbers, _)| numbers.len()).sum::<usize>()
     }
 
     /// Finds an orphaned input of a time window: an input that has changed since the window was built, but
@@ -100,17 +109,22 @@ impl State {
         window: Window,
         has_changed: impl Fn(Window, Timestamp) -> bool,
     ) -> Option<Window> {
-        let record = self
-            .materializations(window)
-            .last()
-            .filter(|record| record.revision != self.dataset(window.dataset).revision)?;
-        let reads = &self.current_revision(window.dataset).reads;
-        let is_lost = |old: &DatasetInput| {
-            reads.iter().any(|read| read.address == old.address && read.producers.is_empty())
-        };
-        let mut inputs =
-            self.inputs_of(window, record.revision).filter(|(_, read)| is_lost(read)).map(|(input, _)| input);
-        inputs.find(|input| has_changed(*input, record.started))
+        let started = self.materializations(window).last()?.started;
+        self.unlinked_inputs(window).find(|input| has_changed(*input, started))
+    }
+
+    /// Returns the windows that a window was built from and whose location is no longer written by any job.
+    pub(crate) fn unlinked_inputs(&self, window: Window) -> impl Iterator<Item = Window> {
+        let current = self.current_revision(window.dataset);
+        let built = self.materializations(window).last().map(|record| record.revision);
+        let built = built.filter(|revision| *revision != self.dataset(window.dataset).revision);
+        let reads =
+            built.into_iter().flat_map(move |revision| &self.revision(window.dataset, revision).reads);
+        reads
+            .filter(|old| {
+                current.reads.iter().any(|read| read.address == old.address && read.producers.is_empty())
+            })
+            .flat_map(move |old| self.windows_read(window, old))
     }
 
     pub(crate) fn has_lost_input(&self, window: Window) -> bool {
@@ -118,14 +132,13 @@ impl State {
     }
 
     /// Returns the downstream windows that were built, or are being built, from `window`, each with the start
-    /// time of its run. Only datasets that match `include` are considered.
+    /// time of its run. Only readers with these revisions are considered.
     pub(crate) fn dependents_of_window(
         &self,
         window: Window,
-        include: impl Fn(DatasetHandle) -> bool,
+        revisions: &[RevisionId],
     ) -> impl Iterator<Item = (Window, Timestamp)> {
-        let readers = self.readers_of(window).filter(move |(dataset, ..)| include(*dataset));
-        let readers = readers.flat_map(|(dataset, numbers, link)| {
+        let readers = self.readers_of(window, revisions).flat_map(|(dataset, numbers, link)| {
             numbers.map(move |number| (Window { dataset, number }, link))
         });
         readers.flat_map(move |(reader, link)| {

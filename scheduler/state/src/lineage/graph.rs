@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use berth_types::model::{Materialization, Window};
+use berth_types::model::{Materialization, RevisionId, Window};
 
 use crate::State;
 
@@ -10,6 +10,8 @@ use crate::State;
 /// to the same number, keeping those nearest to the start.
 const VERTICES_MAX: usize = 2_500;
 const EDGES_MAX: usize = 50_000;
+/// Maximum number of downstream windows that are examined. Most of them may never have been built.
+const EXAMINED_MAX: usize = 1_000_000;
 
 /// One materialization of a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,8 +58,8 @@ impl Vertex {
 
     /// Returns the downstream vertices. For a window's latest materialization, these are all of its current
     /// dependents. For an earlier materialization, they are the runs that read it.
-    fn dependents(self, state: &State) -> Vec<Vertex> {
-        let windows = state.dependents_of_window(self.window, |_| true).map(|(window, _)| window);
+    fn dependents(self, state: &State, revisions: &[RevisionId]) -> Vec<Vertex> {
+        let windows = state.dependents_of_window(self.window, revisions).map(|(window, _)| window);
         if !self.is_replaced(state) {
             return windows.map(|window| Vertex::latest(state, window)).collect();
         }
@@ -84,16 +86,26 @@ impl Graph {
         let kept = &roots[..roots.len().min(VERTICES_MAX)];
         let vertices = kept.iter().map(|vertex| (*vertex, 0)).collect();
         let mut graph = Graph { vertices, edges: BTreeSet::new(), truncated: kept.len() < roots.len() };
-        graph.walk(kept, 1, |vertex| vertex.dependents(state));
-        graph.walk(kept, -1, |vertex| vertex.inputs(state));
+        let mut examined = 0;
+        graph.walk(kept, 1, |vertex| {
+            let readers: Vec<_> = state.revisions_reading(vertex.window.dataset, RevisionId::FIRST).collect();
+            examined += state.count_readers(vertex.window, &readers);
+            (examined <= EXAMINED_MAX).then(|| vertex.dependents(state, &readers))
+        });
+        graph.walk(kept, -1, |vertex| Some(vertex.inputs(state)));
         graph
     }
 
-    fn walk(&mut self, from: &[Vertex], direction: i32, next: impl Fn(Vertex) -> Vec<Vertex>) {
+    /// Adds the vertices that `next` leads to. It returns `None` to end the search early.
+    fn walk(&mut self, from: &[Vertex], direction: i32, mut next: impl FnMut(Vertex) -> Option<Vec<Vertex>>) {
         let limit = self.vertices.len() + VERTICES_MAX;
         let mut queue: VecDeque<(Vertex, i32)> = from.iter().map(|vertex| (*vertex, direction)).collect();
         while let Some((vertex, depth)) = queue.pop_front() {
-            for other in next(vertex) {
+            let Some(neighbors) = next(vertex) else {
+                self.truncated = true;
+                return;
+            };
+            for other in neighbors {
                 if self.vertices.len() == limit || self.edges.len() == EDGES_MAX {
                     self.truncated = true;
                     return;

@@ -7,7 +7,7 @@ use std::ops::Range;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{RepairRequest, WindowSelector};
 use berth_types::id::DatasetHandle;
-use berth_types::model::{RebuildState, TenantScope, Window};
+use berth_types::model::{RebuildState, RevisionId, TenantScope, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -100,9 +100,13 @@ fn downstream_closure(
 ) -> Result<BTreeMap<Window, Option<Window>>, Rejection> {
     let mut windows: BTreeMap<_, _> = selected.iter().map(|window| (*window, None)).collect();
     let (mut left, mut edges) = (selected.to_vec(), 0);
+    let mut readers: BTreeMap<DatasetHandle, Vec<RevisionId>> = BTreeMap::new();
     while let Some(input) = left.pop() {
-        let in_scope = |dataset| state.is_in_scope(scope, dataset);
-        edges += state.count_readers(input, in_scope);
+        let in_scope = readers.entry(input.dataset).or_insert_with(|| {
+            let all = state.revisions_reading(input.dataset, RevisionId::FIRST);
+            all.filter(|reader| state.is_in_scope(scope, reader.dataset)).collect()
+        });
+        edges += state.count_readers(input, in_scope) + state.unlinked_inputs(input).count();
         if edges > EDGES_MAX {
             return Err(Rejection::Invalid(format!(
                 "the selection affects more than {EDGES_MAX} dependencies between time windows; select a \

@@ -66,6 +66,8 @@ pub struct Index {
     queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
     /// Waiting runs whose interval the leader has yet to compute.
     pub(crate) runs_without_interval: OrdSet<RunHandle>,
+    /// The number of work items that create records, for each tenant that has any.
+    pub(crate) queued_requests: OrdMap<TenantHandle, usize>,
     /// Active runs with a node-local run directory, by node.
     pub runs_on_node: OrdSet<(NodeHandle, RunHandle)>,
     /// Number of recorded outcomes, by job and whether their date precedes the job's retained history.
@@ -154,6 +156,9 @@ impl Index {
         for (&(job, date), _) in tables.outcomes.iter() {
             let is_old = Some(date) <= tables.jobs.get(job).and_then(|job| job.evicted_until);
             *index.outcomes_of_job.entry((job, is_old)).or_default() += 1;
+        }
+        for ((tenant, _), ()) in tables.work_items.iter().filter(|((_, item), ())| item.creates_records()) {
+            *index.queued_requests.entry(*tenant).or_default() += 1;
         }
         for (id, summary) in tables.summaries.iter() {
             index.summaries_of_job.insert((summary.job, summary.created, *id));
@@ -451,6 +456,17 @@ impl Index {
         dates: RangeInclusive<Timestamp>,
     ) -> impl Iterator<Item = RunHandle> + '_ {
         runs_between(&self.waiting_runs, job, dates)
+    }
+
+    /// Returns the logical date and handle of the job's first waiting run at or after this position.
+    pub(crate) fn next_waiting_run(
+        &self,
+        job: JobHandle,
+        date: Timestamp,
+        from: RunHandle,
+    ) -> Option<(Timestamp, RunHandle)> {
+        let next = self.waiting_runs.get_next(&(job, date, from));
+        next.filter(|key| key.0 == job).map(|&(_, date, run)| (date, run))
     }
 
     /// Returns the job's runs in progress, oldest logical date first.

@@ -9,6 +9,11 @@ use berth_types::time::Millis;
 pub(crate) struct Limits {
     /// Maximum number of state transitions per log entry.
     pub(crate) transitions: usize,
+    /// Maximum number of items that create runs or outcomes in one tenant's work queue. At this limit, downstream
+    /// runs are recorded as skipped, skips are not propagated, and missing windows stay missing.
+    pub(crate) queued_requests: usize,
+    /// Maximum number of state transitions for linking and validating a change to a tenant's lineage graph.
+    pub(crate) link_transitions: usize,
     /// Maximum number of tasks in an array.
     pub(crate) array: u32,
     /// Maximum number of run summaries per job.
@@ -32,6 +37,8 @@ pub(crate) struct Limits {
 impl Limits {
     pub(crate) const PRODUCTION: Limits = Limits {
         transitions: TRANSITIONS_MAX,
+        queued_requests: 250_000,
+        link_transitions: 200_000,
         array: COUNT_MAX,
         summaries_per_job: 100,
         // This covers one day of a schedule that fires every minute.

@@ -198,7 +198,8 @@ tables! {
     /// Pages of materialization records, each sorted by window and then by time.
     124: materializations: ColdTable<(DatasetHandle, u32), Arc<Vec<Materialization>>>,
     125: stale: ColdTable<Window, Stale>,
-    126: work_items: ColdTable<WorkItem, ()>,
+    /// Each tenant's work queue.
+    126: work_items: ColdTable<(TenantHandle, WorkItem), ()>,
     128: rebuilds: ColdTable<(Window, u64), Rebuild>,
     /// Time windows that are waiting until their job can start another run.
     129: queued_windows: ColdTable<Window, ()>,

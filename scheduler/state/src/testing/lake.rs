@@ -163,6 +163,10 @@ impl Lake {
             self.contents.insert(window, content.unwrap_or_else(|| [(window, self.source)].into()));
             self.built.push(self.cluster.state.window_name(window));
         }
+        // With a small budget, the step opens in a later entry.
+        if self.cluster.state.step(self.cluster.step(run, 0)).size == 0 {
+            self.cluster.advance_all();
+        }
         let attempt = self.cluster.place(self.cluster.task(run, 0, 0), self.node).unwrap();
         self.cluster.end_with_output(attempt, reason, &format!("version=v{}\n", self.source));
     }

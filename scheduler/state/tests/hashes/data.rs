@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{BatchAction, Command, Emit, RepairRequest, ResolvedData, WindowSelector};
-use berth_types::id::{DatasetHandle, JobHandle, RunHandle, RunId, TenantHandle};
+use berth_types::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{ConditionKind, Data, Events, Input, NotificationTrigger, Output, Uri};
 use berth_types::model::{
-    Backfill, Batch, BatchState, BatchWork, Cost, DataVersion, Dataset, DatasetEvent, DatasetInput,
-    DatasetOutput, DatasetRevision, DateState, EventQueue, Materialization, NotificationEvent, Rebuild,
-    RebuildState, Repair, RunCause, RunWait, Stale, StaleCause, TargetWindow, TenantScope, Timer,
-    TriggerEvent, Window, WorkItem,
+    Backfill, Batch, BatchState, BatchWork, CancelCause, Cost, DataVersion, Dataset, DatasetEvent,
+    DatasetInput, DatasetOutput, DatasetRevision, DateState, DownstreamRequest, EventQueue, Materialization,
+    NotificationEvent, Rebuild, RebuildState, Repair, RevisionId, RootCause, RunCause, RunWait, Stale,
+    StaleCause, TargetWindow, TenantScope, Timer, TriggerEvent, Window, WorkItem,
 };
 use berth_types::time::window::Size;
 use berth_types::time::{Millis, Timestamp};
@@ -45,11 +45,23 @@ pub(crate) fn add(hashes: &mut Hashes) {
     );
     hashes.add_all("data-timer", &[Timer::WorkItems, Timer::EventQueue(job)]);
     hashes.add("inputs-wait", &RunWait::Inputs);
-    let wake = WorkItem::Wake { window: WINDOW, starts: true };
+    let from = RevisionId { dataset: WINDOW.dataset, number: 2 };
+    let wake = WorkItem::Wake { window: WINDOW, starts: true, from };
+    let (run, timezone) = (RunHandle(1), Some(Arc::new("Europe/Berlin".to_owned())));
+    let request = DownstreamRequest {
+        upstream: run,
+        job,
+        id: RunId(2),
+        root: RootCause::Manual,
+        logical_date: at,
+        timezone,
+        inherits_timezone: true,
+    };
+    let cancel = |cause| WorkItem::CancelRuns { job, from: run, until: RunHandle(2), cause };
     hashes.add_all(
         "work-item",
         &[
-            WorkItem::MarkReaders(WINDOW),
+            WorkItem::MarkReaders { window: WINDOW, from },
             wake,
             WorkItem::Check(WINDOW),
             WorkItem::Batch(1),
@@ -58,6 +70,16 @@ pub(crate) fn add(hashes: &mut Hashes) {
             WorkItem::StartQueued(WINDOW.dataset),
             WorkItem::Admit(RunHandle(1)),
             WorkItem::Dispatch(job),
+            WorkItem::Open(StepHandle(1)),
+            cancel(CancelCause::NewerRun(run)),
+            cancel(CancelCause::Backfill(1)),
+            cancel(CancelCause::Repair(1)),
+            WorkItem::SkipDownstream { logical_date: at, job },
+            WorkItem::Request(Arc::new(request)),
+            WorkItem::Retry(run),
+            WorkItem::Link(WINDOW.dataset),
+            WorkItem::Recheck { from: WINDOW, until: 9 },
+            WorkItem::WakeRuns { job, date: at, from: run, until: Timestamp(2) },
         ],
     );
 }

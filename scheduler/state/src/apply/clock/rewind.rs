@@ -98,6 +98,8 @@ impl Change<'_> {
             passed = passed.saturating_add(outcome.count);
             if matches!(outcome.kind, OutcomeKind::Skipped(_)) && !self.state.has_fired(handle, date) {
                 self.state.tables.outcomes.remove(&(handle, date));
+                let tenant = self.state.job(handle).tenant;
+                self.state.index.refund(tenant, outcome.memory());
             }
         }
         // The cursor passes these times again, which counts them again.

@@ -88,6 +88,7 @@ impl Change<'_> {
     }
 
     pub(in crate::apply) fn notify_repair_ended(&mut self, id: u64, state: BatchState, repair: &Repair) {
+        self.spend_on_reads(self.state.rebuilds(id).count());
         let open = self.state.rebuilds(id).filter(|(_, state)| !state.is_finished());
         let unfinished: BTreeSet<DatasetHandle> = open.map(|(window, _)| window.dataset).collect();
         for dataset in unfinished {

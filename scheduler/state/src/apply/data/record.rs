@@ -29,7 +29,7 @@ impl Change<'_> {
         for &window in &windows {
             let starts = self.state.tables.stale.remove(&window).is_some();
             self.enqueue_work(WorkItem::Check(window));
-            self.enqueue_work(WorkItem::Wake { window, starts });
+            self.wake_readers_later(window, starts);
         }
         for page in windows.chunk_by(|one, other| one.page() == other.page()) {
             let (revision, run, data_version) = (
@@ -110,7 +110,7 @@ impl Change<'_> {
             (page * WINDOWS_PER_PAGE..(page + 1) * WINDOWS_PER_PAGE).map(|number| Window { dataset, number })
         {
             if self.state.tables.stale.remove(&window).is_some() {
-                self.enqueue_work(WorkItem::Wake { window, starts: false });
+                self.wake_readers_later(window, false);
             }
         }
     }

@@ -53,7 +53,7 @@ impl Change<'_> {
                 self.set_rebuild(id, window, RebuildState::Waiting, None);
             }
             if !self.state.is_materialized(window) {
-                self.enqueue_work(WorkItem::Wake { window, starts: false });
+                self.wake_readers_later(window, false);
             }
         }
     }
@@ -63,6 +63,7 @@ impl Change<'_> {
     pub(super) fn check_rebuilds(&mut self, window: Window) {
         let rebuilds: Vec<(u64, Rebuild)> = self.state.rebuilds_of(window).collect();
         for (id, Rebuild { state, run }) in rebuilds {
+            self.spend_on_inputs(window);
             let is_active = self.state.runs_for(window).any(|active| Some(self.state.run(active).id) == run);
             let has_failed = run.is_some_and(|run| {
                 self.state.materializations(window).iter().all(|record| record.run != run)
@@ -89,8 +90,9 @@ impl Change<'_> {
 
     /// Requests at most one run, and returns the repair's new state.
     pub(in crate::apply) fn advance_repair(&mut self, id: u64, repair: &Batch) -> BatchState {
-        let first = |state| self.state.rebuilds_in(id, state).next();
         let running = self.state.rebuilds_in(id, RebuildState::Running).count();
+        self.spend_on_reads(running);
+        let first = |state| self.state.rebuilds_in(id, state).next();
         match first(RebuildState::Ready) {
             _ if self.state.rebuilds(id).all(|(_, state)| state.is_finished()) => BatchState::Succeeded,
             _ if repair.state == BatchState::Paused => BatchState::Paused,
@@ -145,7 +147,7 @@ impl Change<'_> {
                 self.state.tables.stale.insert(window, Stale { since, cause });
                 self.notify_stale(window);
                 if !plan.is_complete {
-                    self.enqueue_work(WorkItem::MarkReaders(window));
+                    self.mark_readers_later(window);
                 }
             }
         }

@@ -71,7 +71,7 @@ impl Change<'_> {
         self.state.index.links.runs.remove(&(window, handle));
         self.enqueue_work(WorkItem::Check(window));
         let Some(started) = started else { return };
-        self.enqueue_work(WorkItem::Wake { window, starts: !no_downstream });
+        self.wake_readers_later(window, !no_downstream);
         if succeeded {
             self.record_success(handle, window, revision, started);
         } else if was_last_writer || has_written {
@@ -112,7 +112,7 @@ impl Change<'_> {
             self.notify_rebuilt(window.dataset, &window.numbers());
         }
         self.record(window, record);
-        self.enqueue_work(WorkItem::MarkReaders(window));
+        self.mark_readers_later(window);
         if self.state.tables.stale.get(&window).is_some_and(|stale| stale.since < started) {
             self.state.tables.stale.remove(&window);
         }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use berth_types::id::{DatasetHandle, RunId};
-use berth_types::model::{Materialization, RunCause, Window, WorkItem};
+use berth_types::model::{Materialization, PostponedWork, RunCause, Window, WorkItem};
 use berth_types::time::Timestamp;
 
 use crate::apply::Change;
@@ -32,13 +32,27 @@ impl Change<'_> {
         )
     }
 
-    pub(super) fn start_window(&mut self, window: Window) {
+    /// Enqueues a `Start` for each candidate in the range. If the tenant's work queue is full, missing windows stay
+    /// missing until a repair selects them.
+    pub(super) fn start_later(&mut self, dataset: DatasetHandle, numbers: Range<u32>) {
+        if self.is_queue_full(self.state.dataset(dataset).tenant) {
+            return;
+        }
+        self.spend_on_reads(numbers.len());
+        let windows: Vec<Window> = self.start_candidates(dataset, numbers).collect();
+        windows.into_iter().for_each(|window| self.enqueue_work(WorkItem::Start(window)));
+    }
+
+    pub(in crate::apply) fn start_window(&mut self, window: Window) {
         self.spend_on_inputs(window);
         let is_blocked =
             || self.state.blocker_of_new_run(window).is_some_and(|blocker| blocker != Blocker::NoJob);
         if self.state.rebuilds_of(window).next().is_some() || is_blocked() || !self.needs_run(window) {
             return;
         }
+        self.spend_on_reads(
+            self.state.dataset(window.dataset).job.map_or(0, |job| self.state.busy_cost(job)),
+        );
         if self.may_start(window.dataset) && !self.postpone_queue_if_full(window.dataset) {
             self.run_window(window, |at| RunCause::Inputs { at });
         } else if self.state.dataset(window.dataset).queued < QUEUED_MAX
@@ -56,7 +70,7 @@ impl Change<'_> {
 
     /// Starts a run for one queued time window, and enqueues a work item for the next. If the job no longer
     /// exists, the window is dropped.
-    pub(super) fn start_queued(&mut self, dataset: DatasetHandle) {
+    pub(in crate::apply) fn start_queued(&mut self, dataset: DatasetHandle) {
         let first = self
             .state
             .tables
@@ -79,7 +93,7 @@ impl Change<'_> {
     }
 
     fn postpone_queue_if_full(&mut self, dataset: DatasetHandle) -> bool {
-        self.postpone_if_full(self.state.dataset(dataset).tenant, WorkItem::StartQueued(dataset))
+        self.postpone_if_full(self.state.dataset(dataset).tenant, PostponedWork::StartQueued(dataset))
     }
 
     pub(super) fn auto_rebuilds(&self, dataset: DatasetHandle) -> bool {

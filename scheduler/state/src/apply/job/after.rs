@@ -9,6 +9,11 @@ use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, UpstreamJobs, Upstre
 use crate::State;
 use crate::apply::Change;
 
+/// Maximum number of dependencies that are followed in search of a cycle.
+const DEPENDENCIES_SEARCHED_MAX: usize = 100_000;
+/// Maximum number of jobs listed in an error message.
+const LISTED_JOBS_MAX: usize = 10;
+
 impl Change<'_> {
     /// Rejects a spec with unknown upstream jobs or a dependency cycle.
     pub(super) fn check_after(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
@@ -23,7 +28,7 @@ impl Change<'_> {
         let downstream_jobs: Vec<String> = self
             .state
             .downstream_of(handle)
-            .take(10)
+            .take(LISTED_JOBS_MAX)
             .map(|downstream| format!("`{}`", self.state.job(downstream).name))
             .collect();
         if downstream_jobs.is_empty() {
@@ -85,12 +90,19 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
             ));
         }
     }
-    let cycle = find_cycle(state, tenant, &spec.name, after)?;
-    Some((0, format!("dependency cycle between jobs: {cycle}")))
+    // Only new dependencies of a job that has downstream jobs can close a cycle.
+    let job = state.job_named(tenant, &spec.name)?;
+    let before = state.spec(state.job(job).spec).after.as_ref().map_or(&[][..], |after| &after.jobs);
+    if state.downstream_of(job).next().is_none() || after.jobs.iter().all(|name| before.contains(name)) {
+        return None;
+    }
+    find_cycle(state, tenant, &spec.name, after).map(|message| (0, message))
 }
 
-/// Searches for a path from the job's upstream jobs back to the job, and formats it for an error message.
+/// Searches for a path from the job's upstream jobs back to the job. Returns an error message if there is one, or if
+/// the search takes too long.
 fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJobs) -> Option<String> {
+    let mut searched = 0;
     // Maps each visited job to the downstream job it was reached from.
     let mut visited: BTreeMap<&str, &str> =
         after.jobs.iter().map(|upstream| (upstream.as_str(), job)).collect();
@@ -98,6 +110,13 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
     while let Some(name) = pending.pop() {
         let Some(handle) = state.job_named(tenant, name) else { continue };
         for next in state.spec(state.job(handle).spec).after.iter().flat_map(|after| &after.jobs) {
+            searched += 1;
+            if searched > DEPENDENCIES_SEARCHED_MAX {
+                return Some(format!(
+                    "cannot check for dependency cycles: the upstream jobs have more than \
+                     {DEPENDENCIES_SEARCHED_MAX} dependencies; add this dependency before those of its downstream jobs"
+                ));
+            }
             if next == job {
                 let mut path = vec![job, name];
                 while let Some(downstream) = visited.get(path[path.len() - 1]).filter(|name| **name != job) {
@@ -105,7 +124,10 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
                 }
                 path.push(job);
                 path.reverse();
-                return Some(path.join(" after "));
+                if path.len() > LISTED_JOBS_MAX {
+                    path.splice(LISTED_JOBS_MAX - 2..path.len() - 1, ["..."]);
+                }
+                return Some(format!("dependency cycle between jobs: {}", path.join(" after ")));
             }
             if !visited.contains_key(next.as_str()) {
                 visited.insert(next, name);

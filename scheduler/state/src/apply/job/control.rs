@@ -159,6 +159,7 @@ impl Change<'_> {
     fn delete_outcomes(&mut self, handle: JobHandle) {
         let of_job = (handle, Timestamp(0))..=(handle, Timestamp::MAX);
         let keys: Vec<_> = self.state.tables.outcomes.range(of_job).map(|(key, _)| *key).collect();
+        self.spend_saturating(keys.len());
         let outcomes = keys.iter().filter_map(|key| self.state.tables.outcomes.remove(key));
         let memory = outcomes.map(|outcome| outcome.memory()).sum();
         let tenant = self.state.job(handle).tenant;

@@ -87,22 +87,21 @@ impl Change<'_> {
     /// for `disconnected_for`. If that is `None`, abandons all attempts. Returns false if the Raft log
     /// entry's budget ran out first.
     fn abandon_attempts(&mut self, handle: NodeHandle, disconnected_for: Option<Millis>) -> bool {
-        let (state, budget) = (&*self.state, self.budget);
+        let state = &*self.state;
         let is_gone = |attempt: &AttemptHandle| {
             let duration = || state.abandon_after(state.attempt(*attempt));
             disconnected_for.is_none_or(|disconnected_for| {
                 duration().is_some_and(|duration| duration <= disconnected_for)
             })
         };
-        let mut attempts: Vec<AttemptHandle> =
-            state.index.attempts_on(handle).filter(is_gone).take(budget.saturating_add(1)).collect();
-        let done = attempts.len() <= budget;
-        attempts.truncate(budget);
-        self.spend_saturating(attempts.len());
+        let attempts: Vec<AttemptHandle> = state.index.attempts_on(handle).filter(is_gone).collect();
         for attempt in attempts {
+            if !self.try_spend() {
+                return false;
+            }
             self.lose_attempt(attempt);
         }
-        done
+        true
     }
 
     fn in_maintenance(&self) -> bool {

@@ -45,6 +45,7 @@ impl Change<'_> {
             self.cancel_run(run, RecoveredAttempt::CANCELLED_BY);
         }
         self.open_steps();
+        self.propagate_results();
         (self.now, self.suppress_notifications) = (now, false);
     }
 
@@ -133,7 +134,9 @@ impl Change<'_> {
                     && recovered.retries() > record.times_retried()
                     && at <= self.now.max(restore.as_of) =>
             {
-                self.retry_for(step, recovered)
+                // The retry must be complete before the next recovered attempt is processed, and no timer can run
+                // in between.
+                self.with_separate_budget(usize::MAX, |change| change.retry_for(step, recovered));
             }
             RunState::Waiting(_)
             | RunState::Active
@@ -190,9 +193,6 @@ impl Change<'_> {
     /// Replays a user's retry of the run. `recovered` is the first attempt after that retry.
     fn retry_for(&mut self, handle: StepHandle, recovered: &RecoveredAttempt) {
         let (step, run) = (self.state.step(handle).clone(), recovered.labels.run);
-        // Remove the work budget limit, because the retry must be complete before the next recovered attempt
-        // is processed, and no timer can run in between.
-        let budget = std::mem::replace(&mut self.budget, usize::MAX);
         // If the retry is rejected, the run stays finished and the recovered attempt is dropped.
         if step.first_failure == Some(EndReason::UpstreamFailed) {
             let spec = Arc::clone(self.state.spec(self.state.run(step.run).spec));
@@ -218,7 +218,6 @@ impl Change<'_> {
             let from = names.filter(is_recovered).collect();
             let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false, repair: None });
         }
-        self.budget = budget;
         self.state.tables.runs.update(step.run, |run| {
             if let Some(retries) = run.retries.as_mut().map(Arc::make_mut) {
                 retries.count = retries.count.max(recovered.retries());

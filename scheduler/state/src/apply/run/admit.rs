@@ -21,7 +21,7 @@ use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
 use berth_types::model::transition::Phased;
-use berth_types::model::{Interval, Job, Run, RunState, RunWait, StepState, Timer, WorkItem};
+use berth_types::model::{CancelCause, Interval, Job, Run, RunState, RunWait, StepState, Timer, WorkItem};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
@@ -30,8 +30,6 @@ use crate::apply::Change;
 use crate::outcomes::Timezone;
 use crate::shares::Memory;
 
-/// Used as the "cancelled by" name when the overlap policy cancels a run.
-const NEWER_RUN: &str = "a newer run (overlap: cancel_other)";
 pub(in crate::apply) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
 
 impl Change<'_> {
@@ -71,9 +69,8 @@ impl Change<'_> {
         let is_stopping =
             self.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
         let may_start = (is_next || run.is_forced_start()) && !is_stopping;
-        let checked = run.interval.as_ref().map_or(0, |interval| interval.count());
         let admission = self.state.admission(run);
-        self.spend_on_edges(checked);
+        self.spend_on_reads(self.state.admission_cost(run));
         match admission {
             Admission::Skip(reason) => self.skip_run(handle, reason),
             Admission::Wait(hold) => {
@@ -127,10 +124,30 @@ impl Change<'_> {
         dates: RangeInclusive<Timestamp>,
         is_affected: impl Fn(&Run) -> bool,
     ) {
-        let mut runs: Vec<RunHandle> = self.state.index.waiting_runs_of(job, dates).collect();
-        self.spend_on_edges(runs.len());
-        runs.retain(|run| is_affected(self.state.run(*run)));
-        runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+        self.wake_runs_from(job, dates, RunHandle(0), is_affected);
+    }
+
+    /// Like [`Change::wake_runs`], but skips the runs of the first date that come before `from`. If the budget runs
+    /// out, a work item wakes all remaining runs in `dates`, which is harmless for those that are not affected.
+    pub(in crate::apply) fn wake_runs_from(
+        &mut self,
+        job: JobHandle,
+        dates: RangeInclusive<Timestamp>,
+        from: RunHandle,
+        is_affected: impl Fn(&Run) -> bool,
+    ) {
+        let (first, until) = dates.into_inner();
+        let mut next = self.state.index.next_waiting_run(job, first, from);
+        while let Some((date, run)) = next.filter(|(date, _)| *date <= until) {
+            if !self.has_budget() {
+                return self.enqueue_work(WorkItem::WakeRuns { job, date, from: run, until });
+            }
+            self.spend_on_reads(1);
+            if is_affected(self.state.run(run)) {
+                self.enqueue_work(WorkItem::Admit(run));
+            }
+            next = self.state.index.next_waiting_run(job, date, RunHandle(run.0 + 1));
+        }
     }
 
     /// Reconsiders everything that waits for a job, after the job was changed or resumed.
@@ -141,9 +158,14 @@ impl Change<'_> {
     }
 
     /// Applies a job's overlap policy to a scheduled run that is due, and returns the reason if it must be
-    /// skipped. Cancels earlier runs if the policy requires it.
-    pub(in crate::apply) fn apply_overlap_policy(&mut self, job: JobHandle) -> Result<(), SkipReason> {
+    /// skipped. Cancels earlier runs if the policy requires it. `run` is the handle that the run has or will get.
+    pub(in crate::apply) fn apply_overlap_policy(
+        &mut self,
+        job: JobHandle,
+        run: RunHandle,
+    ) -> Result<(), SkipReason> {
         let Some((overlap, slots)) = self.state.overlap_slots(job) else { return Ok(()) };
+        self.spend_on_reads(self.state.busy_cost(job));
         let earlier =
             || self.state.running_outside_batches(job).chain(self.state.index.queued_runs_of(job, false));
         let buffered = match overlap {
@@ -157,10 +179,7 @@ impl Change<'_> {
         if overlap != Overlap::CancelOther {
             return Err(SkipReason::Overlap);
         }
-        for run in earlier().collect::<Vec<_>>() {
-            self.try_spend();
-            self.cancel_run(run, NEWER_RUN);
-        }
+        self.cancel_runs(job, self.existing_runs(), CancelCause::NewerRun(run), None);
         Ok(())
     }
 
@@ -168,7 +187,7 @@ impl Change<'_> {
     pub(in crate::apply) fn end_jitter(&mut self, handle: RunHandle) {
         let Some(run) = self.state.tables.runs.get(handle) else { return };
         let (RunState::Waiting(RunWait::Until(_)), job) = (&run.state, run.job) else { return };
-        match self.apply_overlap_policy(job) {
+        match self.apply_overlap_policy(job, handle) {
             Ok(()) => {
                 self.park(handle, RunWait::Queued);
                 self.enqueue_work(WorkItem::Admit(handle));
@@ -245,6 +264,7 @@ impl Change<'_> {
             let interval = Interval { from, times: Vec::new(), overflowed: false };
             self.set_interval(handle, Some(interval));
         }
+        self.spend_on_steps(handle);
         self.arm_run_timeout(handle);
         self.begin_window(handle);
         // A run whose result was only marked executes nothing, so it does not displace another run's success.
@@ -287,12 +307,13 @@ impl Change<'_> {
         if moves_deadline {
             self.disarm_deadline(handle);
         }
+        self.spend_saturating(run.steps.into());
         self.recharge_run(handle, |change| {
             run.step_handles().for_each(|step| drop(change.state.tables.steps.remove(step)));
             let (first_step, steps) = change.create_steps(handle, &latest);
             change.state.retain_spec(spec);
             change.state.release_spec(run.spec);
-            let timezone = change.state.timezone_of(run.job, Timezone::Inherited(run.timezone));
+            let timezone = change.timezone_for(run.job, Timezone::Inherited(run.timezone));
             change.state.tables.runs.update(handle, |run| {
                 (run.spec, run.version, run.timezone) = (spec, version, timezone);
                 (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);

@@ -28,7 +28,7 @@ impl Change<'_> {
         let tasks = run.step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)));
         let live = tasks.map(|task| state.task(task)).filter(|task| task.state == TaskState::Live);
         let spared = live.map(|task| task.latest).filter(|attempt| !state.is_killed(*attempt));
-        for attempt in spared.take(self.budget.saturating_add(1)).collect::<Vec<_>>() {
+        for attempt in spared.take(state.limits.transitions + 1).collect::<Vec<_>>() {
             if !self.try_spend() {
                 return self.arm(self.now, Timer::Kill(handle));
             }

@@ -54,7 +54,7 @@ impl Change<'_> {
         let kind = OutcomeKind::Skipped(reason);
         self.record_outcome(job, logical_date, Outcome { count, ..Outcome::new(kind) });
         self.arm_missed_run_deadline(job, logical_date, kind);
-        self.skip_downstream_jobs(job, logical_date);
+        self.skip_downstream_jobs_later(job, logical_date);
     }
 
     /// Stores an outcome, and evicts an older one if the job has too many.

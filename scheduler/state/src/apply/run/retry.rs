@@ -50,7 +50,9 @@ impl Change<'_> {
 
     /// Retries all tasks of a run because its upstream run was retried. If that is not possible, the run
     /// stays marked as outdated.
-    pub(in crate::apply) fn retry_downstream(&mut self, run: RunId) {
+    pub(in crate::apply) fn retry_downstream(&mut self, handle: RunHandle) {
+        self.spend_on_steps(handle);
+        let Some(run) = self.state.tables.runs.get(handle).map(|run| run.id) else { return };
         let Ok(handle) = self.retryable_run(run) else { return };
         let record = self.state.run(handle);
         let first = self.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
@@ -189,10 +191,10 @@ impl Change<'_> {
     /// Deletes the outputs of a step's tasks from before the retry. Returns false if the Raft log entry's
     /// budget ran out first.
     fn remove_earlier_outputs(&mut self, run: RunHandle, handle: StepHandle) -> bool {
-        while let Some(task) = self.earlier_output(handle) {
-            if !self.try_spend() {
-                return false;
-            }
+        let mut has_removed = false;
+        while let Some(task) = self.earlier_output(handle)
+            && self.try_spend()
+        {
             let Some(outputs) = self.state.tables.outputs.remove(&task) else { break };
             let record = self.state.run(run);
             let (tenant, has_ended) = (self.state.job(record.job).tenant, RunEnd::of(record).is_some());
@@ -200,14 +202,16 @@ impl Change<'_> {
                 run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
                 run.output_memory = run.output_memory.saturating_sub(outputs.memory());
             });
-            // The run may have been cancelled in the meantime.
-            if has_ended {
-                self.recount_details(run);
-            } else {
+            if !has_ended {
                 self.state.index.refund(tenant, outputs.memory());
             }
+            has_removed = true;
         }
-        true
+        // The run may have been cancelled and have finished in the meantime.
+        if has_removed {
+            self.recount_details(run);
+        }
+        self.earlier_output(handle).is_none()
     }
 
     /// Returns a task from before the retry that still has outputs.

@@ -4,26 +4,46 @@
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, ProgramSpec, ResultCounts, TriggerDecision};
-use berth_types::model::{RunState, Step, StepState, TaskState};
+use berth_types::model::{RunState, Step, StepState, TaskState, WorkItem};
 use berth_types::reason::EndReason;
 
 use crate::apply::Change;
 use crate::outputs::StepOutput;
 use crate::{State, assignment};
 
+/// The cost of opening, updating or finishing a step, in reads.
+const STEP_CHANGE_READS: usize = 8;
+
 impl Change<'_> {
-    /// Opens the steps in `to_open`, and any steps that become ready as a result.
+    /// Opens the steps in `to_open`, and any steps that become ready as a result. Work items open those that exceed
+    /// the budget.
     pub(in crate::apply) fn open_steps(&mut self) {
         while let Some(step) = self.to_open.pop() {
-            let record = self.state.step(step);
-            // `open_output_readers` tries again when a source finishes.
-            if self.state.unfinished_sources(record).next().is_some() {
-                continue;
+            // Adopting an attempt relies on the effects of those before it.
+            if self.has_budget() || self.is_adopting {
+                self.open_if_ready(step);
+            } else {
+                self.enqueue_work(WorkItem::Open(step));
             }
-            // The same command may have cancelled the run in the meantime.
-            if record.state == StepState::Waiting && self.state.may_run(record) {
-                self.open_step(step);
-            }
+        }
+    }
+
+    /// Opens a step that was ready in an earlier log entry. Its run may have been retried or compacted since.
+    pub(in crate::apply) fn open_queued_step(&mut self, handle: StepHandle) {
+        if self.state.tables.steps.get(handle).is_some_and(|step| self.state.is_triggered(step)) {
+            self.open_if_ready(handle);
+        }
+    }
+
+    fn open_if_ready(&mut self, handle: StepHandle) {
+        let step = self.state.step(handle);
+        // The run may have been cancelled in the meantime. If a source is unfinished, `open_output_readers` tries
+        // again when it finishes.
+        if step.state == StepState::Waiting
+            && self.state.may_run(step)
+            && self.state.unfinished_sources(step).next().is_none()
+        {
+            self.open_step(handle);
         }
     }
 
@@ -34,7 +54,9 @@ impl Change<'_> {
         }
         self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
-        match self.size_of(step).and_then(|size| self.check_gang_size(step, size)) {
+        let size = self.size_of(step).and_then(|size| self.check_gang_size(step, size));
+        self.spend_on_reads(STEP_CHANGE_READS + self.state.outputs_counted(step));
+        match size {
             Ok(size) => self.open_with_size(handle, size),
             Err(reason) => self.fail_waiting_step(handle, reason),
         }
@@ -172,6 +194,7 @@ impl Change<'_> {
         self.state.index.requeue(&self.state.tables, handle);
         self.state.tables.runs.update(run, |run| run.steps_open -= 1);
         self.emit(StateEvent::StepEnded(handle));
+        self.spend_on_reads(STEP_CHANGE_READS);
     }
 
     /// Evaluates the trigger rules of the steps downstream of a finished step. If that skips or fails a step,
@@ -207,18 +230,13 @@ impl Change<'_> {
     fn open_output_readers(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
         let run = self.state.run(step.run);
-        let edges = self.state.spec_record(run.spec).output_edges.iter();
-        for (_, reader) in edges.filter(|(source, _)| *source == step.position) {
-            let record = self.state.step(run.step(*reader));
-            let starts_early = || {
-                let trigger = self.state.task_spec(record).trigger;
-                trigger.decide_early(self.state.upstream_results(record)) == Some(TriggerDecision::Start)
-            };
+        for reader in self.state.spec_record(run.spec).output_readers(step.position).map(|at| run.step(at)) {
+            let record = self.state.step(reader);
             if record.state == StepState::Waiting
                 && self.state.unfinished_sources(record).next().is_none()
-                && (record.waits_for == 0 || starts_early())
+                && self.state.is_triggered(record)
             {
-                self.to_open.push(run.step(*reader));
+                self.to_open.push(reader);
             }
         }
     }
@@ -249,15 +267,32 @@ impl Change<'_> {
         }
     }
 
-    fn dependents_of(&self, handle: StepHandle) -> Vec<StepHandle> {
+    /// Returns the steps that list a step in `after`, and charges for visiting them.
+    fn dependents_of(&mut self, handle: StepHandle) -> Vec<StepHandle> {
         let step = self.state.step(handle);
         let run = self.state.run(step.run);
         let spec = self.state.tables.specs.get(run.spec).expect("a run's spec exists");
-        spec.dependents[usize::from(step.position)].iter().map(|&position| run.step(position)).collect()
+        let positions = spec.dependents[usize::from(step.position)].iter();
+        let dependents: Vec<StepHandle> = positions.map(|&position| run.step(position)).collect();
+        self.spend_on_reads(STEP_CHANGE_READS * dependents.len());
+        dependents
     }
 }
 
 impl State {
+    /// Returns true if the trigger rule of a waiting step is satisfied.
+    fn is_triggered(&self, step: &Step) -> bool {
+        let trigger = self.task_spec(step).trigger;
+        step.waits_for == 0
+            || trigger.decide_early(self.upstream_results(step)) == Some(TriggerDecision::Start)
+    }
+
+    /// Returns the number of tasks whose outputs determine a step's size.
+    fn outputs_counted(&self, step: &Step) -> usize {
+        let Count::LengthOf { task, .. } = self.task_spec(step).count else { return 0 };
+        self.outputs_of(self.step(self.run(step.run).step(task))).count()
+    }
+
     /// Tallies the results of the finished tasks in a step's upstream steps.
     pub(super) fn upstream_results(&self, step: &Step) -> ResultCounts {
         let run = self.run(step.run);
@@ -294,6 +329,7 @@ impl State {
         let ProgramSpec::Wait(wait) = &self.task_spec(step).program else { return 0 };
         let tasks = (0..step.opened).filter_map(|index| self.tables.tasks.get(step.task(index)));
         tasks
+            .take_while(|_| step.failed > 0)
             .filter(|task| matches!(&task.state, TaskState::Ended(reason) if wait.is_skipped_by(reason)))
             .count()
     }

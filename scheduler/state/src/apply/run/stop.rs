@@ -4,10 +4,12 @@
 //! task, retrying a task and sweeping a run all ask it. A step that outlasts a cancellation or the run's
 //! `timeout` gets a time limit of its own, so the run always finishes.
 
+use std::ops::Range;
+
 use berth_types::command::event::StateEvent;
-use berth_types::id::{RunHandle, StepHandle};
+use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec::{CLEANUP_TIMEOUT, TaskRole};
-use berth_types::model::{Run, RunState, Step, StepState, Timer};
+use berth_types::model::{CancelCause, Run, RunState, RunWait, Step, StepState, Timer, WorkItem};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
@@ -25,6 +27,40 @@ pub(super) enum Termination {
 }
 
 impl Change<'_> {
+    /// Returns the handles of all runs created so far.
+    pub(in crate::apply) fn existing_runs(&self) -> Range<RunHandle> {
+        RunHandle(0)..RunHandle(self.state.tables.header.next.run)
+    }
+
+    /// Cancels those of a job's `runs` to which `cause` applies, on behalf of the user `by` if there is one. A work
+    /// item cancels the runs that exceed the budget, on behalf of the cause.
+    pub(in crate::apply) fn cancel_runs(
+        &mut self,
+        job: JobHandle,
+        mut runs: Range<RunHandle>,
+        cause: CancelCause,
+        by: Option<&str>,
+    ) {
+        let by = match (by, cause) {
+            (Some(user), _) => user.to_owned(),
+            (None, CancelCause::NewerRun(_)) => "a newer run (overlap: cancel_other)".to_owned(),
+            (None, CancelCause::Backfill(id) | CancelCause::Repair(id)) => format!("batch {id}"),
+        };
+        while let Some(handle) =
+            self.state.index.next_active_run(job, runs.start).filter(|run| *run < runs.end)
+        {
+            if !self.has_budget() {
+                return self.enqueue_work(WorkItem::CancelRuns { job, from: handle, until: runs.end, cause });
+            }
+            self.spend_on_reads(1);
+            if applies_to(cause, handle, self.state.run(handle)) {
+                self.spend_saturating(1);
+                self.cancel_run(handle, &by);
+            }
+            runs.start = RunHandle(handle.0 + 1);
+        }
+    }
+
     /// Terminates a run on behalf of `by`. For a run that is already being cancelled, this can only cancel
     /// the `finally` tasks as well.
     pub(super) fn terminate_run(&mut self, handle: RunHandle, by: &str, termination: Termination) {
@@ -78,12 +114,21 @@ impl Change<'_> {
     /// Ends the steps of a run that must stop, and limits the open ones that may continue. If the Raft log
     /// entry's work budget runs out, arms `resume` to continue.
     pub(in crate::apply) fn sweep_run(&mut self, handle: RunHandle, resume: Timer) {
-        let Some(run) = self.state.tables.runs.get(handle) else { return };
+        if !self.sweep_steps(handle) {
+            self.arm(self.now, resume);
+        }
+        // Charge afterwards, so that a large run cannot use up the budget without making progress.
+        self.spend_on_steps(handle);
+    }
+
+    /// Returns false if the budget ran out.
+    fn sweep_steps(&mut self, handle: RunHandle) -> bool {
+        let Some(run) = self.state.tables.runs.get(handle) else { return true };
         // Go in reverse, so that a step that never started is marked as cancelled instead of as an upstream
         // failure.
         for handle in run.step_handles().rev() {
             // Ending the last step may delete the run's records.
-            let Some(step) = self.state.tables.steps.get(handle) else { return };
+            let Some(step) = self.state.tables.steps.get(handle) else { return true };
             // A waiting step that the run still allows is decided by its trigger rule first.
             if step.is_ended() || (step.state == StepState::Waiting && self.state.may_run(step)) {
                 continue;
@@ -93,9 +138,22 @@ impl Change<'_> {
                 continue;
             };
             if !self.sweep_step(handle, &reason) {
-                return self.arm(self.now, resume);
+                return false;
             }
         }
+        true
+    }
+}
+
+fn applies_to(cause: CancelCause, handle: RunHandle, run: &Run) -> bool {
+    match cause {
+        CancelCause::NewerRun(newer) => {
+            let overlaps = matches!(run.state, RunState::Active | RunState::Waiting(RunWait::Queued));
+            overlaps && handle != newer && !run.cause.root().is_batch()
+        }
+        CancelCause::Backfill(id) => run.cause.batch() == Some(id),
+        // A repair lists its runs one by one, because a retry that it includes has a different cause.
+        CancelCause::Repair(_) => true,
     }
 }
 

@@ -45,6 +45,7 @@ impl Change<'_> {
     }
 
     pub(in crate::apply) fn check_queue_timeout(&mut self, handle: RunHandle) {
+        self.spend_on_steps(handle);
         let Some(run) = self.state.tables.runs.get(handle) else { return };
         let waits = match run.state {
             RunState::Waiting(_) => true,

@@ -59,6 +59,7 @@ impl Change<'_> {
             let missing_on = Some(Arc::new(missing_on.clone()));
             self.state.tables.steps.update(step, |step| step.missing_on = missing_on);
         }
+        self.spend_on_reads(self.state.tables.nodes.len());
         let everywhere = !self.has_other_candidate(step);
         self.state.tables.steps.update(step, |step| step.missing_everywhere = everywhere);
         if misses < NODES_TRIED_MAX && !everywhere {

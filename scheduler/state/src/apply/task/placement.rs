@@ -72,6 +72,8 @@ impl Change<'_> {
     /// placed together. Returns the work that their launch specs took.
     fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
         match placements {
+            // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
+            _ if !self.has_budget() => Err(Rejection::NotReady),
             [only] if size <= 1 => self.place(only),
             [_, ..] if placements.len() == size as usize => {
                 self.atomically(|change| placements.iter().map(|placement| change.place(placement)).sum())

@@ -15,6 +15,9 @@ impl Change<'_> {
     /// Applies a node's reports in sequence order. Duplicates are skipped, and reports about attempts that
     /// are not live on the node have no effect. If the sequence has a gap, the whole batch is rejected,
     /// because acknowledging a later number would also acknowledge the missing report.
+    ///
+    /// Once the budget is exhausted, the reply acknowledges only the reports so far, and the leader proposes the
+    /// others again.
     pub(in crate::apply) fn apply_report(&mut self, report: NodeReport) -> Result<Reply, Rejection> {
         let unknown = || Rejection::UnknownNode(report.node.to_string());
         let node = self.state.tables.nodes.get(report.node).ok_or_else(unknown)?;
@@ -28,7 +31,7 @@ impl Change<'_> {
         let mut up_to = node.reported;
         check_no_gap(up_to, &report.reports)?;
         for attempt in report.reports {
-            if attempt.sequence > up_to {
+            if attempt.sequence > up_to && self.has_budget() {
                 up_to = attempt.sequence;
                 if !self.update_recovered(report.node, &attempt) {
                     self.apply_attempt_report(report.node, attempt);

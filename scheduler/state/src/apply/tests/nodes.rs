@@ -214,12 +214,12 @@ fn run_directory_pins_tasks_to_node() {
 #[test]
 fn cancelled_drain_does_not_affect_later_graceful_drain() {
     let mut cluster = Cluster::new();
-    cluster.state.limits.transitions = 2;
     let node = cluster.node("n1");
     let run =
         cluster.run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
     let attempts: Vec<_> =
         (0..4).map(|position| cluster.place(cluster.task(run, position, 0), node).unwrap()).collect();
+    cluster.state.limits.transitions = 2;
     let drain = |stop_after| Command::DrainNode {
         node: "n1".into(),
         drain: Some(DrainRequest { stop_after, force: false }),

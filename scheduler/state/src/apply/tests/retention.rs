@@ -75,9 +75,10 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     cluster.state.limits.summaries_per_job = 1;
     let node = cluster.node("n1");
     let run_once = |cluster: &mut Cluster| {
-        let array = TaskSpec { count: Count::Fixed(4), ..test_task("a", &[]) };
+        let array = TaskSpec { count: Count::Fixed(12), ..test_task("a", &[]) };
         let run = cluster.run(test_job("j", vec![array]));
-        for index in 0..4 {
+        cluster.advance_all();
+        for index in 0..12 {
             let attempt = cluster.place(cluster.task(run, 0, index), node).unwrap();
             cluster.end(attempt, EndReason::Succeeded);
         }
@@ -94,7 +95,9 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance();
     assert!(cluster.state.tables().summaries.get(&id).is_some());
-    cluster.advance();
+    while cluster.state.tables().summaries.get(&newer).is_none() {
+        cluster.advance();
+    }
     assert!(cluster.state.tables().summaries.get(&id).is_none(), "the newer summary evicted it");
     assert!(cluster.state.tables().runs.get(first).is_some(), "its records are still being deleted");
     cluster.restore();

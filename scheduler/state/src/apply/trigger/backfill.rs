@@ -15,6 +15,8 @@ use crate::apply::run::RunRequest;
 pub const LOGICAL_DATES_MAX: usize = 10_000;
 /// Upper bound for a backfill's `max_parallel`.
 const PARALLEL_MAX: u32 = 100;
+/// Scanning this many dates costs about as much as reading one record.
+const DATES_PER_READ: usize = 4;
 
 impl Change<'_> {
     pub(in crate::apply) fn backfill(&mut self, request: BackfillRequest) -> Result<Reply, Rejection> {
@@ -37,6 +39,7 @@ impl Change<'_> {
     /// new state.
     pub(super) fn advance_backfill(&mut self, id: u64, batch: &Batch, backfill: &Backfill) -> BatchState {
         let Backfill { job, round, rerun, no_downstream, .. } = *backfill;
+        self.spend_on_reads(backfill.dates.len() / DATES_PER_READ);
         let running = backfill.count(DateState::Running);
         if running == 0 && backfill.count(DateState::Pending) == 0 {
             return if backfill.count(DateState::Failed) == 0 {
@@ -52,7 +55,6 @@ impl Change<'_> {
             return batch.state;
         }
         let mut dates = Vec::clone(&backfill.dates);
-        self.spend_on_edges(dates.len());
         let mut next = None;
         for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
             if rerun || !self.state.is_done(job, *date) {
@@ -113,6 +115,9 @@ impl Change<'_> {
     }
 
     fn update_backfill(&mut self, id: u64, change: impl FnOnce(&mut Backfill)) {
+        let backfill = self.state.tables.batches.get(&id).and_then(Batch::backfill);
+        // The whole record is hashed again.
+        self.spend_on_reads(backfill.map_or(0, |backfill| backfill.dates.len() / DATES_PER_READ));
         self.state.tables.batches.update(&id, |batch| {
             if let BatchWork::Backfill(backfill) = &mut batch.work {
                 change(backfill);

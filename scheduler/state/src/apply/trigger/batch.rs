@@ -3,9 +3,10 @@
 use berth_types::command::BatchAction;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Batch, BatchState, BatchWork, WorkItem};
+use berth_types::model::{Batch, BatchState, BatchWork, CancelCause, PostponedWork, WorkItem};
 
 use crate::apply::Change;
+use crate::apply::run::ALL_DATES;
 use crate::shares::FairCache;
 
 /// Maximum number of unfinished backfills per tenant.
@@ -67,13 +68,12 @@ impl Change<'_> {
                 self.set_batch_state(id, BatchState::Running);
                 self.requeue_failed_dates(id);
                 self.requeue_failed_windows(id);
-                self.runs_of_batch(id).into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+                self.wake_runs_of_batch(id);
                 self.enqueue_work(WorkItem::Batch(id));
             }
             (_, BatchAction::Cancel) => {
                 self.set_batch_state(id, BatchState::Cancelled);
-                let by = self.actor.clone();
-                self.runs_of_batch(id).into_iter().for_each(|run| self.cancel_run(run, &by));
+                self.cancel_runs_of_batch(id);
                 self.abandon_rebuilds(id);
             }
         }
@@ -86,7 +86,7 @@ impl Change<'_> {
             return;
         };
         let batch = batch.clone();
-        if self.postpone_if_full(batch.tenant, WorkItem::Batch(id)) {
+        if self.postpone_if_full(batch.tenant, PostponedWork::Batch(id)) {
             return;
         }
         let state = match &batch.work {
@@ -113,18 +113,31 @@ impl Change<'_> {
         self.state.tables.batches.insert(id, batch);
     }
 
-    /// Returns the unfinished runs of a batch.
-    fn runs_of_batch(&self, id: u64) -> Vec<RunHandle> {
-        match self.state.tables.batches.get(&id).and_then(Batch::backfill) {
-            Some(backfill) => {
-                let runs = self.state.index.active_runs_of(backfill.job);
-                runs.filter(|run| self.state.run(*run).cause.batch() == Some(id)).collect()
-            }
-            None => self.state.runs_of_repair(id).collect(),
+    fn wake_runs_of_batch(&mut self, id: u64) {
+        if let Some(job) = self.job_of_backfill(id) {
+            return self.wake_runs(job, ALL_DATES, |run| run.cause.batch() == Some(id));
+        }
+        let runs: Vec<RunHandle> = self.state.runs_of_repair(id).collect();
+        runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+    }
+
+    fn cancel_runs_of_batch(&mut self, id: u64) {
+        let by = self.actor.clone();
+        if let Some(job) = self.job_of_backfill(id) {
+            return self.cancel_runs(job, self.existing_runs(), CancelCause::Backfill(id), Some(&by));
+        }
+        for run in self.state.runs_of_repair(id).collect::<Vec<_>>() {
+            let (job, only) = (self.state.run(run).job, run..RunHandle(run.0 + 1));
+            self.cancel_runs(job, only, CancelCause::Repair(id), Some(&by));
         }
     }
 
+    fn job_of_backfill(&self, id: u64) -> Option<JobHandle> {
+        self.state.tables.batches.get(&id).and_then(Batch::backfill).map(|backfill| backfill.job)
+    }
+
     /// Evicts finished batches above the limit: the oldest ones of the tenant that has the most.
+    /// Once the budget is exhausted, the next new batch continues.
     fn evict_old_batches(&mut self) {
         let (tables, quotas) = (&self.state.tables, self.state.index.quotas.clone());
         let finished = || tables.batches.iter().filter(|(_, batch)| batch.ended.is_some());
@@ -152,6 +165,10 @@ impl Change<'_> {
             for (window, state) in self.state.rebuilds(id).collect::<Vec<_>>() {
                 self.state.tables.rebuilds.remove(&(window, id));
                 self.state.index.links.rebuilds.remove(&(id, state, window));
+                self.spend_on_reads(2);
+            }
+            if !self.has_budget() {
+                return;
             }
         }
     }

@@ -1,11 +1,15 @@
-//! Downstream jobs: the command that finishes a run also requests or wakes the runs that depend on it.
+//! Downstream jobs: the command that finishes a run decides what that means for the jobs directly after it. Whatever
+//! could affect jobs further downstream (a new run, a retry or a skip) becomes a work item.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult};
-use berth_types::model::{Outcome, OutcomeKind, RootCause, RunCause, RunState, RunWait, StepState};
+use berth_types::model::{
+    DownstreamRequest, Outcome, OutcomeKind, RootCause, RunCause, RunState, RunWait, StepState, WorkItem,
+};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
@@ -27,6 +31,7 @@ impl Change<'_> {
         for downstream in downstream_jobs {
             let spec = Arc::clone(self.state.spec(self.state.job(downstream).spec));
             let Some(after) = &spec.after else { continue };
+            self.spend_on_reads(after.jobs.len());
             match (after.on, after.join) {
                 // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun)
@@ -41,7 +46,7 @@ impl Change<'_> {
                 }
                 (on, _) if !on.includes(reason) => {}
                 (UpstreamResult::Failed | UpstreamResult::Ended, _) => {
-                    self.request_downstream(downstream, self.request_after(handle));
+                    self.request_downstream(self.request_after(downstream, after, handle));
                 }
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun) => {
                     match self.run_for_date(downstream, logical_date) {
@@ -71,6 +76,7 @@ impl Change<'_> {
             } else {
                 Timestamp::MAX
             };
+            self.spend_on_reads(1);
             self.wake_runs(downstream, first..=until, |run| {
                 run.state == RunState::Waiting(RunWait::Runs)
                     && run.interval.as_ref().is_none_or(|interval| interval.from < last)
@@ -98,30 +104,35 @@ impl Change<'_> {
         after.jobs.iter().position(|other| other == name).map_or(0, |position| 1 << position)
     }
 
-    /// Returns a request that inherits the logical date, time zone and root cause of an upstream run.
-    fn request_after(&self, upstream: RunHandle) -> RunRequest {
+    /// Returns a request for a run of `job` that inherits the logical date, time zone and root cause of an upstream
+    /// run.
+    fn request_after(&self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) -> DownstreamRequest {
         let run = self.state.run(upstream);
-        RunRequest {
-            upstream: Some(upstream),
-            timezone: Timezone::Inherited(run.timezone.clone()),
-            ..RunRequest::new(RunCause::After(run.root_cause()), run.logical_date)
-        }
+        let (root, logical_date, timezone) = (run.root_cause(), run.logical_date, run.timezone.clone());
+        // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result, and a
+        // retried run has more than one result.
+        let id = if after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest {
+            RunId(hash::of(&(job, (run.id, run.times_retried()))))
+        } else {
+            run_id(self.state, job, RunCause::After(root), logical_date)
+        };
+        DownstreamRequest { upstream, job, id, root, logical_date, timezone, inherits_timezone: true }
     }
 
     /// Requests a run of `job` if all of its upstream jobs have succeeded for the logical date of `upstream`.
     fn join_same_date(&mut self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
-        let (mut request, tenant) = (self.request_after(upstream), self.state.job(job).tenant);
+        let (request, tenant) = (self.request_after(job, after, upstream), self.state.job(job).tenant);
         let has_succeeded = |name: &String| {
             self.state
                 .job_named(tenant, name)
                 .is_some_and(|job| self.state.is_done(job, request.logical_date))
         };
         if after.jobs.iter().all(has_succeeded) {
-            if after.jobs.len() > 1 {
-                // The time zone must not depend on which upstream job finished last.
-                request.timezone = Timezone::OfSource;
-            }
-            self.request_downstream(job, request);
+            // The time zone must not depend on which upstream job finished last.
+            self.request_downstream(DownstreamRequest {
+                inherits_timezone: after.jobs.len() == 1,
+                ..request
+            });
         }
     }
 
@@ -138,22 +149,42 @@ impl Change<'_> {
             self.state.tables.joins.insert(job, join);
             return;
         }
-        let (logical_date, timezone) = (join.logical_date, Timezone::Inherited(join.timezone));
-        self.request_downstream(job, RunRequest { logical_date, timezone, ..self.request_after(upstream) });
+        let (logical_date, timezone) = (join.logical_date, join.timezone);
+        self.request_downstream(DownstreamRequest {
+            logical_date,
+            timezone,
+            ..self.request_after(job, after, upstream)
+        });
     }
 
-    fn request_downstream(&mut self, job: JobHandle, request: RunRequest) {
-        if self.downstream_run_recovered(job, request.logical_date) {
+    fn request_downstream(&mut self, request: DownstreamRequest) {
+        let DownstreamRequest { job, logical_date, .. } = request;
+        if self.downstream_run_recovered(job, logical_date) {
             return;
         }
-        let record = self.state.job(job);
-        if !record.enabled || record.pause.is_some() {
-            self.skip_downstream(job, request.logical_date, SkipReason::Paused);
-        } else if self.check_run_capacity(job).is_err() {
-            self.skip_downstream(job, request.logical_date, SkipReason::Full);
+        if self.is_queue_full(self.state.job(job).tenant) {
+            self.skip_downstream(job, logical_date, SkipReason::Full);
         } else {
-            self.request_run(job, request);
+            self.enqueue_work(WorkItem::Request(Arc::new(request)));
         }
+    }
+
+    pub(in crate::apply) fn create_downstream_run(&mut self, request: &DownstreamRequest) {
+        let DownstreamRequest { upstream, job, id, root, logical_date, .. } = *request;
+        let Some(record) = self.state.tables.jobs.get(job).filter(|job| !job.deleted) else { return };
+        if !record.enabled || record.pause.is_some() {
+            return self.skip_downstream(job, logical_date, SkipReason::Paused);
+        }
+        if self.check_run_capacity(job).is_err() {
+            return self.skip_downstream(job, logical_date, SkipReason::Full);
+        }
+        let timezone = if request.inherits_timezone {
+            Timezone::Inherited(request.timezone.clone())
+        } else {
+            Timezone::OfSource
+        };
+        let request = RunRequest::new(RunCause::After(root), logical_date);
+        self.request_run_with_id(id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
     }
 
     /// Returns the run that already covers a logical date of a downstream job: the one that upstream successes
@@ -184,6 +215,7 @@ impl Change<'_> {
     /// `retries` is set, the run is retried once it has finished.
     fn mark_outdated(&mut self, id: RunId, retries: bool) {
         let Some(run) = self.state.run_with_id(id) else { return };
+        self.spend_on_steps(run);
         let mut steps = self.state.run(run).step_handles().map(|step| self.state.step(step));
         let finished = match self.state.run(run).state {
             RunState::Waiting(_) if steps.all(|step| step.state == StepState::Waiting) => return,
@@ -195,7 +227,7 @@ impl Change<'_> {
             .runs
             .update(run, |run| (run.outdated, run.retry_pending) = (true, retries && !finished));
         if retries && finished {
-            self.retry_downstream(id);
+            self.enqueue_work(WorkItem::Retry(run));
         }
     }
 
@@ -203,13 +235,26 @@ impl Change<'_> {
         // Never overwrite an existing outcome. Otherwise a job that is reachable by several paths would be
         // visited once per path.
         if self.state.tables.outcomes.get(&(job, logical_date)).is_none() {
+            self.spend_saturating(1);
             self.record_skip(job, logical_date, reason, 1);
+        }
+    }
+
+    /// Enqueues [`Change::skip_downstream_jobs`]. If the queue is full, the date has no outcome in those jobs, which
+    /// holds their downstream runs just as a skip does.
+    pub(in crate::apply) fn skip_downstream_jobs_later(&mut self, job: JobHandle, logical_date: Timestamp) {
+        if self.state.downstream_of(job).next().is_some() && !self.is_queue_full(self.state.job(job).tenant) {
+            self.enqueue_work(WorkItem::SkipDownstream { logical_date, job });
         }
     }
 
     /// Skips a logical date in all downstream jobs, because `job` had no run for it.
     pub(in crate::apply) fn skip_downstream_jobs(&mut self, job: JobHandle, logical_date: Timestamp) {
+        if self.state.tables.jobs.get(job).is_none() {
+            return;
+        }
         let downstream_jobs: Vec<JobHandle> = self.state.downstream_of(job).collect();
+        self.spend_on_reads(downstream_jobs.len());
         for downstream in downstream_jobs {
             let after = self.state.spec(self.state.job(downstream).spec).after.as_ref();
             if after.is_some_and(|after| {

@@ -107,6 +107,7 @@ impl Change<'_> {
                 capacity -= 1;
             }
         }
+        self.spend_on_reads(listed.len() + self.event_queues_of(self.state.job(job).tenant).count());
         self.state.tables.known_files.insert(job, Arc::new(listed.into_iter().collect()));
     }
 
@@ -118,6 +119,7 @@ impl Change<'_> {
 
     /// Starts at most one run for the job's pending events, and enqueues a work item for the next batch.
     pub(in crate::apply) fn start_event_run(&mut self, job: JobHandle) {
+        self.spend_on_reads(self.state.event_queue(job).map_or(0, |_| self.state.busy_cost(job)));
         let Some(batch) =
             self.state.next_batch(job).filter(|_| self.state.event_queue_blocker(job).is_none())
         else {
@@ -278,8 +280,9 @@ impl Change<'_> {
                 self.state.index.refund(tenant, before - event.memory());
             });
         }
-        let all: u64 =
-            self.event_queues_of(self.state.job(job).tenant).map(|(_, queue)| queue.next - queue.first).sum();
+        let tenant = self.state.job(job).tenant;
+        self.spend_on_reads(self.event_queues_of(tenant).count());
+        let all: u64 = self.event_queues_of(tenant).map(|(_, queue)| queue.next - queue.first).sum();
         let surplus = all.saturating_sub(RETAINED_PER_TENANT).min(numbers.end - numbers.start);
         let evicted = self.update_event_queue(job, |queue| {
             let first =

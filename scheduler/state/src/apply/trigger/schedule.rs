@@ -81,7 +81,9 @@ impl Change<'_> {
     }
 
     fn fire(&mut self, fire: Fire) -> bool {
-        let Some(job) = self.state.tables.jobs.get(fire.job) else { return false };
+        let Some(job) = self.state.tables.jobs.get(fire.job).filter(|_| self.has_budget()) else {
+            return false;
+        };
         if let Some(at) =
             job.superseded.iter().position(|old| matches_cursor(&fire, old.generation, old.last))
         {
@@ -89,9 +91,6 @@ impl Change<'_> {
         }
         let Some(cursor) = job.cursor else { return false };
         if !matches_cursor(&fire, cursor.generation, cursor.last) && !is_injected(Bug::FireWithoutCompare) {
-            return false;
-        }
-        if self.budget == 0 {
             return false;
         }
         let (mut last, mut next, mut left) = (cursor.last, fire.next, cursor.remaining);
@@ -205,7 +204,7 @@ impl Change<'_> {
         // Admission skips a date that has succeeded, so no other run has to make way for it.
         if not_before.is_none() && self.state.date_status(job, request.logical_date) != DateStatus::Succeeded
         {
-            self.apply_overlap_policy(job)?;
+            self.apply_overlap_policy(job, self.existing_runs().end)?;
         }
         self.request_run(job, RunRequest { not_before, ..request });
         Ok(())

@@ -1,5 +1,7 @@
 //! Plans a retry: decides what happens to each step and to the run directory, without modifying the state.
 
+use std::collections::BTreeSet;
+
 use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
@@ -98,9 +100,11 @@ fn step_actions(
     tasks: &[TaskSpec],
     from: &[String],
 ) -> Result<Vec<StepAction>, Rejection> {
-    if let Some(unknown) = from.iter().find(|name| tasks.iter().all(|task| task.name != **name)) {
+    let names: BTreeSet<&String> = tasks.iter().map(|task| &task.name).collect();
+    if let Some(unknown) = from.iter().find(|name| !names.contains(name)) {
         return Err(Rejection::Invalid(format!("run {} has no task `{unknown}`", run.id)));
     }
+    let from: BTreeSet<&String> = from.iter().collect();
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
     let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());

@@ -211,6 +211,7 @@ fn finally_waits_for_cancellation_that_spans_log_entries() {
         assert_eq!(states(&fixture.cluster, fixture.run)[usize::from(CLEAN)], Waiting);
         fixture.confirm_stop(attempt);
     }
+    fixture.pass(Millis(0));
     assert_eq!(fixture.run_handler(CLEAN), "cancelled");
 }
 

@@ -1,0 +1,144 @@
+//! The items of a tenant's work queue, in which a cascade of changes continues across log entries.
+
+use std::sync::Arc;
+
+use crate::encoding::canonical::canonical;
+use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle};
+use crate::model::{RevisionId, RootCause, Window};
+use crate::time::Timestamp;
+
+/// Follow-up work after a run, a job or a dataset window changes. A tenant's items are processed in variant order,
+/// so runs are cancelled and downstream windows are marked as stale before any run is admitted, and waiting runs
+/// start before a batch or a dataset requests new ones.
+///
+/// An item that covers many records carries the position at which it continues.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WorkItem {
+    /// Opens a step whose trigger rule is satisfied.
+    Open(StepHandle),
+    /// Cancels those of a job's runs in `from..until` to which `cause` applies.
+    CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
+    /// Skips a logical date in the downstream jobs of a job that had no run for it.
+    SkipDownstream { logical_date: Timestamp, job: JobHandle },
+    /// Creates a run that an upstream run's result has triggered.
+    Request(Arc<DownstreamRequest>),
+    /// Retries a finished run because its upstream run was retried.
+    Retry(RunHandle),
+    /// Creates a run for a job's due trigger events.
+    EventQueue(JobHandle),
+    /// Links a dataset's inputs to their current producers.
+    Link(DatasetHandle),
+    /// Marks the windows downstream of `window` as stale, beginning with the reader `from`.
+    MarkReaders { window: Window, from: RevisionId },
+    /// Rechecks the downstream time windows that read `window`, beginning with the reader `from`. If `starts` is
+    /// set, downstream windows that were never materialized are started too.
+    Wake { window: Window, starts: bool, from: RevisionId },
+    /// Queues a `Check` for each pending window of a dataset, and a `Start` for each that is rebuilt when stale.
+    /// `until` is exclusive.
+    Recheck { from: Window, until: u32 },
+    /// Queues an `Admit` for a job's waiting runs, from the run `from` with the logical date `date` up to and
+    /// including the date `until`.
+    WakeRuns { job: JobHandle, date: Timestamp, from: RunHandle, until: Timestamp },
+    /// Resumes the runs and repairs that are waiting to materialize the window.
+    Check(Window),
+    /// Decides again whether a waiting run may start.
+    Admit(RunHandle),
+    /// Starts the next of a job's queued runs, if the job's concurrency limits allow it.
+    Dispatch(JobHandle),
+    /// Requests a batch's next run, or finishes the batch.
+    Batch(u64),
+    /// Creates a run for the window if its job is configured to do so.
+    Start(Window),
+    /// Starts a run for the first time window in a dataset's queue.
+    StartQueued(DatasetHandle),
+}
+
+canonical!(enum WorkItem {
+    1: MarkReaders { 1: window, 2: from },
+    2: Wake { 1: window, 2: starts, 3: from },
+    3: Check(window),
+    4: Batch(id),
+    5: Start(window),
+    6: EventQueue(job),
+    7: StartQueued(dataset),
+    8: Admit(run),
+    9: Dispatch(job),
+    10: Open(step),
+    11: CancelRuns { 1: job, 2: from, 3: until, 4: cause },
+    12: SkipDownstream { 1: logical_date, 2: job },
+    13: Request(request),
+    14: Retry(run),
+    15: Link(dataset),
+    16: Recheck { 1: from, 2: until },
+    17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
+});
+
+impl WorkItem {
+    /// The item that sorts before all others.
+    pub const FIRST: WorkItem = WorkItem::Open(StepHandle(0));
+
+    /// Returns true if the item creates a run or an outcome. All other items refer to existing records, whose limits
+    /// also bound the number of items.
+    pub fn creates_records(&self) -> bool {
+        matches!(self, WorkItem::Request(_) | WorkItem::SkipDownstream { .. } | WorkItem::Start(_))
+    }
+}
+
+/// A work item that waits on a timer until its tenant has room for more runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PostponedWork {
+    /// See [`WorkItem::Batch`].
+    Batch(u64),
+    /// See [`WorkItem::StartQueued`].
+    StartQueued(DatasetHandle),
+}
+
+canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset) });
+
+impl From<PostponedWork> for WorkItem {
+    fn from(work: PostponedWork) -> WorkItem {
+        match work {
+            PostponedWork::Batch(id) => WorkItem::Batch(id),
+            PostponedWork::StartQueued(dataset) => WorkItem::StartQueued(dataset),
+        }
+    }
+}
+
+/// Why several runs of a job are cancelled, which also determines the runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CancelCause {
+    /// This run replaces those that are in progress or queued (`overlap: cancel_other`).
+    NewerRun(RunHandle),
+    /// The backfill with this ID was cancelled.
+    Backfill(u64),
+    /// The repair with this ID was cancelled.
+    Repair(u64),
+}
+
+canonical!(enum CancelCause { 1: NewerRun(run), 2: Backfill(id), 3: Repair(id) });
+
+/// A request for a run of a downstream job. It is self-contained, because the upstream run may be retried or
+/// compacted while the request is queued.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DownstreamRequest {
+    pub upstream: RunHandle,
+    pub job: JobHandle,
+    /// The ID of the new run.
+    pub id: RunId,
+    pub root: RootCause,
+    pub logical_date: Timestamp,
+    /// The time zone of the upstream run, or `None` for UTC.
+    pub timezone: Option<Arc<String>>,
+    /// False if the run takes the time zone of the nearest upstream schedule instead.
+    pub inherits_timezone: bool,
+}
+
+canonical!(DownstreamRequest {
+    1: upstream,
+    2: job,
+    3: id,
+    4: root,
+    5: logical_date,
+    6: timezone,
+    7: inherits_timezone
+});
