@@ -12,6 +12,7 @@ pub mod audit;
 pub(crate) mod disk_space;
 mod feature_level;
 mod peer_requests;
+mod poison_entries;
 pub mod rate_limit;
 mod retry;
 pub(crate) mod run_logging;
@@ -28,7 +29,7 @@ use berth_raft::membership::MemberId;
 use berth_raft::node::{NodeHandle, Priority};
 use berth_raft::transport;
 use berth_state::State;
-use berth_state::apply::cached_reply;
+use berth_state::apply::{cached_reply, poison};
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
@@ -51,6 +52,9 @@ pub use retry::Deadlines;
 
 /// Retry delay for a proposal rejected because the disk is full.
 const DISK_FULL_RETRY_MS: u64 = 1_000;
+
+/// Retry delay for a command of the leader or an agent that repeats a skipped entry.
+const HELD_RETRY_MS: u64 = 5_000;
 
 /// Maximum number of requests waiting for a leader. Further requests fail immediately.
 const WAITING_MAX: usize = 256;
@@ -326,7 +330,12 @@ impl Log {
         let target = run_logging::run_of_command(&request.command);
         let envelope = {
             let state = &self.latest().state;
-            request.into_envelope(state, term, self.clocks.cluster_time(state))
+            let envelope = request.into_envelope(state, term, self.clocks.cluster_time(state));
+            // The state machine would reject the command, and its sender would propose it again at once.
+            if envelope.origin != Origin::Client && poison::check(state, &envelope).is_err() {
+                return Err(ProposeError::Busy { retry_after_ms: HELD_RETRY_MS });
+            }
+            envelope
         };
         let proposal =
             self.node.propose_with_priority(priority, term, feature_level::encode_entry(&envelope)?.into());

@@ -214,6 +214,7 @@ impl Server {
         // Stops the process if this member's state diverges from the majority.
         let hash_check = StateHashCheck::new(log.clone(), &config.data_dir);
         tasks.spawn_until_stop("state-hash", OnFailure::StopProcess, hash_check.run());
+        tasks.spawn_until_stop("confirm-skips", OnFailure::Log, log.clone().confirm_skipped_entries());
         metrics::register(registry, &log, metrics, lag);
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);

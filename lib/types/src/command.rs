@@ -96,6 +96,10 @@ pub enum Command {
     /// Processes the timers that are due, except for job schedules, and the work queues of all tenants. Each of the
     /// two has a budget of [`TRANSITIONS_MAX`] state transitions.
     Advance,
+    /// Records that a member has skipped the log entry at `index`. All members then compare their states.
+    ConfirmSkip {
+        index: u64,
+    },
     /// Carries the leader's state hash after entry `index`, for each member to compare with its own.
     CheckHash {
         index: u64,
@@ -260,6 +264,7 @@ canonical!(enum Command {
     24: Reserve(changes),
     25: SetIntervals(intervals),
     27: KillRun { 1: run },
+    29: ConfirmSkip { 1: index },
     30: RecordDeliveries(deliveries),
     31: RetryNotifications(notifications),
     32: TestChannel { 1: channel, 2: tenant },

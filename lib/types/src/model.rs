@@ -23,7 +23,7 @@ pub use access::{
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use cluster::{
     ClockHistory, Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase,
-    Retention, STOP_AFTER_S, TimeGap, UserIds,
+    Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
 };
 pub use identity::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,

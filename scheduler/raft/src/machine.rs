@@ -1,6 +1,7 @@
 //! The interface to the replicated state machine.
 
 pub mod applier;
+pub mod poison;
 
 use std::fmt::Debug;
 
@@ -23,6 +24,17 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Fails if this release cannot interpret the entry. The member then stops, because skipping the entry
     /// would make its state diverge.
     fn apply(&mut self, entry: EntryId, data: &[u8]) -> Result<Self::Outcome, TooOldError>;
+
+    /// Called instead of [`StateMachine::apply`] for an entry that an operator has chosen to skip. Returns `None`
+    /// if there is no outcome for the proposer.
+    fn skip(&mut self, _entry: EntryId, _data: &[u8]) -> Option<Self::Outcome> {
+        None
+    }
+
+    /// Describes an entry for an operator, without its secrets. The state may be much older than the entry.
+    fn describe(&self, data: &[u8]) -> String {
+        format!("{} bytes", data.len())
+    }
 
     /// Called when the first entry of a term, which is empty, is applied.
     fn on_term_start(&mut self, entry: EntryId);

@@ -38,10 +38,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
 use crate::driver::{self, Driver, ProposalBatcher};
+use crate::machine::poison::{self, PoisonGuard};
 use crate::machine::{Observer, StateMachine, TooOldError};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
-use crate::storage::recovery::{self, StartMode};
+use crate::storage::recovery::{self, Opened, StartMode};
 use crate::storage::{log, snapshots};
 use crate::transport::{self, Admission, ForwardHandler, Rejection, Tasks, Transport};
 
@@ -119,7 +120,7 @@ impl Node {
         // is no marker file, the first start was merely interrupted and can be repeated.
         let marker = config.directory.join(INITIALIZED_MARKER);
         let mode = if marker.exists() { &StartMode::Existing } else { &config.mode };
-        let opened = recovery::open(
+        let mut opened = recovery::open(
             open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
             open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
             mode,
@@ -129,6 +130,7 @@ impl Node {
         )?;
         recovery::check(&opened.identity, &config.mode)?;
         create_marker(&marker)?;
+        guard_against_poison(&mut opened, &config.directory)?;
         let identity = opened.identity.clone();
         if !opened.start.awaiting_handshake.is_empty() {
             tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial members");
@@ -235,6 +237,23 @@ impl Node {
             None => Ok(()),
         }
     }
+}
+
+/// Makes the applier track and skip entries, and reports the entry at which the previous process ended. The applier
+/// reports it again with the preceding state, but only gets that far once there is a quorum.
+fn guard_against_poison<M: StateMachine>(opened: &mut Opened<M>, directory: &Path) -> Result<(), StartError> {
+    let guard = PoisonGuard::open(directory).map_err(skip_list_error(directory))?;
+    if let Some(suspect) = guard.suspect()
+        && let Some(command) = opened.describe_entry(suspect.index)
+    {
+        suspect.report(&command);
+    }
+    opened.applier.set_guard(guard);
+    Ok(())
+}
+
+fn skip_list_error(directory: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+    |source| StartError::File { path: directory.join(poison::SKIP_LIST), source }
 }
 
 fn create_directory(path: &Path) -> Result<(), StartError> {

@@ -143,6 +143,10 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let created = tokens_created_by(state, tenant, name).into_iter();
             audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
         }
+        Command::ConfirmSkip { index } => {
+            state.tables().skipped_entries.get(index).filter(|skipped| skipped.confirmed.is_none())?;
+            cluster_event("skip log entry", &index.to_string())
+        }
         Command::RequireAuth => cluster_event("require auth", ""),
         Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, SET_SECRET, name, [])),
         Command::DeleteSecret { tenant, name } => as_work_event(audit_event(tenant, DELETE_SECRET, name, [])),

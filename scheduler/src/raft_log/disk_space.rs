@@ -76,6 +76,7 @@ impl DiskSpace {
             | Command::SetIntervals(_)
             | Command::Advance
             | Command::CheckHash { .. }
+            | Command::ConfirmSkip { .. }
             | Command::AbandonAttempts { .. }
             | Command::AdmitNode { .. }
             | Command::ChangeIdentity { .. }

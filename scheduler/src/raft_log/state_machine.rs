@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_raft::entry::EntryId;
 use berth_raft::machine::{CHUNK_BYTES_MAX, RestoreError, StateMachine, TooOldError, View};
-use berth_state::apply::apply;
+use berth_state::apply::{apply, poison};
 use berth_state::{State, snapshot};
 use berth_types::command::reply::Applied;
 use berth_types::command::{Command, Envelope};
@@ -13,7 +13,7 @@ use berth_types::encoding::canonical::VariantName as _;
 use berth_types::encoding::level;
 use berth_types::id;
 
-use super::run_logging;
+use super::{poison_entries, run_logging};
 
 /// The state hash is recorded at every log index that is a multiple of this number, so that members can
 /// compare their states.
@@ -48,12 +48,16 @@ impl ClusterStateMachine {
     }
 
     fn record_hash(&mut self, index: u64) {
+        let hashes = Arc::make_mut(&mut self.hashes);
+        if hashes.len() == HASHES_RETAINED {
+            hashes.pop_front();
+        }
+        hashes.push_back((index, self.state.hash()));
+    }
+
+    fn record_hash_if_due(&mut self, index: u64) {
         if index.is_multiple_of(HASH_INTERVAL) {
-            let hashes = Arc::make_mut(&mut self.hashes);
-            if hashes.len() == HASHES_RETAINED {
-                hashes.pop_front();
-            }
-            hashes.push_back((index, self.state.hash()));
+            self.record_hash(index);
         }
     }
 
@@ -100,17 +104,38 @@ impl StateMachine for ClusterStateMachine {
         }
         // The Raft crate and the state crate are independent, so each has its own `EntryId`.
         let entry_id = id::EntryId { term: entry.term, index: entry.index };
+        let confirms_skip = matches!(envelope.command, Command::ConfirmSkip { .. });
         let before = run_logging::is_enabled().then(|| self.state.clone());
         let applied = apply(&mut self.state, entry_id, envelope);
         if let Some(before) = before {
             run_logging::log_events(&before, &self.state, &applied.events);
         }
-        self.record_hash(entry.index);
+        // If only some members have skipped an entry, the minority must find out now.
+        if confirms_skip {
+            self.record_hash(entry.index)
+        } else {
+            self.record_hash_if_due(entry.index)
+        }
         Ok(Arc::new(applied))
     }
 
+    fn skip(&mut self, entry: EntryId, data: &[u8]) -> Option<Arc<Applied>> {
+        let entry_id = id::EntryId { term: entry.term, index: entry.index };
+        let applied =
+            Envelope::decode(data).ok().map(|envelope| poison::skip(&mut self.state, entry_id, &envelope));
+        self.record_hash_if_due(entry.index);
+        applied.map(Arc::new)
+    }
+
+    fn describe(&self, data: &[u8]) -> String {
+        match Envelope::decode(data) {
+            Ok(envelope) => poison_entries::describe(&self.state, &envelope),
+            Err(_) => "not a known command".to_owned(),
+        }
+    }
+
     fn on_term_start(&mut self, entry: EntryId) {
-        self.record_hash(entry.index);
+        self.record_hash_if_due(entry.index);
     }
 
     fn view(&self) -> StateView {

@@ -16,6 +16,7 @@ mod job;
 mod level;
 mod node;
 mod notification;
+pub mod poison;
 mod restore;
 mod retention;
 mod run;
@@ -43,7 +44,7 @@ use crate::State;
 use budget::Budget;
 
 /// Applies the command in one log entry. The state is left unchanged if the command's term or cluster epoch
-/// is stale, or if its idempotency key has already been processed.
+/// is stale, if its idempotency key has already been processed, or if it repeats a skipped entry.
 pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     let at = state.tables.header.time;
     let rejected = |rejection| Applied { reply: Reply::Rejected(rejection), events: Vec::new(), at };
@@ -55,6 +56,9 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     }
     if let Some(reply) = envelope.request.and_then(|key| cached_reply(state, key, &envelope.command)) {
         return Applied { reply, events: Vec::new(), at };
+    }
+    if let Err(rejection) = poison::check(state, &envelope) {
+        return rejected(rejection);
     }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
     let payer = state.payer(envelope.origin, &envelope.command);
@@ -151,6 +155,7 @@ impl Change<'_> {
             Command::Advance => Ok(self.advance()),
             // The caller of `apply` compares the hash. The command changes nothing.
             Command::CheckHash { .. } => Ok(Reply::Done),
+            Command::ConfirmSkip { index } => Ok(self.confirm_skip(index)),
             Command::AbandonAttempts { node, epoch, disconnected_for: silent_for } => {
                 self.abandon_expired_attempts(node, epoch, silent_for)
             }

@@ -15,7 +15,7 @@ pub use intervals::intervals;
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
-use berth_types::model::{Job, Superseded, Timer};
+use berth_types::model::{PostponedWork, Job, Superseded, Timer};
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
@@ -133,6 +133,8 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         }
         Timer::Retry(task) => owner_of_step(tables.tasks.get(task)?.step),
         Timer::ExpireRun(id) => state.owner_of_job(tables.summaries.get(&id)?.job),
+        Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches.get(&id)?.tenant),
+        Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
         Timer::Evacuate(_)
         | Timer::DrainDeadline(_)
         | Timer::ClearUnhealthy(_)

@@ -1,4 +1,4 @@
-//! Bugs that the simulation injects to prove that it detects them. They are compiled out unless the
+//! Bugs that tests inject to prove that they detect them, or that a cluster survives them. They are compiled out unless the
 //! `injected-bugs` feature is enabled.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,3 +31,26 @@ pub(crate) fn is_injected(bug: Bug) -> bool {
 pub(crate) const fn is_injected(_: Bug) -> bool {
     false
 }
+
+/// The name of the job whose submission calls the function given to `inject_crash`.
+pub const POISON_JOB: &str = "poison";
+
+#[cfg(feature = "injected-bugs")]
+static CRASH: std::sync::OnceLock<fn()> = std::sync::OnceLock::new();
+
+/// Makes every thread of this process call `crash` in the middle of applying a submission of [`POISON_JOB`]. Only
+/// the first call has an effect.
+#[cfg(feature = "injected-bugs")]
+pub fn inject_crash(crash: fn()) {
+    CRASH.get_or_init(|| crash);
+}
+
+#[cfg(feature = "injected-bugs")]
+pub(crate) fn crash_if_poison(job: &str) {
+    if let Some(crash) = CRASH.get().filter(|_| job == POISON_JOB) {
+        crash();
+    }
+}
+
+#[cfg(not(feature = "injected-bugs"))]
+pub(crate) const fn crash_if_poison(_: &str) {}

@@ -13,4 +13,5 @@ mod identities;
 mod key_rotation;
 mod one_server;
 mod operations;
+mod poison;
 mod three_servers;

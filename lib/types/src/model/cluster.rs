@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::command::reply::Reply;
 use crate::encoding::canonical::canonical;
-use crate::id::{AttemptHandle, TenantHandle};
+use crate::id::{AttemptHandle, RequestId, TenantHandle};
 use crate::time::{Millis, Timestamp};
 
 /// The scalar fields of the state, which are not part of any table.
@@ -159,6 +159,29 @@ pub struct RequestRecord {
 }
 
 canonical!(RequestRecord { 1: fingerprint, 2: reply, 3: at, 4: payer });
+
+/// A log entry that an operator had the members skip because it crashed them. Commands like it are rejected for a
+/// while, because its sender would otherwise repeat it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedEntry {
+    /// A hash that is equal for all commands that count as a repetition.
+    pub fingerprint: u128,
+    /// The entry's idempotency key.
+    pub request: Option<RequestId>,
+    /// How long repetitions are rejected after `confirmed`.
+    pub hold: Millis,
+    /// When the members were running again. Repetitions are also rejected until then.
+    pub confirmed: Option<Timestamp>,
+}
+
+canonical!(SkippedEntry { 1: fingerprint, 2: request, 3: hold, 4: confirmed });
+
+impl SkippedEntry {
+    /// Returns true if repetitions of the entry are still rejected at the time `now`.
+    pub fn is_held(&self, now: Timestamp) -> bool {
+        self.confirmed.is_none_or(|confirmed| now < confirmed + self.hold)
+    }
+}
 
 /// The cluster-wide retention policy for the details of finished runs: their steps, tasks, attempts, outputs
 /// and parameters. Only a summary remains afterwards.

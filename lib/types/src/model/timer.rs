@@ -83,7 +83,7 @@ canonical!(enum Timer {
     31: Missing { 1: job, 2: logical_date },
     40: WorkItems,
     41: EventQueue(job),
-    45: Postponed(work_item),
+    45: Postponed(work),
     50: ExpireDetails,
     51: CompactArray { 1: step, 2: from },
 });

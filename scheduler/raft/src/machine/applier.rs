@@ -8,6 +8,7 @@ use crate::config::SnapshotPolicy;
 use crate::driver::Applied;
 use crate::entry::{EntryId, entry_bytes};
 use crate::identity::ClusterId;
+use crate::machine::poison::PoisonGuard;
 use crate::machine::{StateMachine, TooOldError, View};
 use crate::membership::{Change, Membership};
 use crate::storage::snapshots::{self, Header, Manifest, SnapshotStore};
@@ -28,6 +29,7 @@ pub struct Applier<M> {
     bytes_min: u64,
     building: bool,
     requested: bool,
+    guard: PoisonGuard,
 }
 
 /// A snapshot to write from an immutable view.
@@ -58,7 +60,12 @@ impl<M: StateMachine> Applier<M> {
             bytes_min: 0,
             building: false,
             requested: false,
+            guard: PoisonGuard::default(),
         }
+    }
+
+    pub(crate) fn set_guard(&mut self, guard: PoisonGuard) {
+        self.guard = guard;
     }
 
     /// Applies committed entries.
@@ -72,6 +79,12 @@ impl<M: StateMachine> Applier<M> {
     /// Panics if the entries do not directly follow the last applied entry, which means that the log is
     /// corrupt.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied<M::Outcome>, TooOldError> {
+        let applied = self.apply_all(entries);
+        self.guard.end(self.applied.index);
+        applied
+    }
+
+    fn apply_all(&mut self, entries: &[Entry]) -> Result<Applied<M::Outcome>, TooOldError> {
         let mut done = Applied {
             entry: self.applied,
             outcomes: Vec::with_capacity(entries.len()),
@@ -90,8 +103,8 @@ impl<M: StateMachine> Applier<M> {
                     done.term_started = Some(id.term);
                 }
                 EntryType::EntryNormal => {
-                    let outcome = self.machine.apply(id, &entry.data)?;
-                    done.outcomes.push((id, outcome));
+                    let outcome = self.apply_or_skip(id, &entry.data)?;
+                    done.outcomes.extend(outcome.map(|outcome| (id, outcome)));
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     let change = Change::from_entry(entry).ok_or_else(|| {
@@ -110,6 +123,21 @@ impl<M: StateMachine> Applier<M> {
         self.bytes += done.bytes;
         done.entry = self.applied;
         Ok(done)
+    }
+
+    fn apply_or_skip(&mut self, id: EntryId, data: &[u8]) -> Result<Option<M::Outcome>, TooOldError> {
+        self.guard.begin(id.index);
+        if self.guard.skips(id.index) {
+            let command = self.machine.describe(data);
+            tracing::warn!("skipping log entry {} ({command}), as an operator has requested", id.index);
+            // Once a snapshot covers the entry, a new member never has to apply it.
+            self.requested = true;
+            return Ok(self.machine.skip(id, data));
+        }
+        if let Some(suspect) = self.guard.suspect().filter(|suspect| suspect.index == id.index) {
+            suspect.report(&self.machine.describe(data));
+        }
+        self.machine.apply(id, data).map(Some)
     }
 
     /// Replaces the state with that of a complete snapshot.

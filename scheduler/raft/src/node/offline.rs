@@ -4,17 +4,21 @@ use std::path::Path;
 
 use redb::backends::FileBackend;
 
-use super::{INITIALIZED_MARKER, LOG, SNAPSHOTS, StartError, create_marker, open_backend};
+use super::{
+    INITIALIZED_MARKER, LOG, SNAPSHOTS, StartError, create_marker, guard_against_poison, open_backend,
+    skip_list_error,
+};
 use crate::config::Settings;
 use crate::entry::EntryId;
 use crate::identity::Identity;
 use crate::machine::StateMachine;
 use crate::machine::applier::Applier;
+use crate::machine::poison::{self, Suspect};
 use crate::membership::Membership;
 use crate::storage::recovery::{self, Opened, StartMode};
 
 /// The names of all files that a member stores in its data directory.
-pub const FILES: [&str; 3] = [INITIALIZED_MARKER, LOG, SNAPSHOTS];
+pub const FILES: [&str; 5] = [INITIALIZED_MARKER, LOG, SNAPSHOTS, poison::MARKER, poison::SKIP_LIST];
 
 /// Returns the member's identity and its state after applying the entire log. This includes entries not known
 /// to be committed, because a leader may have acknowledged them.
@@ -22,11 +26,51 @@ pub const FILES: [&str; 3] = [INITIALIZED_MARKER, LOG, SNAPSHOTS];
 /// # Errors
 /// Fails if the directory is uninitialized or corrupt.
 pub fn read<M: StateMachine>(directory: &Path, initial: M) -> Result<(Identity, Applier<M>), StartError> {
-    let Opened { identity, mut applier, start, .. } = open(directory, &StartMode::Existing, initial)?;
+    let mut opened = open(directory, &StartMode::Existing, initial)?;
+    guard_against_poison(&mut opened, directory)?;
+    let Opened { identity, mut applier, start, .. } = opened;
     for entry in start.tail.after(start.applied.index) {
         applier.apply(std::slice::from_ref(entry))?;
     }
     Ok((identity, applier))
+}
+
+/// What a stopped member knows about one log entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EntryStatus {
+    /// Describes the entry, if it is in the log and no snapshot covers it.
+    pub command: Option<String>,
+    /// True if the member's last process ended while it was applying the entry.
+    pub has_crashed: bool,
+    /// True if the member will not apply the entry again, because its snapshot covers it.
+    pub is_in_snapshot: bool,
+    /// True if [`skip`] was called for the entry.
+    pub is_skipped: bool,
+}
+
+/// Looks up a log entry without applying any.
+///
+/// # Errors
+/// Fails if the directory is uninitialized or corrupt.
+pub fn inspect<M: StateMachine>(directory: &Path, initial: M, index: u64) -> Result<EntryStatus, StartError> {
+    let opened = open(directory, &StartMode::Existing, initial)?;
+    Ok(EntryStatus {
+        command: opened.describe_entry(index),
+        has_crashed: Suspect::read(directory).is_some_and(|suspect| suspect.index == index),
+        is_in_snapshot: index <= opened.start.applied.index,
+        is_skipped: poison::read_skip_list(directory).map_err(skip_list_error(directory))?.contains(&index),
+    })
+}
+
+/// Makes the member skip the entry at `index`, which need not be in its log yet. Only committed entries are applied,
+/// so the index identifies the same entry on every member.
+///
+/// # Errors
+/// Fails if the skip list cannot be updated.
+pub fn skip(directory: &Path, index: u64) -> Result<(), StartError> {
+    let mut indexes = poison::read_skip_list(directory).map_err(skip_list_error(directory))?;
+    indexes.insert(index);
+    poison::write_skip_list(directory, &indexes).map_err(skip_list_error(directory))
 }
 
 /// Initializes a directory that contains none of [`FILES`], with `state` as the snapshot at `entry`.

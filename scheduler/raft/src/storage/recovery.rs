@@ -77,6 +77,14 @@ pub struct Opened<M> {
     pub start: InitialState,
 }
 
+impl<M: StateMachine> Opened<M> {
+    /// Describes the entry at `index`. Returns `None` if the snapshot covers it or the log ends before it.
+    pub(crate) fn describe_entry(&self, index: u64) -> Option<String> {
+        let entry = self.start.tail.after(self.start.applied.index).find(|entry| entry.index == index)?;
+        Some(self.applier.machine().describe(&entry.data))
+    }
+}
+
 /// Opens or creates the databases and restores the state. `initial` is the state of a new cluster, and must
 /// be the same on all initial members.
 pub fn open<M: StateMachine>(

@@ -17,6 +17,7 @@ use berth_types::time::Timestamp;
 
 use super::Change;
 use super::run::RunRequest;
+use crate::injected_bugs::crash_if_poison;
 use crate::quota::Quota;
 use crate::shares::SharedResource;
 
@@ -95,6 +96,7 @@ impl Change<'_> {
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
         };
+        crash_if_poison(&submit.job);
         if changed || submit.facts.is_some() {
             self.declare_data(job, submit.facts.take().unwrap_or_default())?;
         }

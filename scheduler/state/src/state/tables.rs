@@ -13,8 +13,8 @@ use berth_types::model::{
     Attempt, AuditRecord, Batch, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
     LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool, Preemption,
     Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
-    STOP_AFTER_S, Secret, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent,
-    Upload, Usage, Volume, Window, WorkItem,
+    STOP_AFTER_S, Secret, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token,
+    TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::window::Offset;
@@ -185,6 +185,8 @@ tables! {
     /// Job versions that were replaced after a restore, before the cluster was resumed. They are kept because
     /// the attempts that nodes report may still refer to them.
     83: previous_specs: ColdTable<(JobHandle, u64), Arc<JobSpec>>,
+    /// Log entries that an operator had the members skip, by index.
+    89: skipped_entries: ColdTable<u64, SkippedEntry>,
     110: pools: ColdTable<String, Pool>,
     /// Instances requested by pools, by node name.
     111: instances: ColdTable<String, Instance>,

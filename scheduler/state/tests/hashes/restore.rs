@@ -1,9 +1,11 @@
 //! Hash examples for the records and commands used after a restore.
 
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts};
-use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RunId};
-use berth_types::model::{Labels, RecoveryState, Restore, RestorePhase, RootCause, RunCause, RunOrigin};
-use berth_types::time::Timestamp;
+use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RequestId, RunId};
+use berth_types::model::{
+    Labels, RecoveryState, Restore, RestorePhase, RootCause, RunCause, RunOrigin, SkippedEntry,
+};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::Hashes;
 
@@ -18,6 +20,9 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add_all("restore", &[Waiting, Adopting, Resumed, AdoptingLate].map(restore));
     hashes.add_all("node-traces", &[RecoveryState::Adopted, RecoveryState::Missing, RecoveryState::Received]);
+    let (request, confirmed) = (Some(RequestId(2)), Some(Timestamp(4)));
+    hashes.add("skipped-entry", &SkippedEntry { fingerprint: 1, request, hold: Millis(3), confirmed });
+    hashes.add("confirm-skip", &Command::ConfirmSkip { index: 1 });
     let params = [("day".to_owned(), "monday".to_owned())].into();
     let origin = RunOrigin {
         cause: RunCause::After(RootCause::Schedule),

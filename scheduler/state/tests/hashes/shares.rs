@@ -5,7 +5,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHand
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
     Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay, TenantPolicy, Timer,
-    WorkItem,
+    PostponedWork,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -67,5 +67,5 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
     hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, max_parallel: None });
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
-    hashes.add("timer postponed", &Timer::Postponed(WorkItem::Batch(1)));
+    hashes.add("timer postponed", &Timer::Postponed(PostponedWork::Batch(1)));
 }

@@ -98,8 +98,6 @@ impl Change<'_> {
             passed = passed.saturating_add(outcome.count);
             if matches!(outcome.kind, OutcomeKind::Skipped(_)) && !self.state.has_fired(handle, date) {
                 self.state.tables.outcomes.remove(&(handle, date));
-                let tenant = self.state.job(handle).tenant;
-                self.state.index.refund(tenant, outcome.memory());
             }
         }
         // The cursor passes these times again, which counts them again.
@@ -267,6 +265,9 @@ fn rewind_retained(tables: &mut Tables, shift: Shift) {
         shift.move_event(&mut summary.ended);
     });
     rewrite(&mut tables.requests, |request| shift.move_event(&mut request.at));
+    rewrite(&mut tables.skipped_entries, |skipped| {
+        skipped.confirmed = skipped.confirmed.map(|at| shift.event(at))
+    });
     rewrite(&mut tables.uploads, |upload| shift.move_event(&mut upload.used));
     rewrite(&mut tables.tokens, |token| {
         token.expires = token.expires.map(|due| shift.counted_from(token.created, due));

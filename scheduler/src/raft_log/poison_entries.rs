@@ -1,0 +1,104 @@
+//! The server's part in surviving a poison entry: it describes the entry for an operator, and confirms that it has
+//! skipped it (`docs/adr/0077`).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_state::{State, due};
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Emit, Envelope, Origin, Submit};
+use berth_types::encoding::canonical::VariantName as _;
+use berth_types::id::{JobHandle, TaskHandle, TenantHandle};
+
+use super::{Deadlines, Log, Request};
+
+/// Maximum number of tenants or jobs in a description.
+const LISTED_MAX: usize = 10;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Names an entry's command, its sender, and the tenants and jobs that it concerns, as far as `state` knows them.
+pub(super) fn describe(state: &State, envelope: &Envelope) -> String {
+    let mut text = format!("{} from {}", envelope.command.variant_name(), envelope.actor);
+    let subjects = subjects(state, envelope);
+    for subject in subjects.iter().take(LISTED_MAX) {
+        text += &format!("; {subject}");
+    }
+    if subjects.len() > LISTED_MAX {
+        text += &format!("; and {} more", subjects.len() - LISTED_MAX);
+    }
+    berth_spec::escape(&text)
+}
+
+fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
+    let tables = state.tables();
+    let named = |tenant: &str, job: &str| format!("tenant {tenant}, job {job}");
+    let of_tenant = |tenant: TenantHandle| format!("tenant {}", state.tenant(tenant).name);
+    let of_job =
+        |job: JobHandle| tables.jobs.get(job).map(|job| named(&state.tenant(job.tenant).name, &job.name));
+    let of_task = |task: TaskHandle| of_job(state.run(state.step(state.step_of(task)?).run).job);
+    match &envelope.command {
+        Command::Submit(Submit { tenant, job, .. }) => [named(tenant, job)].into(),
+        Command::Emit(Emit { tenant, .. }) => [format!("tenant {tenant}")].into(),
+        Command::Upload(part) => [format!("tenant {}", part.tenant)].into(),
+        Command::Place(placements) => {
+            placements.iter().filter_map(|placement| of_task(placement.task)).collect()
+        }
+        Command::Report(report) => {
+            let attempts = report.reports.iter().filter_map(|report| tables.attempts.get(report.attempt));
+            attempts.filter_map(|attempt| of_task(attempt.task)).collect()
+        }
+        Command::Fire(fires) => fires.iter().filter_map(|fire| of_job(fire.job)).collect(),
+        Command::SetIntervals(intervals) => {
+            intervals.iter().filter_map(|interval| of_job(tables.runs.get(interval.run)?.job)).collect()
+        }
+        Command::Advance => {
+            let with_timers =
+                due::timers_by_tenant(state, state.time().max(envelope.time - tables.header.clock.rewound))
+                    .into_keys()
+                    .flatten();
+            with_timers.chain(state.tenants_with_work()).map(of_tenant).collect()
+        }
+        // The audit event names the subject of any other command that concerns a tenant.
+        _ => {
+            let event = envelope.audit_event.iter().filter(|event| !event.tenant.is_empty());
+            event.map(|event| format!("tenant {}, {} {}", event.tenant, event.action, event.object)).collect()
+        }
+    }
+}
+
+impl Log {
+    /// Proposes `ConfirmSkip` for each recently skipped entry in this member's state, until the server stops. Every
+    /// member does so, because each confirmation makes all of them compare their states again.
+    pub(crate) async fn confirm_skipped_entries(self) {
+        let (mut views, mut confirmed) = (self.views(), BTreeSet::new());
+        loop {
+            match self.next_unconfirmed(&confirmed) {
+                Some(index) if self.confirm_skip(index).await => drop(confirmed.insert(index)),
+                Some(_) => {}
+                None if views.changed().await.is_none() => return,
+                None => {}
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn next_unconfirmed(&self, confirmed: &BTreeSet<u64>) -> Option<u64> {
+        let view = self.latest();
+        let mut entries = view.state.tables().skipped_entries.iter();
+        let next =
+            entries.find(|(index, skipped)| skipped.is_held(view.state.time()) && !confirmed.contains(index));
+        next.map(|(index, _)| *index)
+    }
+
+    async fn confirm_skip(&self, index: u64) -> bool {
+        let request = Request {
+            key: None,
+            actor: format!("server {}", self.node.identity().member),
+            // An operator asked for this, so it belongs in the audit log.
+            origin: Origin::Client,
+            command: Command::ConfirmSkip { index },
+            from: String::new(),
+        };
+        matches!(self.write_at_leader(request, Deadlines::from_now()).await, Ok((_, Reply::Done)))
+    }
+}
