@@ -8,6 +8,7 @@ mod keys;
 mod restore;
 mod resume;
 mod saved_logs;
+mod skip_entry;
 mod snapshot;
 mod transfer_leader;
 
@@ -54,6 +55,8 @@ pub(crate) enum Operator {
     /// Recover from permanent loss of quorum using one surviving server; stop that server and run this on its
     /// host
     Recover(restore::Recover),
+    /// Make a server skip a log entry that crashes the servers; stop them all and run this on each host
+    SkipEntry(skip_entry::SkipEntry),
     /// Show what will run, then resume scheduling after a restore or recovery
     Resume(resume::Resume),
     /// Require authentication for all requests, even on servers started with --insecure
@@ -172,6 +175,7 @@ impl Operator {
             Operator::TransferLeader(command) => command.run(session).await,
             Operator::Snapshot(command) => command.run(session).await,
             Operator::Recover(command) => command.run(session).await,
+            Operator::SkipEntry(command) => command.run(session),
             Operator::Resume(command) => command.run(session).await,
             Operator::RequireAuth { force } => {
                 client.require_auth(force).await?;

@@ -1,6 +1,5 @@
 //! `berth operator snapshot restore` and `berth operator recover`
 
-use std::error::Error as _;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -48,15 +47,22 @@ pub(crate) struct Recover {
     target: Target,
 }
 
-/// Options for the server from which the restored or recovered cluster starts.
+/// Options that select the data directory of a stopped server.
 #[derive(Debug, Args)]
-struct Target {
+pub(super) struct StoppedServer {
     /// Server configuration file
     #[arg(long, env = "BERTH_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Server data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
+}
+
+/// Options for the server from which the restored or recovered cluster starts.
+#[derive(Debug, Args)]
+struct Target {
+    #[command(flatten)]
+    stopped: StoppedServer,
     /// New cluster epoch, which fences off the old servers [default: the current Unix time in seconds]
     #[arg(long, value_name = "N")]
     epoch: Option<u64>,
@@ -67,7 +73,7 @@ struct Target {
 
 impl Restore {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (server, backup) = (self.target.server()?, read_backup(&self.file)?);
+        let (server, backup) = (self.target.stopped.config()?, read_backup(&self.file)?);
         self.logs.as_deref().map(saved_logs::find).transpose()?;
         let default_address = config::Server::default().peer_listen;
         let explicit =
@@ -107,7 +113,7 @@ impl Restore {
 
 impl Recover {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let plan = Plan::recover(&self.target.server()?.data_dir, self.target.epoch.is_some())?;
+        let plan = Plan::recover(&self.target.stopped.config()?.data_dir, self.target.epoch.is_some())?;
         let (term, index, time) =
             (plan.backup.metadata.term, plan.backup.metadata.index, plan.backup.state.time().rfc3339());
         session
@@ -118,8 +124,9 @@ impl Recover {
     }
 }
 
-impl Target {
-    fn server(&self) -> Result<config::Server, Failure> {
+impl StoppedServer {
+    /// Loads the server's configuration. Fails if another user owns its data directory.
+    pub(super) fn config(&self) -> Result<config::Server, Failure> {
         let flags = self.data_dir.iter().map(|dir| Flag::new("server.data_dir", "--data-dir", dir.clone()));
         let server = config::load(self.config.as_deref(), flags.collect())?.value.server;
         match server.data_dir.metadata().map(|dir| dir.uid()) {
@@ -133,7 +140,9 @@ impl Target {
             Ok(_) | Err(_) => Ok(server),
         }
     }
+}
 
+impl Target {
     async fn ensure_others_stopped(&self, plan: &Plan) -> Result<(), Failure> {
         let running = plan.still_running().await;
         if !running.is_empty() {
@@ -166,7 +175,11 @@ impl Target {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-        Failure::other(causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")))
+        with_causes(&error)
     }
+}
+
+pub(super) fn with_causes(error: &dyn std::error::Error) -> Failure {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    Failure::other(causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")))
 }
