@@ -43,7 +43,7 @@ pub enum Effect {
     RetainUploads(BTreeSet<String>),
     /// Deletes all of the node's volumes except the listed ones.
     RetainVolumes(Vec<String>),
-    /// Checks, after a node-level failure, that the node can still run tasks.
+    /// Checks that the node can still run tasks, without using any tenant's input.
     SelfTest,
     /// Kills and removes an orphaned process tree or container.
     KillOrphan { kind: ExecutorKind, name: String },

@@ -121,12 +121,8 @@ impl Supervisor {
             Input::EffectResult(EffectResult::StartFailed { attempt, cause }) => {
                 self.on_start_failed(attempt, cause, now, &mut out)
             }
-            Input::EffectResult(EffectResult::SelfTested(None)) => {
-                self.health.on_test_passed(now.boot);
-                self.update_health();
-            }
-            Input::EffectResult(EffectResult::SelfTested(Some(reason))) => {
-                self.health.on_test_failed(reason, now.boot);
+            Input::EffectResult(EffectResult::SelfTested(problem)) => {
+                self.health.on_tested(problem, now.boot);
                 self.update_health();
             }
             Input::EffectResult(EffectResult::RemoveFailed { attempt, name, kind }) => {

@@ -57,8 +57,8 @@ mod watcher;
 /// Capacity of the queue of orphaned cgroups to kill. Entries that do not fit are dropped, and the next scan
 /// finds them again.
 const ORPHAN_QUEUE_CAPACITY: usize = 64;
-/// Name of the cgroup that the self-test creates.
-const SELF_TEST_CGROUP: &str = "trial";
+/// The attempt name under which the self-test takes a cgroup and a network.
+const SELF_TEST: &str = "trial";
 /// Maximum time to wait for an orphaned cgroup to become empty after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -274,11 +274,20 @@ impl Executor for ExecExecutor {
         if let Some(cgroups) = groups {
             let limits =
                 cgroups::CgroupLimits { cpu_milli: 100, cpu_max: None, memory_max: None, pids_max: 1 };
-            let result =
-                cgroups.create(SELF_TEST_CGROUP, &limits).and_then(|_| cgroups.remove(SELF_TEST_CGROUP));
+            let result = cgroups.create(SELF_TEST, &limits).and_then(|_| cgroups.remove(SELF_TEST));
             result.map_err(|error| error.to_string())?;
         }
-        isolation::run_probe(&self.host.config, groups.and_then(Cgroups::probe_cgroup)).map(drop)
+        if let Some(networks) = &self.host.isolation.networks {
+            networks
+                .acquire(SELF_TEST, 0)
+                .map_err(|cause| format!("cannot create a task network: {cause}"))?;
+            networks.release(SELF_TEST);
+        }
+        let probe = isolation::run_probe(&self.host.config, groups.and_then(Cgroups::probe_cgroup))?;
+        if self.host.isolation.sandbox && !probe.sandbox {
+            return Err("cannot create a sandbox; check the host's limits on processes and mounts".to_owned());
+        }
+        Ok(())
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {

@@ -210,8 +210,9 @@ pub trait Executor: Send {
         vec![(self.kind(), self.health())]
     }
 
-    /// Checks that the host still provides what every attempt needs. Called after a start has failed because
-    /// of the host. May take as long as starting an attempt.
+    /// Checks that the host still provides what every attempt needs. Called after a start has failed in a way
+    /// that the host may have caused. A failure marks the node unhealthy, so the check must not depend on any
+    /// tenant's input. May take as long as starting an attempt.
     ///
     /// # Errors
     /// If a problem remains, returns a human-readable description of it.

@@ -18,7 +18,7 @@ const FILES: &str = "files";
 static UNPACKING: Mutex<()> = Mutex::new(());
 
 /// Unpacks the upload whose parts are in `dir`, if necessary, and returns its directory. It is world-readable
-/// and not writable by tasks.
+/// and not writable by tasks. An invalid upload fails with `InvalidData`.
 pub(crate) fn unpack_upload(dir: &Path) -> io::Result<PathBuf> {
     let _guard = UNPACKING.lock().unwrap_or_else(PoisonError::into_inner);
     let files = dir.join(FILES);
@@ -39,7 +39,7 @@ pub(crate) fn unpack_upload(dir: &Path) -> io::Result<PathBuf> {
     let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     fs::create_dir_all(&temp_dir)?;
     set_mode(&temp_dir, 0o755)?;
-    for file in unpack(&packed).map_err(io::Error::other)? {
+    for file in unpack(&packed).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
         let path = temp_dir.join(&file.path);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
@@ -103,5 +103,14 @@ mod tests {
             let unpack_upload = unpack_upload(home.path()).unwrap();
             assert_eq!(fs::read_to_string(unpack_upload.join("deep/two")).unwrap(), "deep/two");
         }
+    }
+
+    #[test]
+    fn invalid_upload_is_the_fault_of_the_task() {
+        let home = tempfile::tempdir().unwrap();
+        let file = UploadedFile { path: "../../../x".into(), executable: false, content: Bytes::default() };
+        fs::write(home.path().join("0"), pack(&vec![file])).unwrap();
+        let error = unpack_upload(home.path()).unwrap_err();
+        assert_eq!(record::FailureSource::of_file_error(&error), record::FailureSource::Task);
     }
 }

@@ -235,7 +235,6 @@ impl Supervisor {
         out: &mut Vec<Output>,
     ) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
-        let failure = (end.fault == FailureSource::Node).then(|| end.reason.text().to_owned());
         let reason = effective_reason(attempt.state.stop, &end);
         attempt.span(handle).in_scope(|| tracing::debug!(result = reason.as_str(), "attempt finished"));
         let update = report::bounded(AttemptUpdate::Ended {
@@ -253,8 +252,8 @@ impl Supervisor {
             let (name, end) = (attempt.name.clone(), update.clone());
             out.push(Output::Effect(Effect::RecordResult { name, attempt: handle, end }));
         }
-        if failure.is_some_and(|reason| self.health.on_failure(reason, now.boot)) {
-            self.update_health();
+        if end.fault == FailureSource::Node {
+            self.health.request_test();
         }
         self.attempts.update(handle, |attempt| attempt.end = Some(update.clone()));
         if abandoned {

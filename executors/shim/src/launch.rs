@@ -417,7 +417,7 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
         Some(Step::Fork) => "fork in the new namespace".to_owned(),
         Some(Step::WorkDir) => format!("enter the working directory `{WORK_DIR}`"),
         Some(Step::Exec) => return Some(Error::Exec { program: spec.command[0].clone(), errno }),
-        // A failure caused by the spec must not mark the node unhealthy.
+        // The image or a volume is the likely cause, so waiting for the node to recover would not help.
         Some(Step::Root)
             if spec.sandbox.iter().any(|sandbox| sandbox.image.is_some() || !sandbox.volumes.is_empty()) =>
         {

@@ -4,6 +4,7 @@
 //! every task, and its `apply` discards errors.
 
 use std::error::Error as _;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -19,6 +20,8 @@ use super::{CgroupLimits, Error};
 
 /// The CFS bandwidth period, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
+/// The range of CFS quotas that is passed to the kernel, in microseconds. It rejects values far outside it.
+const CPU_QUOTA_US: RangeInclusive<u64> = 1_000..=1 << 40;
 
 pub(super) fn limit(groups: &CgroupSet, limits: &CgroupLimits) -> Result<(), Error> {
     let v2 = groups.v1.is_empty();
@@ -56,9 +59,22 @@ impl Cgroup<'_> {
         };
         self.check("cpu", cpu.set_shares(shares))?;
         let Some(max) = limits.cpu_max else { return Ok(()) };
-        // The kernel rejects a quota below one millisecond.
-        let quota = (max.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
+        let quota =
+            (max.saturating_mul(CPU_PERIOD_US) / 1000).clamp(*CPU_QUOTA_US.start(), *CPU_QUOTA_US.end());
+        // Cgroup v1 rejects a quota above an ancestor's, which limits the task anyway.
+        if !self.v2 && self.inherited_v1_quota().is_some_and(|inherited| inherited <= quota) {
+            return Ok(());
+        }
         self.check("cpu", cpu.set_cfs_quota_and_period(Some(signed(quota)), Some(CPU_PERIOD_US)))
+    }
+
+    /// Returns the lowest CFS quota of the ancestors, in microseconds per [`CPU_PERIOD_US`].
+    fn inherited_v1_quota(&self) -> Option<u64> {
+        let quota = |group: &Path| {
+            let scaled = read_limit(group, "cpu.cfs_quota_us")?.saturating_mul(CPU_PERIOD_US);
+            scaled.checked_div(read_limit(group, "cpu.cfs_period_us")?)
+        };
+        self.path.ancestors().skip(1).filter_map(quota).min()
     }
 
     fn limit_memory(&self, limits: &CgroupLimits) -> Result<(), Error> {
@@ -113,6 +129,11 @@ impl Cgroup<'_> {
     fn error(&self, limit: &'static str, source: io::Error) -> Error {
         Error::Limit { limit, path: self.path.to_owned(), source }
     }
+}
+
+/// Reads a number from a control file. Returns `None` if the file is missing or says "unlimited".
+pub(super) fn read_limit(dir: &Path, file: &str) -> Option<u64> {
+    fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
 }
 
 /// Converts a `cgroups-rs` error to an I/O error with the underlying errno, which the library shows only in

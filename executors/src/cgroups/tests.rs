@@ -98,6 +98,21 @@ fn a_cpu_quota_is_written_in_the_format_of_each_version() {
 }
 
 #[test]
+fn v1_cpu_quota_above_that_of_an_ancestor_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("cpu.cfs_quota_us"), "50000\n").unwrap();
+    fs::write(dir.path().join("cpu.cfs_period_us"), "50000\n").unwrap();
+    for (cpu_max, expected) in [(500, Some(50_000)), (1500, None), (u64::MAX, None)] {
+        let task = dir.path().join(format!("attempts/{cpu_max}"));
+        fs::create_dir_all(&task).unwrap();
+        let v1 = REQUIRED_CONTROLLERS.map(|controller| (controller.to_owned(), task.clone())).into();
+        let limits = CgroupLimits { cpu_max: Some(cpu_max), ..LIMITS };
+        controllers::limit(&CgroupSet { unified: None, v1 }, &limits).unwrap();
+        assert_eq!(controllers::read_limit(&task, "cpu.cfs_quota_us"), expected, "{cpu_max}");
+    }
+}
+
+#[test]
 fn every_rejected_limit_is_reported_with_its_errno() {
     for (file, expected) in [
         ("cpu.weight", "cpu"),

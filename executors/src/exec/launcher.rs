@@ -28,7 +28,7 @@ mod launch_spec;
 
 /// Minimum memory limit, in bytes, for a task to reuse resources set up for an earlier task. In a reused
 /// sandbox, running out of memory during startup makes system calls fail instead of triggering an OOM kill,
-/// which would look like a node failure.
+/// which would hide the cause.
 const MIN_MEMORY_FOR_REUSE: u64 = 4 << 20;
 /// Maximum wait for an array task to start before the launcher moves on to the next one.
 const START_STAGGER_MS: u16 = 30;
@@ -76,9 +76,9 @@ impl Error {
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
             Error::Refused(_) => FailureSource::MissingProgram,
             Error::Secrets(missing) => missing.failure_source(),
+            Error::Upload(error) => FailureSource::of_file_error(error),
             Error::Devices(_)
             | Error::Network(_)
-            | Error::Upload(_)
             | Error::Group(_)
             | Error::LaunchSpec(_)
             | Error::Write(_)

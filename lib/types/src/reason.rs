@@ -95,18 +95,18 @@ impl SkipReason {
     }
 }
 
-/// The party responsible for a failed attempt. Only `Task` failures count toward the retry limit.
+/// The party responsible for a failed attempt. `Task` failures count toward the retry limit at once, and the
+/// others only if they persist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FailureSource {
     #[default]
     Task,
-    /// The node ran out of disk space, file descriptors or cgroups, or timed out. It is marked unhealthy for
-    /// a while.
+    /// The node seems to have run out of disk space, file descriptors or cgroups, or timed out. Its agent checks
+    /// that with a self-test.
     Node,
     /// The node lacks the task's binary or image. Other nodes may have it.
     MissingProgram,
-    /// The agent or the container engine restarted before the attempt started. The task is always
-    /// rescheduled.
+    /// The agent or the container engine restarted before the attempt started.
     Restart,
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod list;
 mod spec_text;
+mod upload;
 
 use std::sync::Arc;
 
@@ -121,6 +122,10 @@ impl Jobs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let v1::UploadRequest { tenant, name, parts, part, data } = request;
         let part = UploadPart { tenant, name, parts, part, bytes: Bytes(data.into()) };
+        if upload::is_last(&part) {
+            let (view, last) = (admitted.read(false).await?, part.clone());
+            self.parsing.run(move || upload::validate(&view.state, &last)).await??;
+        }
         // Uploading a part is idempotent, so it needs no idempotency key.
         let (index, _) = admitted.write(None, Command::Upload(part)).await?;
         Ok(Response::new(v1::UploadReply { index }))

@@ -137,7 +137,6 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
         Timer::Evacuate(_)
         | Timer::DrainDeadline(_)
-        | Timer::ClearUnhealthy(_)
         | Timer::ExpireRequest(_)
         | Timer::ExpireDetails
         | Timer::WorkItems => None,

@@ -149,6 +149,29 @@ fn full_disk_fails_start_but_not_agent() {
 }
 
 #[test]
+fn node_is_unhealthy_only_while_its_self_test_fails() {
+    let mut harness = Harness::connected();
+    harness.send_desired(false, vec![start(1)]).unwrap();
+    let reason = EndReason::StartFailed("hostile input".into());
+    let end = berth_executors::executor::AttemptResult::not_started(
+        reason,
+        berth_types::reason::FailureSource::Node,
+        Timestamp(1),
+    );
+    harness.input(Input::Executor(Event::Ended { attempt: AttemptHandle(1), end })).unwrap();
+    assert!(!harness.sent.iter().any(|message| matches!(message, FromAgent::FactsChanged(_))));
+
+    harness.disk().set_full(true);
+    harness.send_desired(false, vec![start(2)]).unwrap();
+    harness.advance(3_000).unwrap();
+    let problem = harness.supervisor().hello().facts.unhealthy;
+    assert!(problem.as_ref().is_some_and(|text| text.contains("cannot write")), "{problem:?}");
+    harness.disk().set_full(false);
+    harness.advance(6_000).unwrap();
+    assert_eq!(harness.supervisor().hello().facts.unhealthy, None);
+}
+
+#[test]
 fn stopping_attempt_rejected_by_full_disk_is_not_fatal() {
     let mut harness = Harness::connected();
     harness.disk().set_full(true);

@@ -24,7 +24,7 @@ pub enum FailureSource {
     /// The task is invalid and would fail on any node.
     #[default]
     Task,
-    /// The node lacks something that every task needs.
+    /// The node may lack something that every task needs. The agent finds out with a self-test.
     Node,
     /// This node lacks something that the task needs, such as its binary. Another node may have it.
     MissingProgram,
@@ -33,9 +33,10 @@ pub enum FailureSource {
 }
 
 impl FailureSource {
-    /// Classifies an error from writing a task's files.
+    /// Classifies an error from writing a task's files or unpacking its upload.
     pub fn of_file_error(error: &io::Error) -> FailureSource {
         match error.raw_os_error() {
+            None if error.kind() == io::ErrorKind::InvalidData => FailureSource::Task,
             // The paths are invalid or conflict with each other.
             Some(
                 libc::EEXIST | libc::ENOTDIR | libc::EISDIR | libc::ENAMETOOLONG | libc::EINVAL | libc::ELOOP,

@@ -76,7 +76,8 @@ impl Error {
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
-            Error::ContainerRecord(_) | Error::Place(_) | Error::Upload(_) => FailureSource::Node,
+            Error::Upload(error) => FailureSource::of_file_error(error),
+            Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
             Error::Engine(error) | Error::Image(images::Error::Engine(error)) => match error {
                 _ if error.is_permanent() => FailureSource::Task,
                 // Either the engine or this container is at fault. Retry on another node to find out which.

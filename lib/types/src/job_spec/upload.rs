@@ -3,6 +3,9 @@
 //! The servers store an upload in parts and send it to the nodes that need it. Uploads are content-addressed,
 //! so identical ones are stored once.
 
+use std::collections::BTreeSet;
+
+use super::TaskFile;
 use crate::encoding::canonical::{Canonical, canonical};
 use crate::encoding::hash;
 use crate::encoding::stored::{self, Reader, Stored, Writer};
@@ -13,6 +16,8 @@ pub const UPLOAD_BYTES_MAX: usize = 16 << 20;
 pub const PART_BYTES_MAX: usize = 512 << 10;
 /// The maximum number of parts per upload.
 pub const PARTS_MAX: u32 = 33;
+/// The maximum number of files and directories in an upload. Each takes an inode and a block on the nodes.
+pub const ENTRIES_MAX: usize = 10_000;
 /// The mount point of the upload inside tasks.
 pub const UPLOAD_DIR: &str = "/berth/files";
 
@@ -51,16 +56,62 @@ pub fn pack(files: &Vec<UploadedFile>) -> Vec<u8> {
     stored::write(files, u32::MAX)
 }
 
-/// Decodes the output of [`pack`], checking that no path escapes the upload's root.
+/// The reason why an upload is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("it is not a packed directory: {0}")]
+    Encoding(#[from] stored::Error),
+    #[error("it has more than {ENTRIES_MAX} files and directories; put them in an archive or an image")]
+    TooManyEntries,
+    #[error("the path {path:?} {problem}")]
+    Path { path: String, problem: &'static str },
+}
+
+/// Decodes the output of [`pack`] and applies [`validate`].
 ///
 /// # Errors
-/// Fails if the data is corrupt or a path is not normalized.
-pub fn unpack(bytes: &[u8]) -> Result<Vec<UploadedFile>, stored::Error> {
+/// See [`Error`].
+pub fn unpack(bytes: &[u8]) -> Result<Vec<UploadedFile>, Error> {
+    // Check the count before decoding, because an empty record grows from one byte to fifty.
+    if Reader::new(bytes).number()? > ENTRIES_MAX as u64 {
+        return Err(Error::TooManyEntries);
+    }
     let files: Vec<UploadedFile> = stored::read(bytes)?;
-    if files.iter().all(|file| is_normalized(&file.path)) {
-        Ok(files)
-    } else {
-        Err(stored::Error::Invalid("a path escapes the uploaded directory"))
+    validate(&files).map(|()| files)
+}
+
+/// Checks that the files form a directory tree of at most [`ENTRIES_MAX`] entries, which no path escapes.
+///
+/// # Errors
+/// See [`Error`].
+pub fn validate(files: &[UploadedFile]) -> Result<(), Error> {
+    /// Maximum length of a path in an error message, in bytes.
+    const SHOWN_MAX: usize = 200;
+    let invalid = |path: &str, problem| Error::Path {
+        path: path[..path.floor_char_boundary(SHOWN_MAX)].into(),
+        problem,
+    };
+    let (mut paths, mut dirs) = (BTreeSet::new(), BTreeSet::new());
+    for UploadedFile { path, .. } in files {
+        if let Some(problem) = TaskFile::path_error(path) {
+            return Err(invalid(path, problem));
+        }
+        if !paths.insert(path.as_str()) {
+            return Err(invalid(path, "is listed twice"));
+        }
+        for (end, _) in path.rmatch_indices('/') {
+            // The ancestors of a known directory are known too.
+            if !dirs.insert(&path[..end]) {
+                break;
+            }
+        }
+        if paths.len() + dirs.len() > ENTRIES_MAX {
+            return Err(Error::TooManyEntries);
+        }
+    }
+    match paths.intersection(&dirs).next() {
+        Some(path) => Err(invalid(path, "is both a file and a directory")),
+        None => Ok(()),
     }
 }
 
@@ -123,6 +174,17 @@ mod tests {
         for path in ["", "/etc/passwd", "../x", "a/../../x", "a//b", "./a", "a/"] {
             assert!(unpack(&pack(&vec![file(path)])).is_err(), "{path}");
         }
+    }
+
+    #[test]
+    fn rejects_trees_that_cannot_be_created_or_have_too_many_entries() {
+        for paths in [["a", "a"], ["a/b/c", "a/b"], ["a", &"n".repeat(256)], ["a", &["d"; 600].join("/")]] {
+            assert!(matches!(unpack(&pack(&paths.map(file).into())), Err(Error::Path { .. })), "{paths:?}");
+        }
+        let deep = (0..30).map(|number| file(&format!("{number}/{}", ["d"; 400].join("/"))));
+        assert_eq!(unpack(&pack(&deep.collect())), Err(Error::TooManyEntries));
+        let sixteen_million_records = [0x80, 0x80, 0x80, 0x08];
+        assert_eq!(unpack(&sixteen_million_records), Err(Error::TooManyEntries));
     }
 
     #[test]

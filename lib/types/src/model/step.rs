@@ -46,10 +46,6 @@ pub struct Step {
     /// Set if every eligible node lacks the binary or image. Tasks are then placed on any node, so that they
     /// fail instead of waiting forever.
     pub missing_everywhere: bool,
-    /// Set once any of the step's processes has started.
-    pub started: bool,
-    /// Set once a node was marked unhealthy because one of the step's tasks could not start on it.
-    pub marked_node_unhealthy: bool,
     /// The state carried over from manual retries of the run, if any.
     pub retries: Option<Arc<StepRetries>>,
     /// Set if a user overrode the step's result.
@@ -78,8 +74,6 @@ canonical!(Step {
     13: missing_on,
     14: missing_everywhere,
     15: mark,
-    16: started,
-    17: marked_node_unhealthy,
     20: retries,
     28: attempts,
     29: done,
@@ -122,8 +116,6 @@ impl Step {
             first_failure: None,
             missing_on: None,
             missing_everywhere: false,
-            started: false,
-            marked_node_unhealthy: false,
             retries: None,
             mark: None,
             cleanup_until: None,

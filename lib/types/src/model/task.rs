@@ -26,7 +26,10 @@ pub struct Task {
     pub latest: AttemptHandle,
     /// The number of attempts that failed because the node lacked the binary or image. It is reset when the
     /// task is retried.
-    pub missing_program_failures: u32,
+    pub missing_program_failures: u16,
+    /// The number of attempts that were requeued because their node reported the failure as its own. It is
+    /// reset when the task is retried.
+    pub node_failures: u16,
 }
 
 canonical!(Task {
@@ -36,8 +39,16 @@ canonical!(Task {
     4: uncounted,
     5: state,
     6: latest,
-    7: missing_program_failures
+    7: missing_program_failures,
+    8: node_failures,
 });
+
+impl Task {
+    /// Gives the task's next counted attempt a full allowance of uncounted failures.
+    pub fn reset_uncounted_failures(&mut self) {
+        (self.missing_program_failures, self.node_failures) = (0, 0);
+    }
+}
 
 /// The state of a task. See [`crate::model::transition`] for the valid transitions.
 #[derive(Debug, Clone, PartialEq, Eq)]

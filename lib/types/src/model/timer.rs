@@ -27,9 +27,6 @@ pub enum Timer {
     ExpireRun(RunId),
     /// Deletes the cached reply for an idempotency key.
     ExpireRequest(RequestId),
-    /// Clears the unhealthy mark that a failed attempt put on a node, unless its agent also reports it as
-    /// unhealthy.
-    ClearUnhealthy(NodeHandle),
     /// Starts a run whose start was delayed until this time.
     Start(RunHandle),
     /// Resumes a paused job.
@@ -71,7 +68,6 @@ canonical!(enum Timer {
     7: CompactRun(run),
     8: ExpireRun(id),
     9: ExpireRequest(key),
-    10: ClearUnhealthy(node),
     11: Start(run),
     12: Resume(job),
     20: RetryStep(step),

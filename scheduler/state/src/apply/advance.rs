@@ -70,7 +70,6 @@ impl Change<'_> {
             }
             Timer::Start(run) => self.end_jitter(run),
             Timer::Resume(job) => self.end_pause(job),
-            Timer::ClearUnhealthy(node) => self.end_cooldown(node),
             Timer::StopJob(job) => self.continue_stopping(job),
             Timer::CompactRun(run) => self.compact_run(run),
             Timer::ExpireRun(run) => self.delete_summary(run),

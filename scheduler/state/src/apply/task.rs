@@ -21,7 +21,6 @@ use berth_types::time::{Millis, Timestamp};
 use super::Change;
 use crate::shares::SharedResource;
 use crate::state::{ATTEMPT_BYTES, TASK_BYTES, tenant_of};
-use failure::UNHEALTHY_COOLDOWN;
 
 /// A task fails if its node is lost this many times within a day, because the task itself may be crashing the
 /// nodes.
@@ -171,6 +170,7 @@ impl Change<'_> {
             state,
             latest: attempt,
             missing_program_failures: 0,
+            node_failures: 0,
         };
         self.state.tables.tasks.insert(handle, task);
         self.state.index.open_tasks.insert(handle);
@@ -205,27 +205,15 @@ impl Change<'_> {
             }
             (attempt.node, starts)
         });
-        self.mark_step_started(handle);
         if changed {
             self.use_volumes(handle);
             self.emit(StateEvent::AttemptStarted { attempt: handle, node });
         }
     }
 
-    /// Records that at least one attempt of the step has started.
-    fn mark_step_started(&mut self, handle: AttemptHandle) {
-        let step = self.state.task(self.state.attempt(handle).task).step;
-        if !self.state.step(step).started {
-            self.state.tables.steps.update(step, |step| step.started = true);
-        }
-    }
-
     /// Records the result of a live attempt, and decides whether its task is retried.
     pub(super) fn attempt_ended(&mut self, handle: AttemptHandle, result: AttemptResult<'_>) {
         let (node, source) = (self.state.attempt(handle).node, result.source);
-        if result.started.is_some() {
-            self.mark_step_started(handle);
-        }
         let never_started = matches!(result.reason, EndReason::StartFailed(_)) && result.started.is_none();
         let (task, reason) = self.close_attempt(handle, result);
         if never_started {
@@ -288,14 +276,8 @@ impl Change<'_> {
         reason: EndReason,
         source: FailureSource,
     ) -> TaskState {
-        let failed = !reason.is_success();
-        let task_at_fault =
-            failed && source == FailureSource::Node && self.is_start_failure_of_task(handle, node, &reason);
-        if failed && source == FailureSource::Node && !task_at_fault {
-            self.mark_unhealthy(node, &reason);
-        }
         let step = self.state.step(self.state.task(handle).step);
-        if !failed
+        if reason.is_success()
             || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)
             || matches!(reason, EndReason::Cancelled(_))
@@ -306,52 +288,31 @@ impl Change<'_> {
             (EndReason::NodeLost, _) if self.recent_losses(handle) >= LOSSES_PER_DAY_MAX => {
                 TaskState::Ended(reason)
             }
-            (_, FailureSource::Node) if task_at_fault => {
-                self.requeue_uncounted(handle);
-                TaskState::Backoff { until: self.now + UNHEALTHY_COOLDOWN }
-            }
-            (EndReason::NodeLost | EndReason::Preempted, _)
-            | (_, FailureSource::Node | FailureSource::Restart) => self.requeue_uncounted(handle),
-            (_, FailureSource::MissingProgram) => match self.record_missing_dependency(handle, node, &reason)
-            {
-                None => self.requeue_uncounted(handle),
-                Some(reason) => {
-                    let next = self.apply_retry_policy(handle, reason);
-                    if matches!(next, TaskState::Backoff { .. }) {
-                        self.clear_missing_dependency(self.state.task(handle).step);
-                    }
-                    next
+            (EndReason::NodeLost | EndReason::Preempted, _) => self.requeue_uncounted(handle),
+            (_, FailureSource::Node | FailureSource::Restart) => match self.record_node_failure(handle) {
+                Some(Millis(0)) => self.requeue_uncounted(handle),
+                Some(delay) => {
+                    self.requeue_uncounted(handle);
+                    TaskState::Backoff { until: self.now + delay }
                 }
+                None => self.try_other_nodes(handle, node, &reason),
             },
+            (_, FailureSource::MissingProgram) => self.try_other_nodes(handle, node, &reason),
             (_, FailureSource::Task) => self.apply_retry_policy(handle, reason),
         }
     }
 
-    /// Returns true if a start failure should be blamed on the task instead of its node. Otherwise, one bad
-    /// task, or a step that cannot start anywhere, could get every node marked unhealthy in turn.
-    fn is_start_failure_of_task(&mut self, handle: TaskHandle, node: NodeHandle, reason: &EndReason) -> bool {
-        let did_not_start = matches!(reason, EndReason::StartFailed(_));
-        if did_not_start && self.failed_to_start_before(handle) {
-            return true;
+    /// Requeues a task that cannot run on `node` for another node. Once it has tried enough of them, the
+    /// failure counts against its retry limit.
+    fn try_other_nodes(&mut self, handle: TaskHandle, node: NodeHandle, reason: &EndReason) -> TaskState {
+        let Some(reason) = self.record_missing_dependency(handle, node, reason) else {
+            return self.requeue_uncounted(handle);
+        };
+        let next = self.apply_retry_policy(handle, reason);
+        if matches!(next, TaskState::Backoff { .. }) {
+            self.clear_missing_dependency(self.state.task(handle).step);
         }
-        // A failure on a node that is already unhealthy does not show that the task is at fault.
-        if !did_not_start || self.state.node(node).unhealthy.is_some() {
-            return false;
-        }
-        let step = self.state.task(handle).step;
-        self.state
-            .tables
-            .steps
-            .update(step, |step| std::mem::replace(&mut step.marked_node_unhealthy, true) && !step.started)
-    }
-
-    /// Returns true if the previous attempt failed to start.
-    fn failed_to_start_before(&self, handle: TaskHandle) -> bool {
-        let attempts = &self.state.tables.attempts;
-        let latest = attempts.get(self.state.task(handle).latest);
-        let before = latest.and_then(|latest| attempts.get(latest.previous.get()?));
-        let state = before.map(|before| &before.state);
-        matches!(state, Some(AttemptState::Ended { reason: EndReason::StartFailed(_), .. }))
+        next
     }
 
     /// Requeues the task without counting the attempt against its retry limit.
@@ -361,7 +322,7 @@ impl Change<'_> {
     }
 
     fn apply_retry_policy(&mut self, handle: TaskHandle, reason: EndReason) -> TaskState {
-        self.state.tables.tasks.update(handle, |task| task.missing_program_failures = 0);
+        self.state.tables.tasks.update(handle, Task::reset_uncounted_failures);
         let task = self.state.task(handle);
         let counted = task.attempts - task.uncounted;
         let retry = &self.state.task_spec(self.state.step(task.step)).retry;

@@ -86,6 +86,7 @@ fn add_work(hashes: &mut Hashes) {
         [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
     hashes.add_all("step-state", &states);
     hashes.add("task", &a_task());
+    hashes.add("task after node failures", &Task { node_failures: 1, ..a_task() });
     hashes.add("task lacked", &Task { missing_program_failures: 1, ..a_task() });
     let backoff = TaskState::Backoff { until: Timestamp(9) };
     let ended = TaskState::Ended(EndReason::Succeeded);
@@ -353,8 +354,6 @@ fn a_step() -> Step {
         first_failure: Some(EndReason::OomKilled),
         missing_on: Some(Arc::new(vec![NodeHandle(1)])),
         missing_everywhere: false,
-        started: false,
-        marked_node_unhealthy: false,
         cleanup_until: None,
         retries: None,
         attempts: 0,
@@ -388,6 +387,7 @@ fn a_task() -> Task {
         state: TaskState::Backoff { until: Timestamp(5) },
         latest: AttemptHandle(6),
         missing_program_failures: 0,
+        node_failures: 0,
     }
 }
 
@@ -477,7 +477,7 @@ fn a_drain() -> Drain {
     Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)), force: false }
 }
 
-fn timers() -> [Timer; 11] {
+fn timers() -> [Timer; 10] {
     [
         Timer::Fire(JobHandle(1)),
         Timer::Retry(TaskHandle(1)),
@@ -489,7 +489,6 @@ fn timers() -> [Timer; 11] {
         Timer::CompactRun(RunHandle(1)),
         Timer::ExpireRun(RunId(1)),
         Timer::ExpireRequest(RequestId(1)),
-        Timer::ClearUnhealthy(NodeHandle(1)),
     ]
 }
 

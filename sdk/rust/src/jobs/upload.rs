@@ -51,6 +51,8 @@ impl Upload {
                 UPLOAD_BYTES_MAX >> 20
             )));
         }
+        upload::validate(&files)
+            .map_err(|error| invalid(format!("cannot upload {}: {error}", dir.display())))?;
         Ok(Upload { packed: upload::pack(&files) })
     }
 

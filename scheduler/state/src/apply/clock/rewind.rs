@@ -129,9 +129,6 @@ impl State {
                 run if run.cause.root() == RootCause::Schedule => at,
                 run => shift.counted_from(run.created, at),
             },
-            Timer::ClearUnhealthy(node) => {
-                shift.counted_from(tables.nodes.get(node)?.unhealthy.as_ref()?.since, at)
-            }
             Timer::ExpireRun(id) => shift.event(tables.summaries.get(&id)?.ended) + SUMMARY_RETENTION,
             Timer::ExpireRequest(key) => shift.event(tables.requests.get(&key)?.at) + REPLY_RETENTION,
             // It is armed again at the end of the command.

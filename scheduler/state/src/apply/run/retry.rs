@@ -253,7 +253,8 @@ impl Change<'_> {
     fn retry_failed_task(&mut self, handle: TaskHandle) {
         self.state.tables.tasks.update(handle, |task| {
             task.state.transition_to(TaskState::Ready);
-            (task.uncounted, task.missing_program_failures) = (task.attempts, 0);
+            task.uncounted = task.attempts;
+            task.reset_uncounted_failures();
         });
         self.state.index.ready_tasks.insert(handle);
         self.state.index.open_tasks.insert(handle);

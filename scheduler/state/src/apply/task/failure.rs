@@ -1,43 +1,32 @@
-//! Handles attempts that fail because of their node: marks the node as unhealthy, or retries the task on
-//! another node.
+//! Handles attempts that may have failed because of their node: requeues the task a few times, then tries
+//! other nodes. A failed attempt never affects its node's health (`docs/adr/0085`).
 
 use std::sync::Arc;
 
-use berth_types::command::event::StateEvent;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
-use berth_types::model::{MISSING_ON_MAX, Node, NodeState, Timer, Unhealthy};
+use berth_types::model::{MISSING_ON_MAX, Node, NodeState};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use crate::apply::Change;
 
-/// Cooldown after which an unhealthy node accepts work again, unless its agent still reports a problem. Also
-/// the backoff for a task that cannot start on any node.
-pub(super) const UNHEALTHY_COOLDOWN: Millis = Millis::from_secs(60);
+/// The delay before a task is requeued after each failure that its node reports as its own. The delays give
+/// the node's self-test time to take a broken node out of service. After more failures than these, the task
+/// itself is the likely cause.
+const NODE_FAILURE_DELAYS: [Millis; 6] =
+    [Millis(0), Millis(1_000), Millis(2_000), Millis(4_000), Millis(8_000), Millis(16_000)];
 /// Maximum number of nodes to try when a task's binary or image is missing.
-const NODES_TRIED_MAX: u32 = 3;
+const NODES_TRIED_MAX: u16 = 3;
 
 impl Change<'_> {
-    /// Marks a node as unhealthy after an attempt failed because the node ran out of a resource.
-    pub(in crate::apply) fn mark_unhealthy(&mut self, handle: NodeHandle, reason: &EndReason) {
-        if self.state.node(handle).unhealthy.is_some() {
-            return;
-        }
-        let text = if reason.text().is_empty() { reason.to_string() } else { reason.text().to_owned() };
-        let unhealthy = Some(Unhealthy { text, since: self.now });
-        self.state.tables.nodes.update(handle, |node| Arc::make_mut(node).unhealthy = unhealthy);
-        self.arm(self.now + UNHEALTHY_COOLDOWN, Timer::ClearUnhealthy(handle));
-        self.emit(StateEvent::NodeHealthChanged(handle));
-    }
-
-    /// Marks a node as healthy after the cooldown, unless its agent still reports a problem.
-    pub(in crate::apply) fn end_cooldown(&mut self, handle: NodeHandle) {
-        let Some(node) = self.state.tables.nodes.get(handle) else { return };
-        let Some(unhealthy) = &node.unhealthy else { return };
-        if node.facts.unhealthy.is_none() && unhealthy.since + UNHEALTHY_COOLDOWN <= self.now {
-            self.state.tables.nodes.update(handle, |node| Arc::make_mut(node).unhealthy = None);
-            self.emit(StateEvent::NodeHealthChanged(handle));
-        }
+    /// Records a failure that the node reports as its own. Returns the delay before the task is requeued, or
+    /// `None` if the task has had too many such failures.
+    pub(super) fn record_node_failure(&mut self, task: TaskHandle) -> Option<Millis> {
+        self.state.tables.tasks.update(task, |task| {
+            let delay = *NODE_FAILURE_DELAYS.get(usize::from(task.node_failures))?;
+            task.node_failures += 1;
+            Some(delay)
+        })
     }
 
     /// Records that a task's binary or image is missing on a node. Returns `None` if the task should be
@@ -85,7 +74,7 @@ impl Change<'_> {
     }
 
     /// Returns the distinct nodes of the task's most recent attempts, oldest first.
-    fn tried_on(&self, task: TaskHandle, attempts: u32) -> Vec<NodeHandle> {
+    fn tried_on(&self, task: TaskHandle, attempts: u16) -> Vec<NodeHandle> {
         let mut tried = Vec::new();
         let mut next: Option<AttemptHandle> = Some(self.state.task(task).latest);
         for _ in 0..attempts {
@@ -109,7 +98,7 @@ impl Change<'_> {
         let unschedulable = self.candidate_nodes(step).filter(|(_, node)| node.owns_name());
         let unschedulable = unschedulable
             .filter_map(|(_, node)| Some(format!("{} ({})", node.name, node.unschedulable_reason()?)));
-        let names: Vec<String> = unschedulable.take(NODES_TRIED_MAX as usize).collect();
+        let names: Vec<String> = unschedulable.take(NODES_TRIED_MAX.into()).collect();
         if names.is_empty() { String::new() } else { format!("; not tried: {}", names.join(", ")) }
     }
 

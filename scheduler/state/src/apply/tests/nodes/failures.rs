@@ -31,6 +31,11 @@ impl Cluster {
         self.report(attempt, update);
     }
 
+    fn report_problem(&mut self, node: &str) {
+        let facts = NodeFacts { unhealthy: Some("/data is full".into()), ..test_node(node).facts };
+        self.execute(Command::RegisterNode(Registration { facts, ..test_node(node) }));
+    }
+
     fn run_of(&mut self, task: TaskSpec) -> (RunHandle, TaskHandle) {
         let run = self.run(test_job("j", vec![task]));
         (run, self.task(run, 0, 0))
@@ -42,98 +47,42 @@ fn missing_binary() -> EndReason {
 }
 
 #[test]
-fn one_task_marks_at_most_one_node_unhealthy() {
-    let mut cluster = Cluster::new();
-    let (bad, good) = (cluster.node("n1"), cluster.node("n2"));
-    let (run, task) = cluster.run_of(test_task("a", &[]));
-    let fails_on = |cluster: &mut Cluster, node| {
-        let attempt = cluster.place(task, node).unwrap();
-        cluster.end_with_source(
-            attempt,
-            EndReason::StartFailed("no space on /data".into()),
-            FailureSource::Node,
-        );
-    };
-    fails_on(&mut cluster, bad);
-    assert_eq!(cluster.state.task(task).state, TaskState::Ready);
-    assert_eq!(cluster.state.node(bad).unschedulable_reason(), Some("unhealthy"));
-    assert_eq!(cluster.state.node(bad).unhealthy.as_ref().unwrap().text, "no space on /data");
-    assert_eq!(cluster.place(task, bad), None);
-    cluster.node("n1");
-    assert_eq!(cluster.state.node(bad).unschedulable_reason(), None, "the agent reports no problem");
-    for node in [good, bad].into_iter().cycle().take(20) {
-        fails_on(&mut cluster, node);
-        assert_eq!(
-            cluster.state.node(node).unschedulable_reason(),
-            None,
-            "the failure is blamed on the task"
-        );
-        assert!(matches!(cluster.state.task(task).state, TaskState::Backoff { .. }));
-        cluster.sleep(Millis::from_secs(60));
-        cluster.advance_all();
-        assert_eq!(cluster.state.task(task).state, TaskState::Ready);
+fn failed_attempts_never_mark_a_node_unhealthy_and_use_up_retries_eventually() {
+    for source in [FailureSource::Node, FailureSource::Restart] {
+        let mut cluster = Cluster::new();
+        let nodes = ["n1", "n2"].map(|name| cluster.node(name));
+        let retry = Retry { max_attempts: 2, ..Retry::default() };
+        let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
+        // Each counted attempt takes six requeues and one more try on each node.
+        for _ in 0..2 * (6 + nodes.len()) {
+            cluster.sleep(Millis::from_secs(20));
+            cluster.advance_all();
+            assert_eq!(cluster.result_of(run), None);
+            let attempt = nodes.iter().find_map(|node| cluster.place(task, *node)).unwrap();
+            cluster.end_with_source(attempt, EndReason::StartFailed("bad input".into()), source);
+            assert!(nodes.iter().all(|node| cluster.state.node(*node).unschedulable_reason().is_none()));
+        }
+        assert_eq!(cluster.result_of(run), Some(EndReason::StartFailed("bad input; tried on n1, n2".into())));
     }
-    let attempt = cluster.place(task, good).unwrap();
-    cluster.end(attempt, EndReason::FailedExit(1));
-    assert_eq!(cluster.result_of(run), Some(EndReason::FailedExit(1)), "only this attempt counted");
 }
 
 #[test]
-fn unstarted_array_marks_at_most_one_node_unhealthy() {
-    let mut cluster = Cluster::new();
-    let nodes = ["n1", "n2", "n3"].map(|name| cluster.node(name));
-    let (run, _) = cluster.run_of(TaskSpec { count: Count::Fixed(6), ..test_task("a", &[]) });
-    let place = |cluster: &mut Cluster, index, node: usize| {
-        cluster.place(cluster.task(run, 0, index), nodes[node]).unwrap()
-    };
-    let fail = |cluster: &mut Cluster, attempt| {
-        cluster.end_with_source(attempt, EndReason::StartFailed("disk full".into()), FailureSource::Node);
-    };
-    let unschedulable =
-        |cluster: &Cluster| nodes.map(|node| cluster.state.node(node).unschedulable_reason().is_some());
-    let concurrent = [place(&mut cluster, 0, 0), place(&mut cluster, 1, 0)];
-    concurrent.into_iter().for_each(|attempt| fail(&mut cluster, attempt));
-    for index in 0..2 {
-        assert_eq!(
-            cluster.state.task(cluster.task(run, 0, index)).state,
-            TaskState::Ready,
-            "other nodes can run it"
-        );
-    }
-    let attempt = place(&mut cluster, 2, 1);
-    fail(&mut cluster, attempt);
-    assert_eq!(unschedulable(&cluster), [true, false, false]);
-    assert!(matches!(cluster.state.task(cluster.task(run, 0, 2)).state, TaskState::Backoff { .. }));
-
-    let attempt = place(&mut cluster, 3, 2);
-    cluster.end(attempt, EndReason::Succeeded);
-    let attempt = place(&mut cluster, 4, 1);
-    fail(&mut cluster, attempt);
-    assert_eq!(
-        unschedulable(&cluster),
-        [true, true, false],
-        "the task started elsewhere, so the node is at fault"
-    );
-}
-
-#[test]
-fn unhealthy_node_recovers_after_cooldown_unless_agent_reports_problem() {
+fn occasional_node_failure_costs_no_retry() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
-    let (_, task) = cluster.run_of(test_task("a", &[]));
+    let (run, task) = cluster.run_of(test_task("a", &[]));
     let attempt = cluster.place(task, node).unwrap();
-    cluster.end_with_source(attempt, EndReason::StartFailed("full".into()), FailureSource::Node);
-    cluster.sleep(Millis(59_999));
-    cluster.advance_all();
-    assert!(cluster.state.node(node).unschedulable_reason().is_some());
-    cluster.sleep(Millis(1));
-    cluster.advance_all();
-    assert_eq!(cluster.state.node(node).unschedulable_reason(), None);
+    cluster.end_with_source(attempt, EndReason::StartFailed("disk full".into()), FailureSource::Node);
+    let attempt = cluster.place(task, node).unwrap();
+    cluster.end(attempt, EndReason::FailedExit(1));
+    assert_eq!(cluster.result_of(run), Some(EndReason::FailedExit(1)));
+}
 
-    let attempt = cluster.place(task, node).unwrap();
-    cluster.end_with_source(attempt, EndReason::StartFailed("full".into()), FailureSource::Node);
-    let facts = NodeFacts { unhealthy: Some("/data is full".into()), ..test_node("n1").facts };
-    cluster.execute(Command::RegisterNode(Registration { facts, ..test_node("n1") }));
+#[test]
+fn node_is_unhealthy_while_its_agent_reports_a_problem() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    cluster.report_problem("n1");
     cluster.sleep(Millis::from_secs(86_400));
     cluster.advance_all();
     assert_eq!(cluster.state.node(node).unhealthy.as_ref().unwrap().text, "/data is full");
@@ -171,10 +120,8 @@ fn missing_binary_retries_elsewhere_without_counting_attempt() {
 #[test]
 fn waits_for_unhealthy_node_that_may_have_binary() {
     let mut cluster = Cluster::new();
-    let (first, second) = (cluster.node("n1"), cluster.node("n2"));
-    let (_, other) = cluster.run_of(test_task("a", &[]));
-    let attempt = cluster.place(other, second).unwrap();
-    cluster.end_with_source(attempt, missing_binary(), FailureSource::Node);
+    let first = cluster.node("n1");
+    cluster.report_problem("n2");
     let (run, task) = cluster.run_of(test_task("a", &[]));
     let attempt = cluster.place(task, first).unwrap();
     cluster.end_with_source(attempt, missing_binary(), FailureSource::MissingProgram);
