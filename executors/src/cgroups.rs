@@ -1,7 +1,7 @@
 //! Creates, limits and removes cgroups. See cgroups(7).
 //!
-//! Tasks run in `<root>/attempts/<attempt name>`, and their shims in `<root>/shims`. Reading, freezing and
-//! killing cgroups is in [`berth_shim::cgroup`], because shims need it too.
+//! Tasks run in `<root>/attempts/<attempt name>`, or one level deeper (see `tenants`), and their shims in
+//! `<root>/shims`. Reading, freezing and killing cgroups is in [`berth_shim::cgroup`], because shims need it too.
 //!
 //! With cgroup v2, a task has one cgroup. With v1, it has one per controller hierarchy. Hybrid hosts add one
 //! in the v2 hierarchy, which is used to list the task's processes and kill them atomically.
@@ -18,10 +18,12 @@ use berth_shim::cgroup::CgroupSet;
 pub use mounts::Mounts;
 use mounts::REQUIRED_CONTROLLERS;
 use pool::CgroupPool;
+use tenants::TenantGroups;
 
 mod controllers;
 mod mounts;
 mod pool;
+mod tenants;
 #[cfg(test)]
 mod tests;
 
@@ -90,6 +92,7 @@ pub struct Cgroups {
     mode: Mode,
     /// The agent's root cgroup in each hierarchy.
     roots: CgroupSet,
+    tenants: TenantGroups,
     spares: Mutex<CgroupPool>,
 }
 
@@ -122,21 +125,25 @@ impl Cgroups {
             let tasks = root.join(TASKS);
             let ancestors: Vec<&Path> =
                 tasks.ancestors().take_while(|path| path.starts_with(mount)).collect();
-            for path in ancestors.into_iter().rev() {
-                controllers::enable_in_subtree(path, &REQUIRED_CONTROLLERS)?;
-                if mounts.unified_controllers.iter().any(|offered| offered == "io") {
-                    // Ignore errors, because the service manager may not have delegated the `io` controller.
-                    let _ = controllers::enable_in_subtree(path, &["io"]);
-                }
-            }
+            ancestors.into_iter().rev().try_for_each(controllers::enable_for_tasks)?;
         }
-        let cgroups = Cgroups { mode, roots, spares: Mutex::default() };
+        let pids = roots.controller_dir("pids").expect("the controller is required in every mode");
+        let tenants = TenantGroups::new(pids.join(TASKS), mode == Mode::V2)?;
+        let cgroups = Cgroups { mode, roots, tenants, spares: Mutex::default() };
         cgroups.remove_spares();
         Ok(cgroups)
     }
 
     pub fn mode(&self) -> Mode {
         self.mode
+    }
+
+    /// Makes the cgroup that is created next for an attempt count toward its tenant's limit on processes.
+    ///
+    /// # Errors
+    /// Returns an error if the tenant's cgroup cannot be created.
+    pub fn assign_tenant(&self, name: &str, tenant: &str, limits: &CgroupLimits) -> Result<(), Error> {
+        self.tenants.add(name, tenant, limits.cpu_milli)
     }
 
     /// Creates an attempt's cgroup and sets its limits.
@@ -167,7 +174,14 @@ impl Cgroups {
 
     /// Returns the paths of an attempt's cgroup, which need not exist.
     pub fn groups(&self, name: &str) -> CgroupSet {
-        join_all(&self.roots, &Path::new(TASKS).join(name))
+        let mut groups = join_all(&self.roots, &Path::new(TASKS).join(name));
+        if let Some(tenant) = self.tenants.find(name) {
+            let paths = groups.unified.iter_mut().chain(groups.v1.values_mut());
+            for path in paths.filter(|path| path.parent() == Some(self.tenants.parent())) {
+                *path = tenant.join(name);
+            }
+        }
+        groups
     }
 
     /// Removes an attempt's cgroup if it exists. Returns `false` if it is still busy. A dead process can
@@ -177,7 +191,11 @@ impl Cgroups {
     /// Returns any error other than `ENOENT` or `EBUSY`.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
         self.untrack(name);
-        remove(&self.groups(name))
+        let is_removed = remove(&self.groups(name))?;
+        if is_removed {
+            self.tenants.remove(name);
+        }
+        Ok(is_removed)
     }
 
     /// Lists the attempts that have a cgroup.
@@ -217,7 +235,8 @@ impl Cgroups {
 
     /// Removes the agent's root cgroups if they are empty.
     pub fn remove_root(&self) {
-        for group in self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]) {
+        let own = self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]);
+        for group in self.tenants.groups().chain(own) {
             // A busy cgroup is left in place, along with its ancestors.
             let _ = fs::remove_dir(group);
         }
@@ -227,12 +246,20 @@ impl Cgroups {
 /// Lists the task cgroups under the given root cgroups.
 fn names_in<'a>(roots: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String>, Error> {
     let mut names = BTreeSet::new();
-    for path in roots.map(|root| root.join(TASKS)) {
+    let mut parents: Vec<PathBuf> = roots.map(|root| root.join(TASKS)).collect();
+    while let Some(path) = parents.pop() {
         let error = |source| Error::List { path: path.clone(), source };
-        for entry in fs::read_dir(&path).map_err(error)? {
+        let entries = match fs::read_dir(&path) {
+            // A tenant's last task has just finished.
+            Err(source) if source.kind() == io::ErrorKind::NotFound && !path.ends_with(TASKS) => continue,
+            entries => entries.map_err(error)?,
+        };
+        for entry in entries {
             let entry = entry.map_err(error)?;
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                names.extend(entry.file_name().into_string());
+            match entry.file_name().into_string() {
+                _ if !entry.file_type().is_ok_and(|kind| kind.is_dir()) => {}
+                Ok(name) if name.starts_with(tenants::PREFIX) => parents.push(entry.path()),
+                name => names.extend(name),
             }
         }
     }

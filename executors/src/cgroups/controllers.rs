@@ -16,10 +16,12 @@ use cgroups_rs::fs::error::Error as LibraryError;
 use cgroups_rs::fs::memory::MemController;
 use cgroups_rs::fs::pid::PidController;
 
-use super::{CgroupLimits, Error};
+use super::{CgroupLimits, Error, REQUIRED_CONTROLLERS};
 
 /// The CFS bandwidth period, in microseconds.
 const CPU_PERIOD_US: u64 = 100_000;
+/// One core maps to the default v2 weight of 100.
+const MILLICORES_PER_WEIGHT: u64 = 10;
 /// The range of CFS quotas that is passed to the kernel, in microseconds. It rejects values far outside it.
 const CPU_QUOTA_US: RangeInclusive<u64> = 1_000..=1 << 40;
 
@@ -32,9 +34,26 @@ pub(super) fn limit(groups: &CgroupSet, limits: &CgroupLimits) -> Result<(), Err
     cgroup("cpu").limit_cpu(limits)?;
     cgroup("memory").limit_memory(limits)?;
     if v2 {
-        cgroup("io").limit_io(limits)?;
+        cgroup("io").weigh_io(limits.cpu_milli)?;
     }
-    cgroup("pids").limit_pids(limits)
+    cgroup("pids").limit_pids(limits.pids_max)
+}
+
+/// Limits the processes and threads of a cgroup and its descendants.
+pub(super) fn limit_pids(path: &Path, max: u64) -> Result<(), Error> {
+    // The controller is the same in both versions.
+    Cgroup { path, v2: false }.limit_pids(max)
+}
+
+/// Sets the CPU and I/O weights of a v2 cgroup.
+pub(super) fn set_v2_weights(path: &Path, cpu_milli: u64) -> Result<(), Error> {
+    let cgroup = Cgroup { path, v2: true };
+    cgroup.weigh_cpu(cpu_milli).and_then(|()| cgroup.weigh_io(cpu_milli))
+}
+
+/// Returns the CPU request that a v2 cgroup's weight stands for, or 0 if it has no weight.
+pub(super) fn v2_cpu_milli(path: &Path) -> u64 {
+    read_limit(path, "cpu.weight").unwrap_or(0).saturating_mul(MILLICORES_PER_WEIGHT)
 }
 
 /// Resets the peak memory usage of a v1 cgroup.
@@ -49,15 +68,18 @@ struct Cgroup<'a> {
 }
 
 impl Cgroup<'_> {
-    fn limit_cpu(&self, limits: &CgroupLimits) -> Result<(), Error> {
-        let cpu = self.controller(CpuController::new);
-        // One core maps to the kernel's default: a weight of 100 in v2, or 1024 shares in v1.
+    fn weigh_cpu(&self, cpu_milli: u64) -> Result<(), Error> {
         let shares = if self.v2 {
-            (limits.cpu_milli / 10).clamp(1, 10_000)
+            (cpu_milli / MILLICORES_PER_WEIGHT).clamp(1, 10_000)
         } else {
-            (limits.cpu_milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
+            // One core maps to the default of 1024 shares.
+            (cpu_milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
         };
-        self.check("cpu", cpu.set_shares(shares))?;
+        self.check("cpu", self.controller(CpuController::new).set_shares(shares))
+    }
+
+    fn limit_cpu(&self, limits: &CgroupLimits) -> Result<(), Error> {
+        self.weigh_cpu(limits.cpu_milli)?;
         let Some(max) = limits.cpu_max else { return Ok(()) };
         let quota =
             (max.saturating_mul(CPU_PERIOD_US) / 1000).clamp(*CPU_QUOTA_US.start(), *CPU_QUOTA_US.end());
@@ -65,6 +87,7 @@ impl Cgroup<'_> {
         if !self.v2 && self.inherited_v1_quota().is_some_and(|inherited| inherited <= quota) {
             return Ok(());
         }
+        let cpu = self.controller(CpuController::new);
         self.check("cpu", cpu.set_cfs_quota_and_period(Some(signed(quota)), Some(CPU_PERIOD_US)))
     }
 
@@ -94,15 +117,15 @@ impl Cgroup<'_> {
     }
 
     /// Sets the v2 I/O weight in proportion to the CPU weight, for both iocost and BFQ. A kernel may have neither.
-    fn limit_io(&self, limits: &CgroupLimits) -> Result<(), Error> {
-        let weight = limits.cpu_milli / 10;
+    fn weigh_io(&self, cpu_milli: u64) -> Result<(), Error> {
+        let weight = cpu_milli / MILLICORES_PER_WEIGHT;
         self.if_supported("io.weight", self.write("io", "io.weight", weight.clamp(1, 10_000)))?;
         let bfq = self.controller(BlkIoController::new).set_weight(weight.clamp(1, 1_000));
         self.if_supported("io.bfq.weight", self.check("io", bfq))
     }
 
-    fn limit_pids(&self, limits: &CgroupLimits) -> Result<(), Error> {
-        let max = MaxValue::Value(signed(limits.pids_max));
+    fn limit_pids(&self, max: u64) -> Result<(), Error> {
+        let max = MaxValue::Value(signed(max));
         self.check("pids", self.controller(PidController::new).set_pid_max(max))
     }
 
@@ -149,8 +172,19 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
+/// Enables the v2 controllers that tasks need for the children of `path`.
+pub(super) fn enable_for_tasks(path: &Path) -> Result<(), Error> {
+    enable_in_subtree(path, &REQUIRED_CONTROLLERS)?;
+    // The kernel may lack the `io` controller, or the service manager may not have delegated it.
+    let offered = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
+    if offered.split_whitespace().any(|controller| controller == "io") {
+        let _ = enable_in_subtree(path, &["io"]);
+    }
+    Ok(())
+}
+
 /// Enables controllers for the children of `path`, unless they are already enabled.
-pub(super) fn enable_in_subtree(path: &Path, wanted: &[&str]) -> Result<(), Error> {
+fn enable_in_subtree(path: &Path, wanted: &[&str]) -> Result<(), Error> {
     let file = path.join("cgroup.subtree_control");
     let enabled = fs::read_to_string(&file).unwrap_or_default();
     if wanted.iter().all(|wanted| enabled.split_whitespace().any(|controller| controller == *wanted)) {

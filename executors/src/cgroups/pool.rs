@@ -63,6 +63,7 @@ impl Cgroups {
             groups.controller_dir("memory").is_some_and(|group| controllers::reset_memory_peak(group).is_ok())
         };
         if created.is_ok() && rename(&self.groups(spare), groups) && has_new_peak() {
+            self.tenants.remove(spare);
             return Ok(true);
         }
         let _ = self.remove(spare);

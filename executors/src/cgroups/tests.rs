@@ -61,6 +61,25 @@ fn v2_writes_limits_to_cgroup_files() {
 }
 
 #[test]
+fn tenant_gets_half_of_the_pids_and_the_weight_of_its_tasks_across_restarts() {
+    let (dir, _) = v2();
+    fs::write(dir.path().join("a/pids.max"), "1000\n").unwrap();
+    let mounts = Mounts { unified: Some(dir.path().into()), ..Mounts::default() };
+    let restart = || Cgroups::new(Mode::V2, &mounts, "a/berth").unwrap();
+    for name in ["one", "two"] {
+        let cgroups = restart();
+        cgroups.assign_tenant(name, "acme", &LIMITS).unwrap();
+        cgroups.create(name, &LIMITS).unwrap();
+    }
+    let attempts = dir.path().join("a/berth/attempts");
+    let read = |file| fs::read_to_string(attempts.join(file)).unwrap();
+    assert_eq!(["pids.max", "@acme/pids.max", "@acme/one/pids.max"].map(read), ["750", "500", "64"]);
+    assert_eq!(["@acme/cpu.weight", "@acme/cgroup.subtree_control"].map(read), ["100", "+cpu +memory +pids"]);
+    assert_eq!(restart().names().unwrap(), ["one", "two"]);
+    assert_eq!(restart().groups("one").unified, Some(attempts.join("@acme/one")));
+}
+
+#[test]
 fn v1_limits_are_written_in_each_hierarchy() {
     let dir = tempfile::tempdir().unwrap();
     let mut mounts = Mounts::parse(&HYBRID.replace("/sys/fs/cgroup", dir.path().to_str().unwrap()));

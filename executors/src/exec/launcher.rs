@@ -172,6 +172,7 @@ impl Launcher {
         let array = launch.array().filter(|_| has_memory);
         if let Some(cgroups) = self.host.cgroups() {
             let limits = limits(&launch.params.limits);
+            cgroups.assign_tenant(&launch.name, &launch.params.labels.tenant, &limits)?;
             spec.cgroups = match &array {
                 Some(array) => cgroups.create_for(array.clone(), &launch.name, &limits)?,
                 None => cgroups.create(&launch.name, &limits)?,

@@ -6,6 +6,8 @@ use std::process::Command;
 use berth_executors::cgroups;
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Launch};
+use berth_shim::log::Stream;
+use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use crate::fixture::{Agent, ExecFixture, has_cgroups, wait_for};
@@ -85,4 +87,41 @@ fn idle_executor_removes_its_cgroups_on_drop() {
     });
     drop(agent);
     assert!(!exists());
+}
+
+#[test]
+fn fork_bombs_of_one_tenant_leave_processes_for_another() {
+    if has_cgroups().is_none() {
+        return;
+    }
+    let fixture = ExecFixture::new(Best);
+    // Simulate a host with few PIDs.
+    drop(cgroups::detect(&fixture.cgroup_root).unwrap());
+    for root in
+        ExecFixture::cgroup_dirs(&fixture.cgroup_root).iter().filter(|root| root.join("pids.max").exists())
+    {
+        fs::write(root.join("pids.max"), "80").unwrap();
+    }
+    let mut agent = fixture.start();
+    let launch = |tenant: &str, script: &str| {
+        let mut launch = fixture.script(script);
+        (launch.params.labels.tenant, launch.params.limits.pids) = (tenant.to_owned(), 1_000);
+        launch
+    };
+    let bomb = launch(
+        "evil",
+        "exec perl -e '$| = 1; while (defined($p = fork)) { $p or sleep 300; $n++ } print $n; sleep 300'",
+    );
+    agent.executor.start(bomb.clone());
+    agent.wait_started(&bomb);
+    wait_for("a failed fork", || !fixture.read_log(&bomb, Stream::Stdout).is_empty());
+    assert_eq!(
+        fixture.read_log(&bomb, Stream::Stdout),
+        b"38",
+        "half of the PIDs, less the task and its init"
+    );
+    let good = launch("good", "for i in 1 2 3 4 5 6 7 8; do sleep 300 & done");
+    assert_eq!(agent.run_to_completion(&good).reason, EndReason::Succeeded);
+    agent.executor.stop(bomb.attempt, Millis(0));
+    agent.wait_ended(&bomb);
 }

@@ -168,6 +168,7 @@ fn task(
         one_per_node: fields.distinct.value().is_some_and(|scope| scope.0 == "node"),
         cpu_max: fields.resources.value()?.cpu_max.value().map(|cpu| cpu.0),
         disk_max: fields.resources.value()?.disk_max.value().map(|disk| disk.0),
+        processes: fields.resources.value()?.processes.value().map(|limit| limit.0),
         security: fields.security.value()?.rights()?,
         placement: placing(fields),
     })

@@ -298,6 +298,7 @@ fn resources(task: &TaskSpec) -> String {
     parts.extend(task.memory_max.map(|max| format!("memory_max: {}", bytes(max))));
     parts.extend(task.cpu_max.map(|max| format!("cpu_max: {max}m")));
     parts.extend(task.disk_max.map(|max| format!("disk_max: {}", bytes(max))));
+    parts.extend(task.processes.map(|limit| format!("processes: {limit}")));
     map(parts)
 }
 

@@ -275,6 +275,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         },
         cpu_max: rng.maybe(|rng| rng.below(100_000) + 1),
         disk_max: rng.maybe(|rng| rng.below(1 << 40) + 1),
+        processes: rng.maybe(|rng| rng.below(100_000) + 8),
         security: rng
             .maybe(|rng| SecurityOptions {
                 user: rng.maybe(|rng| u32::try_from(rng.below(5)).unwrap()),

@@ -83,6 +83,7 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         placement: Default::default(),
         cpu_max: None,
         disk_max: None,
+        processes: None,
         security: SecurityOptions::default(),
     }
 }

@@ -129,6 +129,9 @@ canonical!(JobSpec {
     60: upload,
 });
 
+/// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.
+pub const PROCESSES_DEFAULT: u64 = 4_096;
+
 /// One entry in a job's `tasks`. Each run instantiates it as a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskSpec {
@@ -165,6 +168,8 @@ pub struct TaskSpec {
     pub cpu_max: Option<u64>,
     /// The disk limit in bytes, above which the task is killed.
     pub disk_max: Option<u64>,
+    /// The maximum number of processes and threads. `None` means [`PROCESSES_DEFAULT`].
+    pub processes: Option<u64>,
     pub security: SecurityOptions,
     pub placement: PlacementOptions,
 }
@@ -187,6 +192,7 @@ canonical!(TaskSpec {
     23: security,
     24: placement,
     26: role,
+    27: processes,
     60: constraints,
     61: volumes,
     62: container,

@@ -189,6 +189,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 },
                 cpu_max: (index == 2).then_some(1_500),
                 disk_max: (index == 2).then_some(1 << 30),
+                processes: (index == 2).then_some(10_000),
                 security: match index {
                     1 => SecurityOptions { privileged: in_container, ..security() },
                     _ => SecurityOptions::default(),

@@ -16,8 +16,6 @@ use berth_types::time::{Millis, Timestamp};
 use crate::{State, outputs};
 use context::LaunchContext;
 
-/// Maximum number of processes and threads per attempt.
-pub const PIDS_MAX: u64 = 512;
 /// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
 /// arguments and variables.
 pub const TEXT_BYTES_MAX: usize = 128 * 1024;

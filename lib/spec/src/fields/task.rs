@@ -174,6 +174,8 @@ object! {
         /// Disk limit for the working directory and `/tmp`. The task is killed if it exceeds this. Usage is
         /// measured every 30 seconds.
         optional disk_max: Memory, aka "disk", aka "disk_limit", aka "ephemeral_disk", aka "storage";
+        /// Limit on processes and threads, 4096 by default. At the limit, creating another one fails.
+        optional processes: integer!(PROCESSES), aka "pids", aka "pids_limit", aka "nproc";
     }
 }
 

@@ -373,6 +373,7 @@ impl TaskSpec {
             placement: PlacementOptions::default(),
             cpu_max: None,
             disk_max: None,
+            processes: None,
             security: SecurityOptions::default(),
         }
     }

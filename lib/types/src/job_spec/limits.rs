@@ -75,6 +75,8 @@ pub const AMOUNT_MILLI: Bounds = Bounds::number(1, 1_000_000_000 * 1000);
 // Tasks.
 /// The size of an array, and its `max_parallel`.
 pub const ARRAY_SIZE: Bounds = Bounds::number(1, COUNT_MAX as u64);
+/// Processes and threads. The minimum leaves room for the sandbox's own.
+pub const PROCESSES: Bounds = Bounds::number(8, 1_000_000);
 pub const STOP_GRACE: Bounds = Bounds::duration(0, HOUR);
 pub const STOP_AFTER: Bounds = Bounds::duration(STOP_AFTER_MIN.0, YEAR);
 pub const SPREAD_SHARE: Bounds = Bounds::number(1, 1_000_000);

@@ -63,6 +63,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         one_per_node: task.one_per_node,
         cpu_max: task.cpu_max_milli,
         disk_max: task.disk_max_bytes,
+        processes: task.processes,
         security: security_from_proto(task.security.unwrap_or_default()),
         placement: PlacementOptions {
             gang: task.gang_timeout_ms.map(Millis),
@@ -119,6 +120,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         max_parallel: task.placement.max_parallel,
         cpu_max_milli: task.cpu_max,
         disk_max_bytes: task.disk_max,
+        processes: task.processes,
         security: (!task.security.is_default()).then(|| security_to_proto(&task.security)),
     }
 }

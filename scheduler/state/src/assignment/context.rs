@@ -5,14 +5,14 @@ mod values;
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
 use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Piece, Template, Variable};
-use berth_types::job_spec::{FileContent, ProgramSpec, TaskFile, TaskRole, TaskSpec};
+use berth_types::job_spec::{FileContent, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole, TaskSpec};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
 
 use super::budget::Budget;
 use super::syntax::Syntax;
-use super::{DateFormatter, Error, PIDS_MAX, TEXT_BYTES_MAX};
+use super::{DateFormatter, Error, TEXT_BYTES_MAX};
 use crate::State;
 
 /// The work of looking up one variable, in the units of [`Budget::add_work`].
@@ -73,7 +73,7 @@ impl<'a> LaunchContext<'a> {
             limits: Limits {
                 cpu_milli: spec.resources.get(CPU).copied(),
                 memory_max: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
-                pids: PIDS_MAX,
+                pids: spec.processes.unwrap_or(PROCESSES_DEFAULT),
                 cpu_max: spec.cpu_max,
                 disk_max: spec.disk_max,
             },

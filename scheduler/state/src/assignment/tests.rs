@@ -166,7 +166,7 @@ fn standard_variables_precede_and_override_spec_env() {
     ");
     assert_eq!(launch.run_dir, Some(format!("/srv/berth/runs/{id}")));
     let (cpu_milli, memory_max) = (Some(1000), Some(1 << 20));
-    let limits = Limits { cpu_milli, memory_max, pids: 512, cpu_max: None, disk_max: None };
+    let limits = Limits { cpu_milli, memory_max, pids: 4_096, cpu_max: None, disk_max: None };
     assert_eq!(launch.limits, limits);
 }
 

@@ -177,6 +177,7 @@ fn a_task(name: &str) -> TaskSpec {
         placement: Default::default(),
         cpu_max: None,
         disk_max: None,
+        processes: None,
         security: SecurityOptions::default(),
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         memory_max: _,
         cpu_max,
         disk_max,
+        processes,
         env,
         retry,
         runtime,
@@ -48,6 +49,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     check_resources(task)?;
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
     in_range("resources.disk_max", *disk_max, limits::BYTES)?;
+    in_range("resources.processes", *processes, limits::PROCESSES)?;
     check_env(env)?;
     // A wait task's default policy has more attempts than a spec can ask for.
     if *retry != program.default_retry() {

@@ -1,0 +1,133 @@
+//! One cgroup per tenant, which limits the processes of all its tasks together (`docs/adr/0086`).
+//!
+//! ```text
+//! attempts/                 three quarters of the host's PIDs; the rest is for the agent and the host
+//!   @<tenant>/              half of the host's PIDs
+//!     <attempt name>/       the task's `resources.processes`
+//! ```
+//! Only the hierarchy with the `pids` controller has this level. With cgroup v2, that hierarchy also divides CPU
+//! time and I/O, so a tenant's weight is kept at the sum of its tasks' weights.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::controllers::{self, read_limit};
+use super::{Error, create_dir};
+
+/// Name prefix of a tenant's cgroup. No attempt name starts with it.
+pub(super) const PREFIX: &str = "@";
+/// The kernel's default for `kernel.pid_max`, assumed if no limit can be read.
+const DEFAULT_PID_MAX: u64 = 32_768;
+
+/// The tenants' cgroups. Each exists while it contains an attempt's cgroup.
+#[derive(Debug)]
+pub(super) struct TenantGroups {
+    /// The parent of the tenants' cgroups.
+    parent: PathBuf,
+    is_v2: bool,
+    /// Maximum number of processes and threads per tenant.
+    pids_max: u64,
+    /// The attempts in the tenants' cgroups, by name. The directories are the source of truth, because they
+    /// outlive the agent.
+    members: Mutex<HashMap<String, Member>>,
+}
+
+#[derive(Debug)]
+struct Member {
+    /// The tenant's cgroup.
+    group: PathBuf,
+    cpu_milli: u64,
+}
+
+impl TenantGroups {
+    /// Limits the processes under `parent`, the cgroup of all tasks.
+    pub(super) fn new(parent: PathBuf, is_v2: bool) -> Result<TenantGroups, Error> {
+        let kernel = ["pid_max", "threads-max"].map(|file| read_limit(Path::new("/proc/sys/kernel"), file));
+        let inherited = parent.ancestors().skip(1).map(|group| read_limit(group, "pids.max"));
+        let pids = kernel.into_iter().chain(inherited).flatten().min().unwrap_or(DEFAULT_PID_MAX);
+        controllers::limit_pids(&parent, pids / 4 * 3)?;
+        let groups = TenantGroups { parent, is_v2, pids_max: pids / 2, members: Mutex::default() };
+        groups.discover(&mut groups.members());
+        Ok(groups)
+    }
+
+    pub(super) fn parent(&self) -> &Path {
+        &self.parent
+    }
+
+    /// Records that an attempt belongs to `tenant`, and creates the tenant's cgroup if necessary.
+    pub(super) fn add(&self, name: &str, tenant: &str, cpu_milli: u64) -> Result<(), Error> {
+        let group = self.parent.join(format!("{PREFIX}{tenant}"));
+        let mut members = self.members();
+        let is_configured = match create_dir(&group) {
+            Ok(()) => false,
+            Err(Error::Exists { .. }) => members.values().any(|member| member.group == group),
+            Err(error) => return Err(error),
+        };
+        if !is_configured {
+            controllers::limit_pids(&group, self.pids_max)?;
+            if self.is_v2 {
+                controllers::enable_for_tasks(&group)?;
+            }
+        }
+        members.insert(name.to_owned(), Member { group: group.clone(), cpu_milli });
+        self.update(&members, &group);
+        Ok(())
+    }
+
+    /// Returns the cgroup of an attempt's tenant, or `None` if the attempt is in none.
+    pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
+        let mut members = self.members();
+        if !members.contains_key(name) && self.groups().any(|group| group.join(name).exists()) {
+            self.discover(&mut members);
+        }
+        members.get(name).map(|member| member.group.clone())
+    }
+
+    /// Records that an attempt's cgroup is gone.
+    pub(super) fn remove(&self, name: &str) {
+        let mut members = self.members();
+        if let Some(member) = members.remove(name) {
+            self.update(&members, &member.group);
+        }
+    }
+
+    /// Lists the tenants' cgroups.
+    pub(super) fn groups(&self) -> impl Iterator<Item = PathBuf> {
+        let is_tenant = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(PREFIX);
+        subdirs(&self.parent).filter(is_tenant).map(|entry| entry.path())
+    }
+
+    /// Adjusts a tenant's weight to its attempts, or removes its cgroup if it has none. Errors are ignored,
+    /// because neither affects a limit.
+    fn update(&self, members: &HashMap<String, Member>, group: &Path) {
+        let own = members.values().filter(|member| member.group == group).map(|member| member.cpu_milli);
+        match own.reduce(u64::saturating_add) {
+            None => _ = fs::remove_dir(group),
+            Some(cpu_milli) if self.is_v2 => _ = controllers::set_v2_weights(group, cpu_milli),
+            Some(_) => {}
+        }
+    }
+
+    /// Adds the attempts whose cgroups another process created, such as the previous agent.
+    fn discover(&self, members: &mut HashMap<String, Member>) {
+        for group in self.groups() {
+            for attempt in subdirs(&group) {
+                let name = attempt.file_name().to_string_lossy().into_owned();
+                let cpu_milli = controllers::v2_cpu_milli(&attempt.path());
+                members.entry(name).or_insert_with(|| Member { group: group.clone(), cpu_milli });
+            }
+        }
+    }
+
+    fn members(&self) -> MutexGuard<'_, HashMap<String, Member>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn subdirs(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+}
