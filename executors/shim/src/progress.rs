@@ -274,16 +274,17 @@ impl Tracker {
             self.update_rate(boot_ms);
         }
         let current = &mut self.current;
+        // Mask first, because a truncated secret would no longer be recognized.
+        let clean = |text: &str, max| truncate_line(&self.secrets.mask(text), max);
         current.total = update.total.or(current.total);
         if let Some(unit) = update.unit {
-            current.unit = truncate_line(&unit, UNIT_MAX);
+            current.unit = clean(&unit, UNIT_MAX);
         }
         if let Some(note) = update.note {
-            current.note = truncate_line(&self.secrets.mask(&note), NOTE_MAX);
+            current.note = clean(&note, NOTE_MAX);
         }
         for (name, value) in update.metrics {
-            let (name, value) =
-                (truncate_line(&name, UNIT_MAX).replace('=', "_"), truncate_line(&value, UNIT_MAX));
+            let (name, value) = (clean(&name, UNIT_MAX).replace('=', "_"), clean(&value, UNIT_MAX));
             match current.metrics.iter().position(|(key, _)| *key == name) {
                 Some(at) => current.metrics[at].1 = value,
                 None if current.metrics.len() < METRICS_MAX => current.metrics.push((name, value)),

@@ -1,5 +1,7 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
 
+pub(super) mod masking;
+
 use std::pin::pin;
 
 use berth_daemon::tasks::OnFailure;
@@ -24,6 +26,7 @@ use crate::auth::certificates::NodeCredential;
 use crate::auth::{ConnectionSecurity, Identity, Resource};
 use crate::leader::redirect_to_leader;
 use crate::raft_log::{Log, run_logging};
+use masking::{Masks, ReportMasker};
 
 /// Maximum number of exec input messages queued for the node.
 const INPUT_QUEUE_MAX: usize = 16;
@@ -72,6 +75,7 @@ impl Agents for Api {
         let sender = connection.sender();
         let stop = tasks.child_token();
         let mut revoked = admitted.revoked();
+        let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone());
         // Use a root span, because a session outlives the request that opens it.
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
         let mut pending_span = Some(span.clone());
@@ -81,6 +85,12 @@ impl Agents for Api {
                 tokio::select! {
                     () = &mut stopped => break,
                     () = &mut revoked => break,
+                    masked = masker.next() => {
+                        let Some(message) = masked else { break };
+                        if !sender.send(message).await {
+                            break;
+                        }
+                    }
                     message = inbound.next() => match message {
                         Some(Ok(message)) => {
                             if let Some(from_agent::Message::Hello(hello)) = &message.message {
@@ -97,7 +107,7 @@ impl Agents for Api {
                                 }
                                 _known = known.as_ref().map(|known| known.register(&hello.node));
                             }
-                            if !sender.send(message).await {
+                            if let Some(message) = masker.filter(message) && !sender.send(message).await {
                                 break;
                             }
                         }
@@ -223,9 +233,13 @@ impl Agents for Api {
             let traces: Result<Vec<RecoveredAttempt>, _> =
                 part.attempts.iter().map(|bytes| stored::read(bytes)).collect();
             let traces = traces.map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let bounded = |trace: RecoveredAttempt| RecoveredAttempt {
-                update: trace.update.map(report::bounded),
-                ..trace
+            let mut masks = admitted.server.vault.as_deref().map(|vault| Masks::new(state, vault));
+            let bounded = move |trace: RecoveredAttempt| {
+                let mut update = trace.update.map(report::bounded);
+                if let Some((masks, update)) = masks.as_mut().zip(update.as_mut()) {
+                    masks.mask_recovered(&trace.labels, update);
+                }
+                RecoveredAttempt { update, ..trace }
             };
             let (traces, volumes) =
                 (traces.into_iter().map(bounded).collect(), part.last.then_some(part.volumes));

@@ -121,9 +121,15 @@ impl Tasks for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         require_leader(&admitted.server.log).await?;
         let view = admitted.read(false).await?;
-        usage::collect(&view.state, &request, admitted.scope(), &admitted.server.exec_broker)
-            .await
-            .map(Response::new)
+        usage::collect(
+            &view.state,
+            &request,
+            admitted.scope(),
+            &admitted.server.exec_broker,
+            admitted.server.vault.clone(),
+        )
+        .await
+        .map(Response::new)
     }
 }
 

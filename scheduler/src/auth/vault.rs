@@ -12,7 +12,7 @@ use berth_logstore::text;
 use berth_state::State;
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
 use berth_types::assignment::SECRET_BYTES_MAX;
-use berth_types::id::RunHandle;
+use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::upload::Bytes;
 use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -138,8 +138,8 @@ fn open(key: &SecretsKey, tenant: &str, name: &str, sealed: &Bytes) -> Option<St
 }
 
 /// Returns the secrets of all tasks in a run. The tasks share files, so each can print the others' secrets.
-fn secrets_of(state: &State, run: RunHandle) -> BTreeSet<String> {
-    state.spec(state.run(run).spec).tasks.iter().flat_map(|task| task.secrets()).collect()
+fn secrets_of(state: &State, spec: SpecHandle) -> BTreeSet<String> {
+    state.spec(spec).tasks.iter().flat_map(|task| task.secrets()).collect()
 }
 
 /// The AEAD associated data, which binds a ciphertext to its tenant and name.
@@ -160,11 +160,17 @@ pub(crate) struct Mask {
 impl Mask {
     /// Creates a mask for the secrets that a run's spec references.
     pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
-        let Some(vault) = vault else { return Mask::default() };
-        let owner = state.job(state.run(run).job).tenant;
+        let run = state.run(run);
+        vault
+            .map(|vault| Mask::of_spec(state, state.job(run.job).tenant, run.spec, vault))
+            .unwrap_or_default()
+    }
+
+    /// Creates a mask for the secrets of `owner` that a spec references.
+    pub(crate) fn of_spec(state: &State, owner: TenantHandle, spec: SpecHandle, vault: &Vault) -> Mask {
         let tenant = &state.tenant(owner).name;
         // Secrets that have since been deleted cannot be masked.
-        let known = secrets_of(state, run).into_iter().filter_map(|name| {
+        let known = secrets_of(state, spec).into_iter().filter_map(|name| {
             let secret = state.tables().secrets.get(&(owner, name.clone()))?;
             Some((name, secret))
         });
@@ -183,7 +189,7 @@ impl Mask {
         vault: Option<&Vault>,
     ) -> bool {
         let owner = state.job(state.run(run).job).tenant;
-        secrets_of(state, run).into_iter().all(|name| {
+        secrets_of(state, state.run(run).spec).into_iter().all(|name| {
             let changes =
                 || audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
             let secret = vault.and(state.tables().secrets.get(&(owner, name.clone())));
@@ -217,6 +223,13 @@ impl Mask {
             self.values.find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
         }
         cut
+    }
+
+    /// Returns `text` with all secrets masked.
+    pub(crate) fn text(&self, text: &str) -> String {
+        let mut bytes = text.as_bytes().to_vec();
+        self.apply(&mut bytes);
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Returns the number of preceding bytes needed to tell whether a byte is part of a secret.

@@ -110,11 +110,14 @@ impl FailureExcerpt {
     pub(super) async fn read_output(&mut self, hub: &LogHub, mask: &Mask) {
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
         let timed_out = |_| "timed out reading from the node".to_owned();
-        let read = timeout_at(deadline, tail(hub, &self.node, self.handle, deadline)).await;
+        // Read further back, so that a secret that straddles the start of the excerpt is masked.
+        let bytes = BYTES_MAX + mask.lookbehind();
+        let read = timeout_at(deadline, tail(hub, &self.node, self.handle, bytes, deadline)).await;
         match read.map_err(timed_out).flatten() {
             Ok(mut output) => {
                 for stream in &mut output {
                     mask.apply(stream);
+                    stream.drain(..stream.len().saturating_sub(BYTES_MAX));
                 }
                 let [stdout, stderr] = output;
                 (self.stdout, self.stderr) = (last_lines(&stdout), last_lines(&stderr));
@@ -134,14 +137,15 @@ fn failed_at(state: &State, task: TaskHandle) -> Option<Timestamp> {
     }
 }
 
-/// The last bytes of stdout and stderr.
+/// Reads the last `bytes` bytes of stdout and stderr.
 async fn tail(
     hub: &LogHub,
     node: &str,
     attempt: AttemptHandle,
+    bytes: usize,
     deadline: Instant,
 ) -> Result<[Vec<u8>; 2], String> {
-    let mut reader = open(hub, node, attempt, deadline).await?;
+    let mut reader = open(hub, node, attempt, bytes, deadline).await?;
     let mut output = [Vec::new(), Vec::new()];
     loop {
         let frame = reader.next().await.and_then(|frame| frame.message);
@@ -165,13 +169,14 @@ async fn open(
     hub: &LogHub,
     node: &str,
     attempt: AttemptHandle,
+    bytes: usize,
     deadline: Instant,
 ) -> Result<LogReader, String> {
     loop {
         let open = LogOpen {
             attempt: attempt.0,
             stream: LogStream::Both.into(),
-            from: Some(log_open::From::TailBytes(BYTES_MAX as u64)),
+            from: Some(log_open::From::TailBytes(bytes as u64)),
             ..LogOpen::default()
         };
         match hub.open(node, open).await {

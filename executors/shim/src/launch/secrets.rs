@@ -72,10 +72,11 @@ impl SecretValues {
         Ok(text)
     }
 
-    /// Masks the secrets in `text`. Each line of a value is masked separately, because programs print line by
-    /// line.
+    /// Masks the secrets in `text`. Each line of a value is masked separately, without surrounding
+    /// whitespace, because programs print line by line and shells strip whitespace.
     pub fn mask(&self, text: &str) -> String {
-        let mut lines: Vec<&str> = self.0.iter().flat_map(|(_, value)| value.lines()).collect();
+        let mut lines: Vec<&str> =
+            self.0.iter().flat_map(|(_, value)| value.lines()).map(str::trim).collect();
         // Skip very short lines, because masking them would also hide a lot of unrelated text.
         lines.retain(|line| line.len() >= MASK_MIN_LEN);
         // Mask the longest values first, because one value may contain another.

@@ -68,3 +68,13 @@ fn record_round_trips_within_limits() {
     assert_eq!(Progress::load(dir.path()).unwrap().done, 2);
     assert_eq!(Tracker::resume(dir.path()).current.done, 2);
 }
+
+#[test]
+fn every_text_is_masked_before_it_is_truncated() {
+    let secret = "a-secret-that-is-longer-than-a-unit";
+    let mut tracker = Tracker::default();
+    tracker.mask_secrets(SecretValues(vec![("pw".into(), format!(" {secret}\n"))]));
+    let metrics = vec![(secret.to_owned(), secret.to_owned())];
+    tracker.apply(update(&format!("1/2 {secret}")).with(Some(secret.to_owned()), metrics));
+    assert!(!format!("{:?}", tracker.current).contains("a-secret"), "{:?}", tracker.current);
+}

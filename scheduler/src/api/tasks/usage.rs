@@ -1,6 +1,7 @@
 //! Resource usage and progress of running tasks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_proto::agent::inspection_frame::Message as NodeMessage;
@@ -13,13 +14,16 @@ use berth_types::job_spec::Count;
 use berth_types::model::Attempt;
 use berth_types::resources::{CPU, MEMORY};
 use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::broker::ExecBroker;
+use crate::api::agents::masking::Masks;
 use crate::api::can_see_job;
 use crate::api::runs::list::{FoundRun, find_run_by_prefix};
 use crate::auth::Scope;
+use crate::auth::vault::Vault;
 
 /// Maximum number of tasks per response.
 const TASKS_MAX: usize = 5_000;
@@ -33,6 +37,7 @@ pub(super) async fn collect(
     request: &v1::UsageRequest,
     scope: &Scope,
     broker: &ExecBroker,
+    vault: Option<Arc<Vault>>,
 ) -> Result<v1::UsageReply, Status> {
     let (mut tasks, truncated) = running(state, request, scope)?;
     let mut by_node: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -60,7 +65,26 @@ pub(super) async fn collect(
     }
     // Omit tasks that have not started, unless they report progress while being prepared.
     tasks.retain(|_, task| task.started_ms > 0 || task.progress.is_some());
+    if let Some(vault) = vault.filter(|_| tasks.values().any(|task| task.progress.is_some())) {
+        tasks = mask_progress(state.clone(), vault, tasks).await?;
+    }
     Ok(v1::UsageReply { tasks: tasks.into_values().collect(), disconnected_nodes, truncated })
+}
+
+/// Masks the secrets of each task's run. Its node knows only those of the task itself.
+async fn mask_progress(
+    state: State,
+    vault: Arc<Vault>,
+    mut tasks: BTreeMap<AttemptHandle, v1::TaskUsage>,
+) -> Result<BTreeMap<AttemptHandle, v1::TaskUsage>, Status> {
+    let masked = spawn_blocking(move || {
+        let mut masks = Masks::new(&state, &vault);
+        for (attempt, task) in &mut tasks {
+            task.progress.iter_mut().for_each(|progress| masks.mask_progress(*attempt, progress));
+        }
+        tasks
+    });
+    masked.await.map_err(|_| Status::unavailable("the server is stopping"))
 }
 
 /// Returns the matching running tasks in the scope, and whether the list was truncated.

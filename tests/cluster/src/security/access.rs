@@ -197,6 +197,39 @@ fn secrets_reach_task_and_leak_nowhere_else() {
     });
 }
 
+#[test]
+fn secret_in_an_output_or_progress_reaches_neither_viewers_nor_the_raft_log() {
+    with_cluster(0, async |cluster| {
+        const VALUE: &str = "geheim-4712";
+        let secure = SecureServer::start(cluster).await?;
+        fs::write(secure.dir.join("value"), VALUE)?;
+        check_output(&secure.local(&["secret", "set", "pw", "--file", "value"])?, 0, &[])?;
+        let _node = secure.node("a").await?;
+        // The second task has no secrets of its own, so its node cannot mask anything.
+        let spec = r#"
+apiVersion: berth/v1
+kind: Job
+name: leak
+tasks:
+  - name: save
+    env: { P: { secret: pw } }
+    exec: { command: [sh, -c, 'echo $P > ${run.dir}/pw'] }
+    resources: { cpu: 100m, memory: 16Mi }
+  - name: leak
+    after: [save]
+    exec: { command: [sh, -c, 'read P < ${run.dir}/pw; echo "::berth progress 1/2 $P::"; echo tok=$P >> $BERTH_OUTPUT'] }
+    resources: { cpu: 100m, memory: 16Mi }
+"#;
+        fs::write(secure.dir.join("leak.yaml"), spec)?;
+        check_output(&secure.local(&["job", "run", "leak.yaml", "--wait"])?, 20, &["the value of a secret"])?;
+        let shown = secure.local(&["run", "show", "leak", "--tasks", "-o", "json"])?;
+        check_output(&shown, 0, &["postcondition_failed"])?;
+        ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
+        ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
+        Ok(())
+    });
+}
+
 /// The ID of a job's latest run.
 fn latest_run(secure: &SecureServer, job: &str) -> Result<String> {
     let shown = secure.local(&["run", "show", job, "-o", "json"])?;

@@ -1,0 +1,235 @@
+//! Keeps secrets out of attempt results before they enter the Raft log, from where viewers, notifications and
+//! lineage records get them.
+//!
+//! Text for people is masked. An output is data for other tasks, which asterisks would silently corrupt, so an
+//! output that contains a secret fails its attempt instead.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use berth_proto::agent::{self, attempt_report, from_agent};
+use berth_proto::convert::report;
+use berth_state::State;
+use berth_types::command::AttemptUpdate;
+use berth_types::id::{AttemptHandle, SpecHandle, TenantHandle};
+use berth_types::model::Labels;
+use berth_types::reason::EndReason;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::auth::vault::{Mask, Vault};
+use crate::raft_log::Log;
+
+/// Masks the reports of one agent session on the blocking pool, so that a tenant with large secrets cannot
+/// delay the node's heartbeats.
+pub(super) struct ReportMasker {
+    log: Log,
+    vault: Option<Arc<Vault>>,
+    /// The batch that is being masked. Further batches are dropped meanwhile: an agent has one batch in flight,
+    /// and resends it until it is acknowledged.
+    running: Option<JoinHandle<agent::FromAgent>>,
+}
+
+impl ReportMasker {
+    pub(super) fn new(log: Log, vault: Option<Arc<Vault>>) -> ReportMasker {
+        ReportMasker { log, vault, running: None }
+    }
+
+    /// Returns the message if it has no text from a task. Otherwise, [`ReportMasker::next`] returns it later.
+    pub(super) fn filter(&mut self, mut message: agent::FromAgent) -> Option<agent::FromAgent> {
+        let (Some(vault), Some(from_agent::Message::Reports(batch))) = (&self.vault, &message.message) else {
+            return Some(message);
+        };
+        if !batch.reports.iter().any(has_text) {
+            return Some(message);
+        }
+        if self.running.is_none() {
+            let (view, vault) = (self.log.latest(), Arc::clone(vault));
+            self.running = Some(spawn_blocking(move || {
+                if let Some(from_agent::Message::Reports(batch)) = &mut message.message {
+                    let mut masks = Masks::new(&view.state, &vault);
+                    batch.reports.iter_mut().for_each(|report| masks.mask_report(report));
+                }
+                message
+            }));
+        }
+        None
+    }
+
+    /// Waits for the next masked message. Returns `None` if the server is stopping. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<agent::FromAgent> {
+        let Some(running) = &mut self.running else { return pending().await };
+        let message = running.await.ok();
+        self.running = None;
+        message
+    }
+}
+
+fn has_text(report: &agent::AttemptReport) -> bool {
+    let Some(attempt_report::Update::Ended(ended)) = &report.update else { return false };
+    !ended.output.is_empty()
+        || ended.progress.is_some()
+        || ended.reason.as_ref().is_some_and(|reason| !reason.text.is_empty())
+}
+
+/// Builds the masks for a sequence of attempts.
+pub(in crate::api) struct Masks<'a> {
+    state: &'a State,
+    vault: &'a Vault,
+    /// The latest mask and what it is for. A mask can be large, so only one is kept.
+    latest: Option<((TenantHandle, SpecHandle), Mask)>,
+}
+
+impl<'a> Masks<'a> {
+    pub(in crate::api) fn new(state: &'a State, vault: &'a Vault) -> Masks<'a> {
+        Masks { state, vault, latest: None }
+    }
+
+    /// Masks the live progress of an attempt.
+    pub(in crate::api) fn mask_progress(
+        &mut self,
+        attempt: AttemptHandle,
+        progress: &mut berth_proto::v1::Progress,
+    ) {
+        let mask = self.of_attempt(attempt);
+        (progress.unit, progress.note) = (mask.text(&progress.unit), mask.text(&progress.note));
+        let metrics = std::mem::take(&mut progress.metrics).into_iter();
+        progress.metrics = metrics.map(|(name, value)| (mask.text(&name), mask.text(&value))).collect();
+    }
+
+    /// Masks the result of an attempt that the state lost in a restore, with the secrets of its job.
+    pub(super) fn mask_recovered(&mut self, labels: &Labels, update: &mut AttemptUpdate) {
+        mask_update(update, &self.of_job(labels));
+    }
+
+    fn mask_report(&mut self, report: &mut agent::AttemptReport) {
+        if !has_text(report) {
+            return;
+        }
+        // The leader rejects a malformed report.
+        let Ok(mut update) = report::update_from_proto(report.update.clone()) else { return };
+        let attempt = AttemptHandle(report.attempt);
+        mask_update(&mut update, &self.of_attempt(attempt));
+        if !self.knows_secrets_of(attempt) {
+            discard_output(
+                &mut update,
+                "cannot check it for secrets, because one was deleted or changed too often",
+            );
+        }
+        report.update = Some(report::update_to_proto(&update));
+    }
+
+    fn of_attempt(&mut self, attempt: AttemptHandle) -> Mask {
+        let (state, tables) = (self.state, self.state.tables());
+        if let Some((_, recovered)) = tables.recovered.get(&attempt) {
+            return self.of_job(&recovered.labels);
+        }
+        let Some(step) = tables.attempts.get(attempt).and_then(|attempt| state.step_of(attempt.task)) else {
+            return Mask::default();
+        };
+        let run = state.run(state.step(step).run);
+        self.of_spec(state.job(run.job).tenant, run.spec)
+    }
+
+    fn of_job(&mut self, labels: &Labels) -> Mask {
+        let state = self.state;
+        let job = state.tenant_named(&labels.tenant).and_then(|tenant| state.job_named(tenant, &labels.job));
+        job.map(|job| self.of_spec(state.job(job).tenant, state.job(job).spec)).unwrap_or_default()
+    }
+
+    fn of_spec(&mut self, tenant: TenantHandle, spec: SpecHandle) -> Mask {
+        let (key, build) = ((tenant, spec), || Mask::of_spec(self.state, tenant, spec, self.vault));
+        self.latest.take_if(|(latest, _)| *latest != key);
+        self.latest.get_or_insert_with(|| (key, build())).1.clone()
+    }
+
+    /// Returns false if a live attempt may have received a value that the state no longer has.
+    fn knows_secrets_of(&self, handle: AttemptHandle) -> bool {
+        let state = self.state;
+        let Some(attempt) = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live()) else {
+            return true;
+        };
+        let step = state.step_of_attempt(handle);
+        state.task_spec(step).secrets().next().is_none()
+            || Mask::is_complete(state, step.run, attempt.placed, Some(self.vault))
+    }
+}
+
+fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
+    let AttemptUpdate::Ended { reason, output, progress, .. } = update else { return };
+    if let EndReason::Cancelled(text) | EndReason::StartFailed(text) | EndReason::PostconditionFailed(text) =
+        reason
+    {
+        *text = mask.text(text).into();
+    }
+    if let Some(progress) = progress {
+        (progress.unit, progress.note) = (mask.text(&progress.unit), mask.text(&progress.note));
+    }
+    let mut masked = output.clone();
+    mask.apply(&mut masked);
+    if let Some(at) = output.iter().zip(&masked).position(|(plain, masked)| plain != masked) {
+        let line = output[..at].split(|byte| *byte == b'\n').count();
+        let cause = format!(
+            "line {line} contains the value of a secret, which viewers could read; use the secret in the \
+             downstream task instead"
+        );
+        discard_output(update, &cause);
+    }
+}
+
+/// Drops an attempt's output, and fails the attempt if the output would have been stored.
+fn discard_output(update: &mut AttemptUpdate, cause: &str) {
+    let AttemptUpdate::Ended { reason, output, stopped, .. } = update else { return };
+    if !std::mem::take(output).is_empty() && reason.is_success() && !*stopped {
+        *reason = EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {cause}").into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::model::{Progress, Usage};
+    use berth_types::reason::FailureSource;
+    use berth_types::time::Timestamp;
+
+    use super::*;
+
+    fn ended(reason: EndReason, output: &str, text: &str) -> AttemptUpdate {
+        AttemptUpdate::Ended {
+            reason,
+            started: None,
+            at: Timestamp(1),
+            output: output.into(),
+            usage: Usage::default(),
+            failure_source: FailureSource::Task,
+            stopped: false,
+            progress: Some(Progress { unit: text.into(), note: text.into(), ..Progress::default() }),
+        }
+    }
+
+    fn masked(mut update: AttemptUpdate) -> AttemptUpdate {
+        mask_update(&mut update, &Mask::new(["geheim".to_owned()].into_iter()));
+        update
+    }
+
+    #[test]
+    fn reason_and_progress_are_masked_and_output_of_a_failed_attempt_is_dropped() {
+        let failed = |text: &str| EndReason::StartFailed(text.into());
+        assert_eq!(
+            masked(ended(failed("no geheim"), "a=geheim", "a geheim")),
+            ended(failed("no ******"), "", "a ******")
+        );
+    }
+
+    #[test]
+    fn output_with_a_secret_fails_the_attempt() {
+        let harmless = ended(EndReason::Succeeded, "a=1\nb=***\n", "");
+        assert_eq!(masked(harmless.clone()), harmless);
+        for output in ["a=1\ntoken=geheim\n", "a=1\ngeheim=2", "a=1\nb=ge\x1b[1mheim"] {
+            let update = masked(ended(EndReason::Succeeded, output, ""));
+            let AttemptUpdate::Ended { reason, output, .. } = update else { unreachable!() };
+            assert!(
+                output.is_empty() && reason.text().starts_with("BERTH_OUTPUT: line 2 contains"),
+                "{reason}"
+            );
+        }
+    }
+}
