@@ -292,7 +292,7 @@ impl Agent {
             unpacked: "/nowhere".into(),
             blocked_addresses: Vec::new(),
             uploads: "/nowhere".into(),
-            policy: Policy { writable_paths: vec![marker_dir(data_dir)], ..Policy::default() },
+            policy: Policy { writable_paths: vec![marker_dir(data_dir).into()], ..Policy::default() },
             devices: Default::default(),
             isolation: IsolationChoice::Best,
             end_with: None,

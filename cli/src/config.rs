@@ -11,6 +11,8 @@ use std::path::Path;
 
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
+use berth_executors::networks;
+use berth_executors::policy::HostPath;
 pub(crate) use berth_executors::policy::Policy;
 use berth_scheduler::config::KEYS;
 use berth_transfer_spec::connection;
@@ -131,12 +133,19 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
     report("agent.executors", unknown_executor(agent));
     report("policy.identities", invalid_identity(policy));
-    let granted = policy.read_grants.iter().map(|grant| grant.path.clone()).collect();
-    for (key, paths) in [
+    report(
+        "policy.cloud_endpoints",
+        policy.cloud_endpoints.iter().copied().find_map(networks::cloud_endpoint_error),
+    );
+    let granted: Vec<HostPath> = policy.read_grants.iter().map(|grant| grant.path.clone().into()).collect();
+    report("policy.host_paths", policy.host_path_error(&policy.host_paths));
+    report("policy.writable_paths", policy.host_path_error(&policy.writable_paths));
+    for (key, entries) in [
         ("policy.host_paths", &policy.host_paths),
         ("policy.writable_paths", &policy.writable_paths),
         ("policy.read_grants", &granted),
     ] {
+        let paths: Vec<&Path> = entries.iter().map(HostPath::pattern).collect();
         let relative = paths.iter().find(|path| path.is_relative());
         report(key, relative.map(|path| format!("{} must be an absolute path", path.display())));
         let has_root = paths.iter().any(|path| path.parent().is_none());

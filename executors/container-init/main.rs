@@ -28,6 +28,7 @@ mod number {
     pub const RT_SIGPROCMASK: usize = 14;
     pub const RT_SIGTIMEDWAIT: usize = 128;
     pub const SETPGID: usize = 109;
+    pub const UMASK: usize = 95;
     pub const WAIT4: usize = 61;
     pub const WRITE: usize = 1;
 }
@@ -43,6 +44,7 @@ mod number {
     pub const RT_SIGPROCMASK: usize = 135;
     pub const RT_SIGTIMEDWAIT: usize = 137;
     pub const SETPGID: usize = 154;
+    pub const UMASK: usize = 166;
     pub const WAIT4: usize = 260;
     pub const WRITE: usize = 64;
 }
@@ -134,6 +136,8 @@ unsafe fn exec(mut paths: *mut Text, environment: *const Text) -> ! {
     unsafe {
         // Give the task its own process group, so that signaling that group does not signal the init.
         syscall(number::SETPGID, 0, 0, 0, 0);
+        // Keep new files in shared host directories private to the tenant.
+        syscall(number::UMASK, 0o027, 0, 0, 0);
         let mut separator = paths;
         while !(**separator == b'-' && *(*separator).add(1) == b'-' && *(*separator).add(2) == 0) {
             separator = separator.add(1);

@@ -6,9 +6,9 @@
 //! Namespaces are pooled and reused, because creating one takes longer than starting a task. They outlive the
 //! agent. Setup uses `ip` and `iptables`, so the rules are where administrators expect them.
 //!
-//! A task cannot reach the host's loopback, other tasks, 169.254.0.0/16 (where cloud metadata services expose
-//! credentials), or Berth's servers and agents. The container bridge is named so that the same rules match
-//! it.
+//! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
+//! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
+//! match it.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
@@ -26,6 +26,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
 pub(crate) use firewall::install_container_rules;
+pub use firewall::{allow_cloud_endpoints, cloud_endpoint_error};
 use firewall::{block_all, install_rules};
 
 mod firewall;

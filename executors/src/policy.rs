@@ -1,18 +1,28 @@
 //! The node policy: privileges that the operator grants to tasks beyond the defaults.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use berth_types::job_spec::{Permission, SecurityOptions};
 use serde::{Deserialize, Serialize};
 
+pub use host_path::HostPath;
+
+mod host_path;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
-    /// Host files and directories that every task can read.
-    pub host_paths: Vec<PathBuf>,
-    /// Host directories that every task can also write to, subject to file permissions.
-    pub writable_paths: Vec<PathBuf>,
+    /// Host files and directories that tasks can read. Each entry is a path, or has a `path` and `tenants`.
+    /// `${tenant}` stands for the task's tenant.
+    pub host_paths: Vec<HostPath>,
+    /// Host directories that tasks can also write to, subject to file permissions, in the same format as
+    /// `host_paths`.
+    pub writable_paths: Vec<HostPath>,
+    /// Addresses of the cloud's host endpoints that all tasks can reach, such as the metadata service at
+    /// `169.254.169.254`.
+    pub cloud_endpoints: Vec<Ipv4Addr>,
     /// Directory of the images available to `exec` tasks.
     pub image_dir: Option<PathBuf>,
     /// Allows tasks to use the host network, including every service that listens on it.

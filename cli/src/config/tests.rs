@@ -40,6 +40,13 @@ fn metrics_can_be_public_without_insecure() {
 }
 
 #[test]
+fn policy_paths_can_be_per_tenant_unless_a_task_could_redirect_them() {
+    let load = |paths| loaded_with(&[("BERTH_POLICY_WRITABLE_PATHS", paths)], Vec::new());
+    load("['/data/${tenant}', { path = '/lake', tenants = ['acme'] }]").unwrap();
+    assert!(load("/data,/data/${tenant}").unwrap_err().to_string().contains("symlink"));
+}
+
+#[test]
 fn sample_file_is_valid_with_and_without_examples() {
     let sample = include_str!("../../../xtask/dist/berth.toml");
     let uncommented = |line: &str| {

@@ -55,6 +55,10 @@ impl ExecutorFactory {
         sink: EventSink,
     ) -> Result<ExecutorFactory, Failure> {
         let exec = exec_config(config, policy, name, end_with, secrets.clone())?;
+        if nix::unistd::geteuid().is_root() {
+            berth_executors::networks::allow_cloud_endpoints(&exec.cgroup_root, &policy.cloud_endpoints)
+                .map_err(|cause| Failure::other(format!("cannot apply `policy.cloud_endpoints`: {cause}")))?;
+        }
         Ok(ExecutorFactory { exec, docker: docker_config(config, policy, secrets, name, journal)?, sink })
     }
 

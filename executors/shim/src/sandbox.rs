@@ -17,7 +17,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl::{set_keepcaps, set_no_new_privs};
 use nix::sys::resource::{Resource, setrlimit};
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Uid, chdir, getegid, geteuid, setgroups, setresgid, setresuid, setsid, write};
 use seccompiler::BpfProgramRef;
 
@@ -211,6 +211,8 @@ impl SecurityContext {
     fn drop_privileges(&self) -> Result<(), Errno> {
         // Disable core dumps, which could fill the disk.
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+        // Keep new files in shared host directories private to the tenant.
+        umask(Mode::S_IWGRP | Mode::S_IRWXO);
         sys::join_new_keyring();
         if !self.bounding_set_dropped {
             sys::drop_capabilities(&self.capabilities);

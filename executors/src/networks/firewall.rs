@@ -1,18 +1,28 @@
 //! The iptables rules for traffic to and from tasks.
 
-use std::net::ToSocketAddrs;
+use std::net::{Ipv4Addr, ToSocketAddrs};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, run_tool};
+use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, prefix, run_tool};
 
 /// Name prefix of all host interfaces that lead to tasks.
 const INTERFACE_PREFIX: &str = "berth";
 const RANGE_TEXT: &str = "198.18.0.0/15";
 /// The chain that filters traffic from tasks.
 const CHAIN: &str = "BERTH-TASKS";
-/// Link-local addresses, which include cloud metadata services.
-const LINK_LOCAL: &str = "169.254.0.0/16";
+/// The networks in which clouds offer services to a host, such as its credentials, with their prefix lengths.
+const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
+    // Link-local addresses, which most metadata services use.
+    (Ipv4Addr::new(169, 254, 0, 0), 16),
+    // Azure's WireServer.
+    (Ipv4Addr::new(168, 63, 129, 16), 32),
+    // Alibaba Cloud's metadata service.
+    (Ipv4Addr::new(100, 100, 100, 200), 32),
+    // Oracle Cloud's older metadata service.
+    (Ipv4Addr::new(192, 0, 0, 192), 32),
+];
 /// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
 const DEFAULT_PORTS: &str = "7070:7073";
 /// Maximum number of attempts to resolve a server's host name.
@@ -25,20 +35,18 @@ pub(super) fn install_rules() -> Result<(), String> {
     // Creating the chain fails if it already exists. Check every rule even in that case, because a previous
     // agent may have been interrupted while installing them.
     let _ = iptables(&["-N", CHAIN]);
-    for rule in [
-        &["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"][..],
-        // Allow DNS, because some clouds use a link-local DNS server.
-        &["-d", LINK_LOCAL, "-p", "udp", "--dport", "53", "-j", "RETURN"],
-        &["-d", LINK_LOCAL, "-p", "tcp", "--dport", "53", "-j", "RETURN"],
-        &["-d", LINK_LOCAL, "-j", "REJECT"],
-        &["-o", &from_tasks, "-j", "REJECT"],
-        &["-p", "tcp", "--dport", DEFAULT_PORTS, "-j", "REJECT"],
-    ] {
-        let rule = [&[CHAIN], rule].concat();
-        if iptables(&[&["-C"], &rule[..]].concat()).is_err() {
-            iptables(&[&["-A"], &rule[..]].concat())?;
+    append(&["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"])?;
+    for (address, length) in CLOUD_ENDPOINTS {
+        let network = format!("{address}/{length}");
+        // Some clouds serve DNS at the same addresses.
+        for protocol in ["udp", "tcp"] {
+            append(&["-d", &network, "-p", protocol, "--dport", "53", "-j", "RETURN"])?;
         }
+        append(&["-d", &network, "-j", "REJECT"])?;
     }
+    append(&["-o", &from_tasks, "-j", "REJECT"])?;
+    append(&["-p", "tcp", "--dport", DEFAULT_PORTS, "-j", "REJECT"])?;
+    block_ipv6(&from_tasks);
     // Allow inbound packets only on connections that the task initiated.
     let to_exec = ["FORWARD", "-o", &from_exec, "-m", "conntrack"];
     let established = ["--ctstate", "ESTABLISHED,RELATED"];
@@ -49,6 +57,51 @@ pub(super) fn install_rules() -> Result<(), String> {
     ensure(&["FORWARD", "-i", &from_tasks, "-j", CHAIN])?;
     ensure(&["INPUT", "-i", &from_tasks, "-j", CHAIN])?;
     ensure(&["POSTROUTING", "-t", "nat", "-s", RANGE_TEXT, "!", "-o", &from_tasks, "-j", "MASQUERADE"])
+}
+
+/// Drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's defaults add
+/// some, which would bypass every other rule and reach metadata services such as `fd00:ec2::254`.
+fn block_ipv6(from_tasks: &str) {
+    // The `mangle` table comes before the rules of container engines.
+    let run = |action| {
+        run_tool(
+            "ip6tables",
+            &["-w", "-t", "mangle", action, "PREROUTING", "-i", from_tasks, "-j", "DROP"],
+            "",
+        )
+    };
+    if Path::new("/proc/net/if_inet6").exists()
+        && let Err(error) = run("-C").or_else(|_| run("-I"))
+    {
+        tracing::warn!(error, "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks");
+    }
+}
+
+/// Returns an error message unless tasks are denied `address` as one of the cloud's host endpoints.
+pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
+    let contains = |(network, length): &(Ipv4Addr, u32)| {
+        (network.to_bits() ^ address.to_bits()).leading_zeros() >= *length
+    };
+    (!CLOUD_ENDPOINTS.iter().any(contains))
+        .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
+}
+
+/// Lets all tasks on this host reach these host endpoints of the cloud, and revokes those that the agent
+/// `owner` allowed earlier. Requires root.
+///
+/// # Errors
+/// Returns a human-readable message if a rule cannot be installed.
+pub fn allow_cloud_endpoints(owner: &str, addresses: &[Ipv4Addr]) -> Result<(), String> {
+    let comment = format!("{}cloud", prefix(owner));
+    remove(&comment);
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let _guard = lock()?;
+    install_rules()?;
+    addresses.iter().try_for_each(|address| {
+        ensure(&[CHAIN, "-d", &address.to_string(), "-m", "comment", "--comment", &comment, "-j", "RETURN"])
+    })
 }
 
 /// Installs the rules for containers. Docker puts its own rules first, except for the `DOCKER-USER` chain,
@@ -107,6 +160,11 @@ pub(super) fn remove(prefix: &str) {
         let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
         let _ = iptables(&[&["-D"], &words[..]].concat());
     }
+}
+
+/// Appends a rule to [`CHAIN`] unless it already exists.
+fn append(rule: &[&str]) -> Result<(), String> {
+    iptables(&[&["-C", CHAIN], rule].concat()).or_else(|_| iptables(&[&["-A", CHAIN], rule].concat()))
 }
 
 /// Prepends a rule to its chain (the first element of `rule`) unless it already exists.

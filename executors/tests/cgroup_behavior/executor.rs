@@ -48,7 +48,11 @@ impl Fixture {
             uploads: "/nowhere".into(),
             devices: Devices::default(),
             // Use the host network, because the test VM has no networking tools.
-            policy: Policy { host_paths: vec![test_binary.clone()], host_network: true, ..Policy::default() },
+            policy: Policy {
+                host_paths: vec![test_binary.clone().into()],
+                host_network: true,
+                ..Policy::default()
+            },
             shim_program: test_binary,
             transfer_program: None,
             cgroup_root: root(),

@@ -92,8 +92,10 @@ fn image_cannot_make_engine_mount_private_host_directory() {
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
     let (share, inner) = (home.path().display(), format!("{}/closed/open", home.path().display()));
     on_host(&fixture, &format!("mkdir -p {inner}; chmod 700 {share}/closed; chmod 777 {share}"));
-    let mut agent =
-        with_policy(&fixture, Policy { writable_paths: vec![home.path().into()], ..Policy::default() });
+    let mut agent = with_policy(
+        &fixture,
+        Policy { writable_paths: vec![home.path().to_owned().into()], ..Policy::default() },
+    );
     for (files, line, expected) in [
         ("true".to_owned(), format!("WORKDIR {inner}"), "is inside"),
         ("true".to_owned(), format!("VOLUME {inner}/new"), "is inside"),
@@ -196,7 +198,8 @@ fn container_reads_policy_host_paths() {
     let scripts = tempfile::tempdir().unwrap();
     on_host(&fixture, &format!("cd {}; chmod 777 .; echo hello > word", scripts.path().display()));
     // The second path would hide the image's binaries, and the third holds the agent's data.
-    let host_paths = vec![scripts.path().to_owned(), "/bin".into(), fixture.path().to_owned()];
+    let host_paths =
+        [scripts.path(), "/bin".as_ref(), fixture.path()].map(|path| path.to_owned().into()).into();
     fs::write(fixture.path().join("journal"), "secret").unwrap();
     let mut agent = with_policy(&fixture, Policy { host_paths, ..Policy::default() });
     let (scripts, data) = (scripts.path().display(), fixture.path().display());

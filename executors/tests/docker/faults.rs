@@ -711,7 +711,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     let fixture = fixture!();
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-    let policy = Policy { writable_paths: vec![dir.path().to_owned()], ..Policy::default() };
+    let policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..Policy::default() };
     let (sink, events) = sync_channel(16);
     let executor = crate::fixture::connect(Config { policy, ..fixture.config() }, sink);
     let mut agent = crate::fixture::Agent { executor, events };

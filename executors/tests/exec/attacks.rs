@@ -10,7 +10,8 @@ use std::process::Command;
 
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch, Program};
-use berth_executors::policy::Policy;
+use berth_executors::networks::allow_cloud_endpoints;
+use berth_executors::policy::{HostPath, Policy};
 use berth_shim::log::Stream;
 use berth_types::assignment::Volume;
 use berth_types::job_spec::SecurityOptions;
@@ -242,7 +243,7 @@ fn task_sees_policy_paths_and_error_explains_hidden_ones() {
     assert!(reason.contains("not visible in the sandbox") && reason.contains("host_paths"), "{reason}");
     drop(agent);
 
-    fixture.policy.host_paths.push(dir.clone());
+    fixture.policy.host_paths.push(dir.clone().into());
     let launch = fixture.command(&[path]);
     assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::Succeeded);
     assert_eq!(fixture.read_log(&launch, Stream::Stdout), b"hello\nfixed\n");
@@ -254,7 +255,7 @@ fn agent_data_is_hidden_under_visible_directory() {
     fs::set_permissions(fixture.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(fixture.path().join("journal"), "secret").unwrap();
     for writable in [false, true] {
-        let paths = vec![fixture.path().to_owned()];
+        let paths = vec![fixture.path().to_owned().into()];
         fixture.policy = if writable {
             Policy { writable_paths: paths, ..Policy::default() }
         } else {
@@ -331,7 +332,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     let mut fixture = ExecFixture::new(Best);
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-    fixture.policy = Policy { writable_paths: vec![dir.path().to_owned()], ..Policy::default() };
+    fixture.policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..Policy::default() };
     let mut agent = fixture.start();
     if !nix::unistd::Uid::effective().is_root() {
         return;
@@ -345,7 +346,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
         (end.reason, String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap())
     };
     let (file, other) = (file.display(), other.display());
-    let first = run_as_tenant(A, 2_113_929_217, &format!("umask 077; echo one > {file}; stat -c %u {file}"));
+    let first = run_as_tenant(A, 2_113_929_217, &format!("echo one > {file}; stat -c %u {file}"));
     assert_eq!(first, (EndReason::Succeeded, format!("{A}\n")));
     let text = format!("echo two >> {file} && cat {file}; stat -c %u {other}; ! echo mine 2>&- > {other}");
     assert_eq!(run_as_tenant(B, 2_113_929_217, &text), (EndReason::Succeeded, "one\ntwo\n0\n".to_owned()));
@@ -355,12 +356,35 @@ fn host_directory_files_belong_to_tenant_across_runs() {
 }
 
 #[test]
+fn task_sees_only_the_host_paths_of_its_tenant() {
+    let Some((mut fixture, agent)) = privileged_fixture() else { return };
+    drop(agent);
+    let dir = tempfile::tempdir().unwrap();
+    let (data, lake) = (dir.path().join("data"), dir.path().join("lake"));
+    [&data, &lake].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    fixture.policy.writable_paths = vec![data.join("${tenant}").into()];
+    fixture.policy.host_paths = vec![HostPath::Tenants { path: lake, tenants: vec!["good".into()] }];
+    let mut agent = fixture.start();
+    for (tenant, tenant_user, expected) in
+        [("good", 2_113_929_217, "data/good/file lake\n"), ("evil", 2_113_929_218, "data/evil/file lak?\n")]
+    {
+        let text = format!("cd {} && touch data/{tenant}/file && echo data/*/* lak?", dir.path().display());
+        let mut launch = script(&fixture, A, &text);
+        (launch.params.labels.tenant, launch.params.tenant_user) = (tenant.to_owned(), Some(tenant_user));
+        assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+        assert_eq!(fixture.read_log(&launch, Stream::Stdout), expected.as_bytes());
+        let created = fs::metadata(data.join(tenant)).unwrap();
+        assert_eq!((created.uid(), created.mode() & 0o777), (tenant_user, 0o700));
+    }
+}
+
+#[test]
 fn tenant_symlink_cannot_redirect_volume_mount() {
     let Some((mut fixture, agent)) = privileged_fixture() else { return };
     drop(agent);
     let share = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("/", share.path().join("link")).unwrap();
-    fixture.policy.writable_paths = vec![share.path().to_owned()];
+    fixture.policy.writable_paths = vec![share.path().to_owned().into()];
     let mut agent = fixture.start();
     let with = |paths: &[&str]| {
         let mut launch = script(&fixture, A, "ln -s / /var/run/a/link");
@@ -402,7 +426,7 @@ fn volume_mount_error_names_the_path() {
 }
 
 #[test]
-fn private_network_reaches_remote_hosts_but_not_local_services() {
+fn private_network_reaches_remote_hosts_but_not_local_services_or_cloud_endpoints() {
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
     let remote = RemoteHost::new();
     let host_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -431,6 +455,23 @@ fn private_network_reaches_remote_hosts_but_not_local_services() {
     assert_eq!(end.reason, EndReason::Succeeded, "{}", output(Stream::Stderr));
     // Because of NAT, the remote host sees the host's address instead of the task's.
     assert_eq!(output(Stream::Stdout), format!("{}\nrefused\nrefused\nTrue\n", RemoteHost::HOST));
+
+    // The remote host also plays the cloud's host endpoints.
+    let mut reachable = || {
+        let text = format!(
+            "import socket\nfor host in {:?}: socket.socket().connect_ex((host, 80)) or print(host)",
+            RemoteHost::CLOUD_ENDPOINTS
+        );
+        let mut launch = fixture.command(&["python3", "-c", &text]);
+        launch.params.user = Some(A);
+        assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+        String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap()
+    };
+    assert_eq!(reachable(), "");
+    allow_cloud_endpoints(&fixture.cgroup_root, &[Ipv4Addr::new(100, 100, 100, 200)]).unwrap();
+    assert_eq!(reachable(), "100.100.100.200\n");
+    allow_cloud_endpoints(&fixture.cgroup_root, &[]).unwrap();
+    assert_eq!(reachable(), "");
     drop(remote);
 }
 
@@ -440,6 +481,7 @@ struct RemoteHost(std::process::Child);
 impl RemoteHost {
     const ADDRESS: &str = "203.0.113.2";
     const HOST: &str = "203.0.113.1";
+    const CLOUD_ENDPOINTS: [&str; 2] = ["168.63.129.16", "100.100.100.200"];
 
     fn new() -> RemoteHost {
         let ip = |arguments: &str| {
@@ -452,6 +494,10 @@ impl RemoteHost {
         ip("link set world up");
         ip(&format!("-n berth-test-world addr add {}/24 dev eth0", RemoteHost::ADDRESS));
         ip("-n berth-test-world link set eth0 up");
+        for address in RemoteHost::CLOUD_ENDPOINTS {
+            ip(&format!("-n berth-test-world addr add {address}/32 dev eth0"));
+            ip(&format!("route add {address} via {}", RemoteHost::ADDRESS));
+        }
         let text = "import socket\n\
              server = socket.create_server(('', 80))\n\
              while True:\n    \

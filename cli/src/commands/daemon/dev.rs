@@ -108,11 +108,12 @@ impl Dev {
         let server = daemons::start_server(&config, tasks).await?;
         // Run tasks even where sandboxes and network namespaces are unavailable.
         let mounted = self.mounted_dir()?;
-        let create_dir = |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let create_dir =
+            |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize()).map(Into::into);
         let policy = config::Policy {
             writable_paths: self.writable.iter().map(create_dir).collect::<Result<_, _>>()?,
             image_dir: Some(mounted.join("images")),
-            host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).collect(),
+            host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).map(Into::into).collect(),
             host_network: true,
             no_sandbox: true,
             ..config::Policy::default()

@@ -42,13 +42,13 @@ pub fn create(dir: &Path, needs_files: bool, user: Option<u32>) -> Result<(), Er
 }
 
 /// Makes the directory group-writable, so that a task that runs as a custom user can write to it through the
-/// run's group.
+/// run's group. New files inherit that group, which lets the run's other tasks read them.
 ///
 /// # Errors
 /// See [`Error`].
 pub fn make_group_writable(dir: &Path) -> Result<(), Error> {
     let failed = |source| Error::Create { dir: dir.display().to_string(), source };
-    fs::set_permissions(dir, Permissions::from_mode(0o770)).map_err(failed)
+    fs::set_permissions(dir, Permissions::from_mode(0o2770)).map_err(failed)
 }
 
 /// Changes the owner of a path to `user` and the group with the same ID.

@@ -181,7 +181,7 @@ impl Attempt {
         }
         let read_only =
             self.host_paths(mounts, image_config.working_dir.as_deref().unwrap_or_default()).await;
-        let mut shared = config.policy.writable_paths.clone();
+        let mut shared = config.policy.writable_paths_for(&self.launch);
         shared.extend(read_only.iter().filter_map(|mount| mount.target.as_ref()).map(PathBuf::from));
         mounts.extend(read_only);
         if let Some(name) = &self.launch.params.upload {
@@ -230,7 +230,7 @@ impl Attempt {
             .filter_map(|mount| mount.target.as_ref())
             .chain(&self.launch.params.container.tmpfs);
         let (occupied, work_dir) = (Vec::from_iter(occupied.map(PathBuf::from)), PathBuf::from(work_dir));
-        let (paths, dir) = (self.shared.config.policy.host_paths.clone(), self.launch.dir.clone());
+        let (paths, dir) = (self.shared.config.policy.host_paths_for(&self.launch), self.launch.dir.clone());
         spawn_blocking(move || host_paths::mounts(&paths, &dir, &work_dir, &occupied))
             .await
             .expect("the blocking task does not panic")
@@ -241,10 +241,11 @@ impl Attempt {
         if self.launch.params.volumes.is_empty() && config.policy.writable_paths.is_empty() {
             return Ok(volumes::StagingMounts::default());
         }
-        let (config, shares) = (config.volumes.clone(), config.policy.writable_paths.clone());
-        let launch = self.launch.clone();
-        let mounting =
-            spawn_blocking(move || volumes::StagingMounts::create(&config, &launch, user, &shares));
+        let (config, policy, launch) = (config.volumes.clone(), config.policy.clone(), self.launch.clone());
+        let mounting = spawn_blocking(move || {
+            policy.create_tenant_dirs(&launch);
+            volumes::StagingMounts::create(&config, &launch, user, &policy.writable_paths_for(&launch))
+        });
         Ok(mounting.await.expect("the blocking task does not panic")?)
     }
 

@@ -62,6 +62,7 @@ impl Launcher {
         let upload = upload.transpose().map_err(Error::Upload)?;
         let transfer_binary =
             transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
+        config.policy.create_tenant_dirs(launch);
         let mut sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
             minimal_root: false,
             no_network,
@@ -74,8 +75,13 @@ impl Launcher {
             volumes: volumes.collect(),
             root: config.root_dir.clone(),
             image: image.as_ref().map(|image| image.root.clone()),
-            read_only_paths: config.policy.host_paths.iter().chain(transfer_binary).cloned().collect(),
-            writable_paths: config.policy.writable_paths.clone(),
+            read_only_paths: config
+                .policy
+                .host_paths_for(launch)
+                .into_iter()
+                .chain(transfer_binary.cloned())
+                .collect(),
+            writable_paths: config.policy.writable_paths_for(launch),
             writable_paths_owner: launch.files_user(),
             user: launch.params.security.user.or(launch.user()),
             owner: launch.user(),

@@ -1,0 +1,162 @@
+//! The entries of `host_paths` and `writable_paths`, each for all tenants or for some.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, lchown};
+use std::path::{Component, Path, PathBuf};
+
+use berth_types::name::NameKind;
+use serde::{Deserialize, Serialize};
+
+use super::Policy;
+use crate::executor::Launch;
+
+/// Stands for the name of the task's tenant in a path.
+const TENANT: &str = "${tenant}";
+
+/// A host path that tasks can access. `${tenant}` in it stands for the name of the task's tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a path, or a table with `path` and `tenants`")]
+pub enum HostPath {
+    AllTenants(PathBuf),
+    /// Only these tenants get access. Their subtenants do not.
+    Tenants {
+        path: PathBuf,
+        tenants: Vec<String>,
+    },
+}
+
+impl From<PathBuf> for HostPath {
+    fn from(path: PathBuf) -> HostPath {
+        HostPath::AllTenants(path)
+    }
+}
+
+impl HostPath {
+    /// Returns the path as configured.
+    pub fn pattern(&self) -> &Path {
+        match self {
+            HostPath::AllTenants(path) | HostPath::Tenants { path, .. } => path,
+        }
+    }
+
+    /// Returns the path for a tenant, or `None` if the tenant has no access.
+    fn resolve(&self, tenant: &str) -> Option<PathBuf> {
+        if let HostPath::Tenants { tenants, .. } = self
+            && !tenants.iter().any(|listed| listed == tenant)
+        {
+            return None;
+        }
+        if !self.has_placeholder() {
+            return Some(self.pattern().to_owned());
+        }
+        // The name comes from a server, which must not be able to widen the policy.
+        NameKind::Object
+            .is_valid(tenant)
+            .then(|| self.pattern().to_string_lossy().replace(TENANT, tenant).into())
+    }
+
+    fn has_placeholder(&self) -> bool {
+        self.pattern().to_string_lossy().contains(TENANT)
+    }
+
+    fn is_per_tenant(&self) -> bool {
+        self.has_placeholder() || matches!(self, HostPath::Tenants { .. })
+    }
+
+    /// Returns true if this path can be strictly below `outer` for some tenants.
+    fn can_be_below(&self, outer: &HostPath) -> bool {
+        let is_variable = |name: Component<'_>| name.as_os_str().to_string_lossy().contains(TENANT);
+        let mut names = self.pattern().components();
+        let mut has_same_start = outer.pattern().components().map(|outer| {
+            names.next().is_some_and(|name| name == outer || is_variable(name) || is_variable(outer))
+        });
+        has_same_start.all(|is_same| is_same) && names.next().is_some()
+    }
+}
+
+impl Policy {
+    /// Returns the host paths that a task can read.
+    pub(crate) fn host_paths_for(&self, launch: &Launch) -> Vec<PathBuf> {
+        self.host_paths.iter().filter_map(|entry| entry.resolve(&launch.params.labels.tenant)).collect()
+    }
+
+    /// Returns the host directories that a task can write to.
+    pub(crate) fn writable_paths_for(&self, launch: &Launch) -> Vec<PathBuf> {
+        self.writable_paths.iter().filter_map(|entry| entry.resolve(&launch.params.labels.tenant)).collect()
+    }
+
+    /// Creates the missing `${tenant}` directories of a task's tenant, accessible only to that tenant. A
+    /// directory whose parent is missing is skipped, like any path that this node lacks. Can block on an
+    /// unresponsive mount.
+    pub(crate) fn create_tenant_dirs(&self, launch: &Launch) {
+        let owner = launch.user().and(launch.params.tenant_user);
+        let own = self.writable_paths.iter().filter(|entry| entry.has_placeholder());
+        for dir in own.filter_map(|entry| entry.resolve(&launch.params.labels.tenant)) {
+            if let Err(error) =
+                DirBuilder::new().mode(0o700).create(&dir).and_then(|()| lchown(&dir, owner, owner))
+                && error.kind() != io::ErrorKind::AlreadyExists
+            {
+                tracing::warn!(dir = %dir.display(), %error, "cannot create the tenant's writable directory");
+            }
+        }
+    }
+
+    /// Returns what is wrong with `entries`, which are this policy's `host_paths` or `writable_paths`.
+    pub fn host_path_error(&self, entries: &[HostPath]) -> Option<String> {
+        entries.iter().find_map(|entry| {
+            let path = entry.pattern().to_string_lossy();
+            if path.replace(TENANT, "").contains("${") {
+                return Some(format!("{path} has an unknown variable; only {TENANT} is supported"));
+            }
+            if entry.pattern().iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
+                return Some(format!("{path} would give a tenant named `etc` or `root` that directory; add a parent"));
+            }
+            let is_outer = |outer: &&HostPath| {
+                (entry.is_per_tenant() || outer.is_per_tenant()) && entry.can_be_below(outer)
+            };
+            let outer = self.writable_paths.iter().find(is_outer)?.pattern().display();
+            Some(format!(
+                "{path} is inside the writable path {outer}, so a task could replace it with a symlink; move one \
+                 of them"
+            ))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(json: &str) -> Vec<HostPath> {
+        serde_json::from_str(json).unwrap()
+    }
+
+    #[test]
+    fn tenant_gets_shared_paths_its_own_and_those_that_list_it() {
+        let all = entries(r#"["/srv", "/data/${tenant}", {"path": "/lake", "tenants": ["acme"]}]"#);
+        let paths = |tenant| Vec::from_iter(all.iter().filter_map(|entry| entry.resolve(tenant)));
+        assert_eq!(paths("acme"), ["/srv", "/data/acme", "/lake"].map(PathBuf::from));
+        assert_eq!(paths("other"), ["/srv", "/data/other"].map(PathBuf::from));
+        assert_eq!(paths("../etc"), [PathBuf::from("/srv")]);
+        assert!(serde_json::from_str::<HostPath>(r#"{"path": "/lake", "tenant": ["acme"]}"#).is_err());
+    }
+
+    #[test]
+    fn rejects_paths_that_a_tenant_could_redirect() {
+        for (json, expected) in [
+            (r#"["/data/${tenant}", "/data/shared", "/scratch", "/scratch/big"]"#, None),
+            (r#"["/data", "/data/${tenant}"]"#, Some("symlink")),
+            (r#"["/data/${tenant}", "/data/acme/in"]"#, Some("symlink")),
+            (r#"["/data", {"path": "/data/x", "tenants": []}]"#, Some("symlink")),
+            (r#"["/data/${job}"]"#, Some("unknown variable")),
+            (r#"["/${tenant}"]"#, Some("add a parent")),
+        ] {
+            let policy = Policy { writable_paths: entries(json), ..Policy::default() };
+            match (policy.host_path_error(&policy.writable_paths), expected) {
+                (Some(error), Some(expected)) => assert!(error.contains(expected), "{error}"),
+                (error, expected) => assert_eq!(error.as_deref(), expected, "{json}"),
+            }
+        }
+    }
+}
