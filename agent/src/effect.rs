@@ -10,6 +10,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::journal::State;
 use crate::protocol::{Assignment, HighestFence, UploadPart};
+use crate::supervisor::attempts::Forgotten;
 
 pub mod runner;
 
@@ -36,11 +37,13 @@ pub enum Effect {
     /// the attempt directory.
     Forget { kind: ExecutorKind, attempt: AttemptHandle, name: String, at: Timestamp },
     /// Moves the directory of a forgotten attempt to the trash.
-    Remove { attempt: AttemptHandle, name: String, kind: ExecutorKind },
+    Remove { attempt: AttemptHandle, forgotten: Forgotten },
     /// Writes one part of a directory that was uploaded with a spec.
     WriteUpload(UploadPart),
     /// Deletes all uploaded directories except the listed ones.
     RetainUploads(BTreeSet<String>),
+    /// Deletes the unpacked files of an upload. The next task that needs them unpacks them again.
+    RemoveUnpacked(String),
     /// Deletes all of the node's volumes except the listed ones.
     RetainVolumes(Vec<String>),
     /// Checks that the node can still run tasks, without using any tenant's input.
@@ -66,7 +69,7 @@ pub enum EffectResult {
     /// The node could not accept the attempt. Nothing was written to disk and nothing is running.
     StartFailed { attempt: AttemptHandle, cause: String },
     /// The directory of a forgotten attempt could not be moved to the trash.
-    RemoveFailed { attempt: AttemptHandle, name: String, kind: ExecutorKind },
+    RemoveFailed { attempt: AttemptHandle, forgotten: Forgotten },
     /// The result of [`Effect::SelfTest`]: an error message, or `None` on success.
     SelfTested(Option<String>),
 }

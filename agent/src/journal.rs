@@ -19,6 +19,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use berth_executors::UNPACKED_DIR;
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
 use berth_shim::record::{self, Record};
@@ -303,6 +304,13 @@ impl<D: Disk> Journal<D> {
             if let Err(error) = self.disk.remove(&format!("{UPLOADS}/{dir}")) {
                 tracing::warn!(dir, %error, "cannot delete an uploaded directory");
             }
+        }
+    }
+
+    /// Removes the unpacked files of an uploaded directory, and keeps its parts.
+    pub fn remove_unpacked(&mut self, upload: &str) {
+        if let Err(error) = self.disk.remove(&format!("{UPLOADS}/{upload}/{UNPACKED_DIR}")) {
+            tracing::warn!(upload, %error, "cannot delete the files of an uploaded directory");
         }
     }
 

@@ -125,10 +125,10 @@ impl Supervisor {
                 self.health.on_tested(problem, now.boot);
                 self.update_health();
             }
-            Input::EffectResult(EffectResult::RemoveFailed { attempt, name, kind }) => {
+            Input::EffectResult(EffectResult::RemoveFailed { attempt, forgotten }) => {
                 self.failed_removals += 1;
                 let at = now.wall + REMOVE_RETRY_DELAY;
-                self.attempts.insert_forgotten(attempt, Forgotten { name, kind, at, failed: false });
+                self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
             }
             Input::Facts(facts) => {
                 self.host_problem = facts.unhealthy.clone();
@@ -148,6 +148,7 @@ impl Supervisor {
                 self.apply(actions, now, &mut out);
             }
             Input::QuotaExceeded { blocked, stop } => self.on_quota_exceeded(blocked, stop, now, &mut out),
+            Input::EvictForQuota { attempts, uploads } => self.evict_for_quota(&attempts, uploads, &mut out),
             Input::Orphans(kind, names) => self.on_orphans(kind, names, now.boot, &mut out),
             Input::StopAll => self.stop_all(&mut out),
             Input::Tick => {}
@@ -227,13 +228,6 @@ impl Supervisor {
         let disk_limited_dirs =
             self.attempts.iter().filter(|(_, attempt)| attempt.is_live() && attempt.disk_max().is_some());
         disk_limited_dirs.map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect()
-    }
-
-    /// Returns the directories of attempts that the servers no longer track, to be measured for
-    /// [`Input::Sizes`].
-    pub fn forgotten_dirs(&self) -> Vec<(AttemptHandle, PathBuf)> {
-        let dir = |attempt| self.attempts.forgotten(attempt).map(|forgotten| self.dir(&forgotten.name));
-        self.attempts.forgotten_in_order().filter_map(|attempt| Some((attempt, dir(attempt)?))).collect()
     }
 
     pub fn stats(&self) -> Stats {
@@ -372,8 +366,8 @@ impl Supervisor {
     /// ([`EffectResult::RemoveFailed`]), the attempt is put back in the attempt table.
     fn remove_dirs(&mut self, attempts: &[AttemptHandle], out: &mut Vec<Output>) {
         for &attempt in attempts {
-            if let Some(Forgotten { name, kind, .. }) = self.attempts.take_forgotten(attempt) {
-                out.push(Output::Effect(Effect::Remove { attempt, name, kind }));
+            if let Some(forgotten) = self.attempts.take_forgotten(attempt) {
+                out.push(Output::Effect(Effect::Remove { attempt, forgotten }));
             }
         }
     }

@@ -25,3 +25,5 @@ pub mod networks;
 pub mod policy;
 pub mod secrets;
 mod staging;
+
+pub use staging::UNPACKED_DIR;

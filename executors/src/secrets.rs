@@ -6,7 +6,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::record::FailureSource;
@@ -17,6 +17,9 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::Uid;
 
 use crate::executor::{Kind, Launch};
+use shares::{Charge, Shares, TMPFS_BYTES};
+
+mod shares;
 
 /// Fetches an attempt's secrets from the servers. Calls may block.
 pub trait SecretSource: fmt::Debug + Send + Sync {
@@ -38,6 +41,11 @@ pub enum SecretError {
     Unreachable(String),
     #[error("cannot store secrets in memory on this node: {0}")]
     NoMemory(String),
+    #[error(
+        "cannot store the task's secrets: its tenant has used up its share of this node's memory for secrets; use \
+         smaller secret files, or run fewer such tasks at once"
+    )]
+    OverShare,
 }
 
 impl SecretError {
@@ -45,7 +53,7 @@ impl SecretError {
         match self {
             SecretError::Refused(_) => FailureSource::Task,
             SecretError::Unreachable(_) => FailureSource::AgentRestart,
-            SecretError::NoMemory(_) => FailureSource::MissingProgram,
+            SecretError::NoMemory(_) | SecretError::OverShare => FailureSource::MissingProgram,
         }
     }
 }
@@ -59,14 +67,15 @@ struct Store {
     /// Mount point of the tmpfs.
     dir: PathBuf,
     source: Option<Arc<dyn SecretSource>>,
-    is_ready: Mutex<bool>,
+    /// `None` until the tmpfs is first used. The lock also serializes mounting it.
+    shares: Mutex<Option<Shares>>,
 }
 
 impl Secrets {
     /// Creates a secret store in `dir`, an empty directory owned by the agent. A root agent mounts a tmpfs
     /// there on first use.
     pub fn new(dir: PathBuf, source: Option<Arc<dyn SecretSource>>) -> Secrets {
-        Secrets(Arc::new(Store { dir, source, is_ready: Mutex::default() }))
+        Secrets(Arc::new(Store { dir, source, shares: Mutex::default() }))
     }
 
     /// Fetches and stores an attempt's secrets. Returns `None` if it uses none. May block while waiting for a
@@ -79,9 +88,15 @@ impl Secrets {
         let source = source
             .ok_or_else(|| SecretError::Unreachable("this agent has no server to connect to".to_owned()))?;
         let values = SecretValues(source.fetch(launch.attempt)?);
-        let dir = self.0.ensure_dir().map_err(|error| SecretError::NoMemory(error.to_string()))?;
-        let dir = SecretDir(dir.join(file_name(launch.params.program.kind(), &launch.name)));
-        dir.create(&values).map_err(|error| SecretError::NoMemory(error.to_string()))?;
+        let no_memory = |error: io::Error| SecretError::NoMemory(error.to_string());
+        let charge = Charge::of(&launch.params, &values);
+        let mut shares = self.0.shares();
+        let tmpfs = self.0.ensure_dir().map_err(no_memory)?;
+        let shares = shares.get_or_insert_with(|| Shares::load(&tmpfs));
+        shares.check(&charge)?;
+        let dir = SecretDir(tmpfs.join(file_name(launch.params.program.kind(), &launch.name)));
+        dir.create(&values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
+        shares.insert(&dir, charge);
         Ok(Some(dir))
     }
 
@@ -103,7 +118,7 @@ impl Secrets {
     /// Deletes the secrets of a finished attempt.
     pub(crate) fn remove(&self, kind: Kind, name: &str) {
         if let Some(dir) = self.0.existing_dir() {
-            let _ = fs::remove_dir_all(dir.join(file_name(kind, name)));
+            self.0.remove(&dir.join(file_name(kind, name)));
         }
     }
 
@@ -113,13 +128,25 @@ impl Secrets {
         for SecretDir(dir) in self.dirs(kind) {
             let name = dir.file_name().and_then(|name| name.to_str()?.strip_prefix(&prefix));
             if name.is_some_and(|name| !names.contains(name)) {
-                let _ = fs::remove_dir_all(&dir);
+                self.0.remove(&dir);
             }
         }
     }
 }
 
 impl Store {
+    fn shares(&self) -> MutexGuard<'_, Option<Shares>> {
+        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes an attempt's directory and releases its charge.
+    fn remove(&self, dir: &Path) {
+        let _ = fs::remove_dir_all(dir);
+        if let Some(shares) = &mut *self.shares() {
+            shares.remove(dir);
+        }
+    }
+
     /// Returns the tmpfs directory, if it already exists.
     fn existing_dir(&self) -> Option<PathBuf> {
         let candidates = [Some(self.dir.clone()), self.user_dir()];
@@ -127,15 +154,13 @@ impl Store {
     }
 
     fn ensure_dir(&self) -> io::Result<PathBuf> {
-        let mut is_ready = self.is_ready.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(dir) = self.existing_dir() {
-            *is_ready = true;
             return Ok(dir);
         }
         if Uid::effective().is_root() {
             fs::create_dir_all(&self.dir)?;
             let (kind, flags) = (Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV);
-            mount(kind, &self.dir, kind, flags, Some("mode=711,size=64m"))?;
+            mount(kind, &self.dir, kind, flags, Some(format!("mode=711,size={TMPFS_BYTES}").as_str()))?;
             return Ok(self.dir.clone());
         }
         let message = "neither XDG_RUNTIME_DIR nor /dev/shm is a tmpfs that this user can use";

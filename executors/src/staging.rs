@@ -12,7 +12,7 @@ use berth_types::assignment::{FileSource, LaunchFile, Part};
 use berth_types::job_spec::upload::unpack;
 
 /// Directory of the unpacked upload, next to its parts.
-const FILES: &str = "files";
+pub const UNPACKED_DIR: &str = "files";
 
 /// Ensures that only one thread unpacks an upload at a time.
 static UNPACKING: Mutex<()> = Mutex::new(());
@@ -21,7 +21,7 @@ static UNPACKING: Mutex<()> = Mutex::new(());
 /// and not writable by tasks. An invalid upload fails with `InvalidData`.
 pub(crate) fn unpack_upload(dir: &Path) -> io::Result<PathBuf> {
     let _guard = UNPACKING.lock().unwrap_or_else(PoisonError::into_inner);
-    let files = dir.join(FILES);
+    let files = dir.join(UNPACKED_DIR);
     if files.exists() {
         return Ok(files);
     }

@@ -29,6 +29,14 @@ pub(crate) fn attempt_usage(
     attempts.iter().map(measure).collect()
 }
 
+/// Returns the bytes that an attempt's directory counts against a quota in addition to [`attempt_usage`]: its
+/// logs and records.
+pub(crate) fn log_usage(dir: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let own = entries.filter(|entry| entry.file_name() != TASK_DIR);
+    own.map(|entry| charged_bytes(&entry.path(), per_file, stop)).fold(per_file, u64::saturating_add)
+}
+
 /// Returns the total size of a directory tree in bytes.
 pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
     let mut bytes = 0;

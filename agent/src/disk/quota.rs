@@ -1,6 +1,6 @@
 //! Decides what to do when a tenant exceeds its disk quota on this node (`docs/adr/0032`).
 //!
-//! The least disruptive sufficient action is chosen: delete the directories of finished runs, stop tasks with
+//! The least disruptive sufficient action is chosen: delete what finished work has left behind, stop tasks with
 //! large working files, or block the tenant from storing more files. Volumes and the directories of active
 //! runs are never deleted.
 
@@ -28,6 +28,19 @@ pub(crate) enum Owner {
     /// The directories of runs that are unknown to the servers. No quota applies, because after a restore
     /// from backup they may hold the only remaining copy of the data.
     UnknownRuns,
+}
+
+/// Files that no running task needs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Leftover {
+    /// The directory of a finished run, by name.
+    RunDir(String),
+    /// The working files of a finished attempt.
+    WorkFiles(AttemptHandle),
+    /// The rest of a finished attempt's directory, which is mostly logs.
+    Logs(AttemptHandle),
+    /// The unpacked files of an upload, by name.
+    Upload(String),
 }
 
 /// Operator settings for sharing the data directory's disk among tenants.
@@ -97,7 +110,7 @@ impl Quota {
     fn limit(self, usage: &TenantUsage) -> u64 {
         let Some(Shortage { needed, desired }) = self.shortage else { return self.bytes };
         let finished = sum(&usage.finished);
-        // Avoid stopping tasks if deleting the directories of finished runs is enough to end the shortage.
+        // Avoid stopping tasks if deleting leftovers is enough to end the shortage.
         let cut = if finished >= needed { desired.min(finished) } else { desired };
         usage.bytes().saturating_sub(cut).max(self.bytes)
     }
@@ -113,17 +126,16 @@ pub(crate) struct TenantUsage {
     pub(crate) unknown_volumes: Vec<(u64, String)>,
     /// The directories of active runs.
     pub(crate) active: Vec<(u64, String)>,
-    /// The directories of finished runs.
-    pub(crate) finished: Vec<(u64, String)>,
-    /// The working files of attempts.
+    /// The files of finished runs and attempts.
+    pub(crate) finished: Vec<(u64, Leftover)>,
+    /// The working files, logs and uploads of attempts that the servers track.
     pub(crate) attempts: Vec<(u64, AttemptHandle)>,
 }
 
 /// The actions that enforce the quotas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Actions {
-    /// Run directories to delete.
-    pub(crate) delete: Vec<String>,
+    pub(crate) delete: Vec<Leftover>,
     pub(crate) stop: Vec<AttemptHandle>,
     /// Tenants that are blocked from storing more files, with the reason.
     pub(crate) blocked: BTreeMap<String, String>,
@@ -196,7 +208,7 @@ impl TenantUsage {
 
     fn reduce_to(&self, limit: u64, owner: &Owner, problem: &str) -> Actions {
         if let Some(capacity) = limit.checked_sub(self.in_use()) {
-            let delete = evict_largest(&self.finished, capacity).map(|(_, dir)| dir).collect();
+            let delete = evict_largest(&self.finished, capacity).map(|(_, leftover)| leftover).collect();
             return Actions { delete, ..Actions::default() };
         }
         let Owner::Tenant(tenant) = owner else { return Actions::default() };

@@ -1,4 +1,4 @@
-//! Emergency disk space, reserved in a file with fallocate(2).
+//! Emergency disk space, reserved in a file with fallocate(2), and emergency inodes, reserved in empty files.
 //!
 //! A task can fill the disk between two measurements, and the agent never deletes volumes. Instead it blocks
 //! the offending tenant and releases the reserve, so that other tenants can keep running.
@@ -10,6 +10,13 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use super::space::Space;
+
+const INODES_DIR: &str = "reserve-inodes";
+/// Maximum number of reserved inodes.
+const INODES_MAX: u64 = 4_000;
+/// With this many free inodes, none are reserved, because a task cannot use them up between two measurements.
+const INODES_PLENTY: u64 = 500_000;
 const RESERVE_FILE: &str = "reserve";
 /// Marker file that exists while the reserved disk space is released. It lists the blocked tenants, one per
 /// line, so that they stay blocked across an agent restart.
@@ -65,7 +72,57 @@ impl Reserve {
     }
 }
 
+/// A twentieth of the file system's inodes, up to [`INODES_MAX`].
+#[derive(Debug)]
+pub(crate) struct InodeReserve(PathBuf);
+
+impl InodeReserve {
+    pub(crate) fn new(data_dir: &Path) -> InodeReserve {
+        InodeReserve(data_dir.join(INODES_DIR))
+    }
+
+    /// Reserves the inodes unless they are reserved already, or that would take most of the free ones.
+    pub(crate) fn allocate(&self, space: Space) {
+        let count = (space.inodes / 20).min(INODES_MAX);
+        let file = |number: u64| self.0.join(number.to_string());
+        if count == 0 || file(count).exists() || !(2 * count..INODES_PLENTY).contains(&space.free_inodes) {
+            return;
+        }
+        let created = fs::create_dir_all(&self.0)
+            .and_then(|()| (1..=count).try_for_each(|number| File::create(file(number)).map(drop)));
+        if let Err(error) = created {
+            tracing::warn!(%error, "cannot reserve emergency inodes");
+        }
+    }
+
+    pub(crate) fn release(&self) {
+        if fs::remove_dir_all(&self.0).is_ok() {
+            tracing::error!(
+                "the disk has no inodes left: releasing reserved ones for tenants within their quota"
+            );
+        }
+    }
+}
+
 fn remove(file: &Path) -> io::Result<()> {
     fs::remove_file(file)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_inodes_are_reserved_again_only_once_others_are_free() {
+        let home = tempfile::tempdir().unwrap();
+        let reserve = InodeReserve::new(home.path());
+        let reserved_with = |free_inodes| {
+            reserve.allocate(Space { bytes: 1, free: 1, inodes: 1_000, free_inodes });
+            fs::read_dir(&reserve.0).map_or(0, Iterator::count)
+        };
+        assert_eq!(reserved_with(900), 50);
+        reserve.release();
+        assert_eq!([55, 100].map(reserved_with), [0, 50]);
+    }
 }

@@ -1,5 +1,6 @@
 //! Retention of the directories of attempts that the servers no longer track.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_types::id::AttemptHandle;
@@ -11,7 +12,8 @@ use crate::supervisor::attempts::Attempts;
 const BATCH_SIZE: usize = 32;
 
 /// Retention limits for the directories and logs of attempts that the servers no longer track. Whichever
-/// limit is reached first applies. Successful attempts are evicted before failed ones, oldest first.
+/// limit is reached first applies. The tenant that has the most loses attempts first, so that it cannot evict
+/// the logs of others. Its successful attempts go before its failed ones, oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
     /// Maximum time to keep a successful attempt's directory after the servers stop tracking the attempt.
@@ -37,10 +39,10 @@ impl Default for Retention {
 
 /// Returns the next batch of attempts that exceed the age or count limit.
 pub fn expired(attempts: &Attempts, now: Timestamp, retention: Retention) -> Vec<AttemptHandle> {
-    let in_order = attempts.forgotten_in_order();
-    let surplus = in_order.len().saturating_sub(retention.attempts);
+    let surplus = attempts.forgotten_in_order().len().saturating_sub(retention.attempts);
     if surplus > 0 {
-        return in_order.take(surplus.min(BATCH_SIZE)).collect();
+        let largest = attempts.forgotten_by_tenant().max_by_key(ExactSizeIterator::len);
+        return largest.into_iter().flatten().take(surplus.min(BATCH_SIZE)).collect();
     }
     let old = |failed: bool, max_age: Millis| {
         attempts.by_age(failed).take_while(move |(at, _)| *at + max_age <= now).map(|(_, attempt)| attempt)
@@ -54,14 +56,25 @@ pub fn over_size_limit(
     sizes: &BTreeMap<AttemptHandle, u64>,
     retention: Retention,
 ) -> Vec<AttemptHandle> {
-    let total: u64 = sizes.values().sum();
-    let mut surplus = total.saturating_sub(retention.bytes);
+    let size = |attempt| sizes.get(&attempt).copied().unwrap_or(0);
+    // Rank each attempt by what its tenant keeps until that attempt is evicted.
+    let mut ranked = Vec::new();
+    for tenant in attempts.forgotten_by_tenant() {
+        let in_order: Vec<AttemptHandle> = tenant.collect();
+        let mut kept: u64 = in_order.iter().copied().map(size).sum();
+        for attempt in in_order {
+            ranked.push((Reverse(kept), attempt));
+            kept -= size(attempt);
+        }
+    }
+    ranked.sort_by_key(|(kept, _)| *kept);
+    let mut surplus = sizes.values().sum::<u64>().saturating_sub(retention.bytes);
     let mut over = Vec::new();
-    for attempt in attempts.forgotten_in_order() {
+    for (_, attempt) in ranked {
         if surplus == 0 {
             break;
         }
-        surplus = surplus.saturating_sub(sizes.get(&attempt).copied().unwrap_or(0));
+        surplus = surplus.saturating_sub(size(attempt));
         over.push(attempt);
     }
     over
@@ -80,6 +93,7 @@ mod tests {
         for n in 1..=4 {
             let forgotten = Forgotten {
                 name: format!("a{n}"),
+                tenant: "evil".into(),
                 kind: ExecutorKind::Exec,
                 at: Timestamp(n * 1000),
                 failed: n == 1,
@@ -110,5 +124,17 @@ mod tests {
         let sizes = [(1, 50), (2, 10), (3, 60), (4, 80)].map(|(n, bytes)| (AttemptHandle(n), bytes)).into();
         let all_that_succeeded = [2, 3, 4].map(AttemptHandle);
         assert_eq!(over_size_limit(&attempts, &sizes, retention()), all_that_succeeded);
+    }
+
+    #[test]
+    fn tenant_with_the_most_cannot_evict_older_logs_of_another() {
+        let mut attempts = four();
+        let (name, tenant) = ("old".into(), "good".into());
+        let old = Forgotten { name, tenant, kind: ExecutorKind::Exec, at: Timestamp(1), failed: false };
+        attempts.insert_forgotten(AttemptHandle(0), old);
+        let sizes = (0..=4).map(|n| (AttemptHandle(n), 30)).collect();
+        assert_eq!(over_size_limit(&attempts, &sizes, retention()), [2, 3].map(AttemptHandle));
+        let few = Retention { attempts: 4, ..retention() };
+        assert_eq!(expired(&attempts, Timestamp(5_000), few), [AttemptHandle(2)]);
     }
 }

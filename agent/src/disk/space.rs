@@ -9,7 +9,7 @@ use nix::sys::statvfs::statvfs;
 pub(crate) const FREE_MIN: u64 = 4 << 20;
 /// With this many free bytes or inodes, the disk never counts as full, regardless of its size.
 const FREE_ENOUGH: u64 = 4 << 30;
-const INODES_ENOUGH: u64 = 10_000;
+const INODES_ENOUGH: u64 = 1_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {

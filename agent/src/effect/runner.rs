@@ -114,19 +114,20 @@ impl<D: Disk> EffectRunner<D> {
                     self.journal.record_forgotten(&name, at)?;
                     self.with_executor(kind, |executor| executor.remove(attempt));
                 }
-                Effect::Remove { attempt, name, kind } => {
-                    if let Err(error) = self.journal.remove(&name) {
+                Effect::Remove { attempt, forgotten } => {
+                    if let Err(error) = self.journal.remove(&forgotten.name) {
                         let error = &error as &dyn std::error::Error;
                         tracing::warn!(
-                            attempt = name,
+                            attempt = forgotten.name,
                             error,
                             "cannot remove the attempt directory; will retry"
                         );
-                        results.push(EffectResult::RemoveFailed { attempt, name, kind });
+                        results.push(EffectResult::RemoveFailed { attempt, forgotten });
                     }
                 }
                 Effect::WriteUpload(part) => self.journal.write_upload(part),
                 Effect::RetainUploads(dirs) => self.journal.retain_uploads(&dirs),
+                Effect::RemoveUnpacked(upload) => self.journal.remove_unpacked(&upload),
                 Effect::RetainVolumes(volumes) => self.journal.retain_volumes(&volumes),
                 Effect::SelfTest => results.push(EffectResult::SelfTested(self.self_test())),
                 Effect::KillOrphan { kind, name } => {

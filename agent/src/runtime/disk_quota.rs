@@ -6,16 +6,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
+use berth_executors::UNPACKED_DIR;
+use berth_shim::TASK_DIR;
+use berth_types::id::AttemptHandle;
 use berth_types::model::{Run, Volume};
 use tokio::task::spawn_blocking;
 
 use super::run_dirs::RunDirs;
-use crate::disk::quota::{self, Actions, Owner, Pressure, Settings, TenantUsage};
-use crate::disk::reserve::Reserve;
+use crate::disk::quota::{self, Actions, Leftover, Owner, Pressure, Settings, TenantUsage};
+use crate::disk::reserve::{InodeReserve, Reserve};
 use crate::disk::space::Space;
 use crate::disk::{TRASH, measure, trash};
-use crate::journal::VOLUMES;
-use crate::supervisor::DiskUsers;
+use crate::journal::{UPLOADS, VOLUMES};
+use crate::supervisor::{DiskUsers, Input};
 
 /// Upper bound on the default amount of emergency disk space, in bytes.
 const RESERVE_MAX: u64 = 1 << 30;
@@ -33,6 +36,9 @@ pub(super) struct DiskQuotas {
     /// Whether run directories count toward the quotas. False if they are on shared storage.
     counts_run_dirs: bool,
     reserve: Reserve,
+    inode_reserve: InodeReserve,
+    /// The measured sizes of forgotten attempts, which change only when the agent deletes from them.
+    forgotten_sizes: BTreeMap<AttemptHandle, [(u64, Leftover); 2]>,
     /// False if the file system is known not to support fallocate(2).
     can_reserve: bool,
     /// True if, at the last check, the disk was full even though every tenant was within its quota.
@@ -56,6 +62,8 @@ impl DiskQuotas {
         let (reserve, metrics) = (Reserve::new(&data_dir), registry.component("agent"));
         let mut quotas = DiskQuotas {
             settings,
+            inode_reserve: InodeReserve::new(&data_dir),
+            forgotten_sizes: BTreeMap::new(),
             data_dir,
             run_dirs,
             counts_run_dirs,
@@ -99,6 +107,9 @@ impl DiskQuotas {
     pub(super) fn evaluate(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Actions {
         self.allocate_reserve();
         let Some(space) = Space::of(&self.data_dir) else { return Actions::default() };
+        if self.settings.reserve != Some(0) && users.blocked.is_empty() {
+            self.inode_reserve.allocate(space);
+        }
         self.size.set(space.bytes.try_into().unwrap_or(i64::MAX));
         self.free.set(space.free.try_into().unwrap_or(i64::MAX));
         let was_overcommitted = std::mem::take(&mut self.was_overcommitted);
@@ -117,6 +128,7 @@ impl DiskQuotas {
             return Actions::default();
         }
         let mut tenants = self.volumes_and_attempts(users, per_file, stop);
+        self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
         let is_complete = self.add_run_dirs(&mut tenants, users, per_file, stop) && volumes_confirmed;
         let (mut actions, missing_bytes) = (quota::enforce(&tenants, quota), self.missing_bytes());
@@ -133,13 +145,25 @@ impl DiskQuotas {
         Actions { blocked: actions.blocked.into_iter().take(MAX_BLOCKED).collect(), ..actions }
     }
 
-    /// Deletes the directories listed in `actions`. Also releases the emergency disk space if the disk is
-    /// full and the tenants that filled it can no longer write.
-    pub(super) fn reclaim(&self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
+    /// Makes the next evaluation measure all forgotten attempts again.
+    pub(super) fn clear_sizes(&mut self) {
+        self.forgotten_sizes.clear();
+    }
+
+    /// Deletes the leftovers listed in `actions`, except for those in [`evictions`]. Also releases the emergency
+    /// disk space or inodes if the disk is full and the tenants that filled it can no longer write.
+    pub(super) fn reclaim(&mut self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
         self.blocked.set(actions.blocked.len().try_into().unwrap_or(i64::MAX));
-        self.delete(actions.delete.iter().map(|name| self.run_dirs.path().join(name)), stop);
+        actions.delete.iter().for_each(|leftover| self.delete(leftover, users, stop));
+        trash::empty(&self.data_dir.join(TRASH), stop);
         let blocks_in_effect =
             !users.blocked_still_writing && actions.blocked.keys().eq(users.blocked.keys());
+        if blocks_in_effect
+            && actions.stop.is_empty()
+            && Space::of(&self.data_dir).is_some_and(Space::lacks_inodes)
+        {
+            self.inode_reserve.release();
+        }
         if blocks_in_effect && self.missing_bytes() > 0 && self.reserve.blocked() != actions.blocked {
             match self.reserve.release(&actions.blocked) {
                 Ok(()) => {
@@ -154,18 +178,26 @@ impl DiskQuotas {
         }
     }
 
-    fn delete(&self, dirs: impl Iterator<Item = PathBuf>, stop: &impl Fn() -> bool) {
-        let trash_dir = self.data_dir.join(TRASH);
-        for dir in dirs {
-            tracing::warn!(dir = %dir.display(), "deleting the directory of a finished run to free space");
-            // Prefer renaming the directory into the trash, so that a retry of the run sees either all files
-            // or none. The rename can fail on a full disk, in which case delete in place.
-            if trash::discard(&dir, &trash_dir).is_err() {
-                trash::empty(&dir, stop);
-                let _ = fs::remove_dir(&dir);
+    fn delete(&mut self, leftover: &Leftover, users: &DiskUsers, stop: &impl Fn() -> bool) {
+        match leftover {
+            Leftover::RunDir(name) => {
+                let dir = self.run_dirs.path().join(name);
+                tracing::warn!(dir = %dir.display(), "deleting the directory of a finished run to free space");
+                // Prefer renaming the directory into the trash, so that a retry of the run sees either all
+                // files or none. The rename can fail on a full disk, in which case delete in place.
+                if trash::discard(&dir, &self.data_dir.join(TRASH)).is_err() {
+                    trash::empty(&dir, stop);
+                    let _ = fs::remove_dir(&dir);
+                }
             }
+            Leftover::WorkFiles(attempt) => {
+                self.forgotten_sizes.remove(attempt);
+                if let Some((dir, _)) = users.forgotten.get(attempt) {
+                    trash::empty(&dir.join(TASK_DIR), stop);
+                }
+            }
+            Leftover::Logs(_) | Leftover::Upload(_) => {}
         }
-        trash::empty(&trash_dir, stop);
     }
 
     fn volumes_and_attempts(
@@ -181,11 +213,52 @@ impl DiskQuotas {
             let bytes = measure::charged_bytes(&volumes.join(&dir), per_file, stop);
             tenants.entry(Owner::Tenant(tenant.to_owned())).or_default().unknown_volumes.push((bytes, dir));
         }
-        for (attempt, bytes) in measure::attempt_usage(&users.attempts, per_file, stop) {
+        let mut attempts = measure::attempt_usage(&users.attempts, per_file, stop);
+        let mut charge =
+            |attempt, bytes| _ = attempts.entry(attempt).and_modify(|sum| *sum = sum.saturating_add(bytes));
+        for (attempt, dir) in &users.attempts {
+            charge(*attempt, measure::log_usage(dir, per_file, stop));
+        }
+        let uploads = self.data_dir.join(UPLOADS);
+        for name in names_in(&uploads) {
+            let bytes = measure::charged_bytes(&uploads.join(&name).join(UNPACKED_DIR), per_file, stop);
+            match (users.uploads.get(&name), name.rsplit_once('.')) {
+                (Some(attempt), _) => charge(*attempt, bytes),
+                (None, Some((tenant, _))) if bytes > 0 => {
+                    let usage = tenants.entry(Owner::Tenant(tenant.to_owned())).or_default();
+                    usage.finished.push((bytes, Leftover::Upload(name)));
+                }
+                (None, _) => {}
+            }
+        }
+        for (attempt, bytes) in attempts {
             let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
             tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
         }
         tenants
+    }
+
+    /// Adds the working files and logs of the attempts that the servers no longer track.
+    fn add_forgotten(
+        &mut self,
+        tenants: &mut BTreeMap<Owner, TenantUsage>,
+        users: &DiskUsers,
+        per_file: u64,
+        stop: &impl Fn() -> bool,
+    ) {
+        self.forgotten_sizes.retain(|attempt, _| users.forgotten.contains_key(attempt));
+        for (&attempt, (dir, tenant)) in &users.forgotten {
+            let sizes = self.forgotten_sizes.entry(attempt).or_insert_with(|| {
+                [
+                    (
+                        measure::charged_bytes(&dir.join(TASK_DIR), per_file, stop),
+                        Leftover::WorkFiles(attempt),
+                    ),
+                    (measure::log_usage(dir, per_file, stop), Leftover::Logs(attempt)),
+                ]
+            });
+            tenants.entry(Owner::Tenant(tenant.clone())).or_default().finished.extend_from_slice(sizes);
+        }
     }
 
     /// Asks the servers which volume directories belong to existing volumes. Returns false if they do not
@@ -235,7 +308,11 @@ impl DiskQuotas {
                 (None, None) => continue,
             };
             let usage = tenants.entry(owner).or_default();
-            if in_use { &mut usage.active } else { &mut usage.finished }.push((bytes, name));
+            if in_use {
+                usage.active.push((bytes, name));
+            } else {
+                usage.finished.push((bytes, Leftover::RunDir(name)));
+            }
         }
         owners.is_some()
     }
@@ -261,6 +338,19 @@ impl DiskQuotas {
     }
 }
 
+/// Returns the request to delete those leftovers in `actions` that the supervisor keeps track of.
+pub(super) fn evictions(actions: &Actions) -> Input {
+    let (mut attempts, mut uploads) = (Vec::new(), Vec::new());
+    for leftover in &actions.delete {
+        match leftover {
+            Leftover::Logs(attempt) => attempts.push(*attempt),
+            Leftover::Upload(name) => uploads.push(name.clone()),
+            Leftover::RunDir(_) | Leftover::WorkFiles(_) => {}
+        }
+    }
+    Input::EvictForQuota { attempts, uploads }
+}
+
 /// Calls `on_drop` whenever free space drops significantly. Never returns.
 pub(super) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
     let mut before: Option<Space> = None;
@@ -280,4 +370,44 @@ pub(super) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_and_unpacked_uploads_are_charged_to_their_tenant() {
+        let home = tempfile::tempdir().unwrap();
+        let write = |path: &str, mebibytes: usize| {
+            let path = home.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, vec![1; mebibytes << 20]).unwrap();
+        };
+        write("attempts/done/log/stdout.0", 2);
+        write("attempts/live/log/stdout.0", 2);
+        write("uploads/old.1/files/data", 2);
+        write("attempts/small/log/stdout.0", 0);
+        let dir = |name| home.path().join("attempts").join(name);
+        let users = DiskUsers {
+            attempts: vec![(AttemptHandle(1), dir("live"))],
+            owners: [(AttemptHandle(1), ("noisy".into(), None))].into(),
+            forgotten: [
+                (AttemptHandle(2), (dir("done"), "old".into())),
+                (AttemptHandle(3), (dir("small"), "good".into())),
+            ]
+            .into(),
+            uploads: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            blocked_still_writing: false,
+        };
+        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0) };
+        let run_dirs = RunDirs::new(home.path().join("runs"));
+        let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
+        let actions = quotas.evaluate(&users, &|| false);
+        assert_eq!(actions.stop, [AttemptHandle(1)]);
+        let expected =
+            Input::EvictForQuota { attempts: vec![AttemptHandle(2)], uploads: vec!["old.1".into()] };
+        assert_eq!(evictions(&actions), expected);
+    }
 }

@@ -38,6 +38,8 @@ pub struct Attempt {
 pub struct Forgotten {
     /// The attempt's name, which is also the name of its directory.
     pub name: String,
+    /// The tenant that is charged for the directory.
+    pub tenant: String,
     pub kind: ExecutorKind,
     pub at: Timestamp,
     /// True if the attempt failed. Its logs are then retained longer, since users are more likely to need
@@ -56,6 +58,8 @@ pub struct Attempts {
     next_cursor: u64,
     /// The attempts in `forgotten`, in eviction order: successful before failed, then oldest first.
     ages: BTreeSet<(bool, Timestamp, AttemptHandle)>,
+    /// The same as `ages`, for each tenant that has any.
+    ages_by_tenant: BTreeMap<String, BTreeSet<(bool, Timestamp, AttemptHandle)>>,
     names: BTreeSet<String>,
     live: usize,
     /// Number of live attempts that have not started yet.
@@ -180,7 +184,9 @@ impl Attempts {
 
     /// Adds an attempt that the server no longer tracks. Its directory name remains reserved.
     pub fn insert_forgotten(&mut self, handle: AttemptHandle, forgotten: Forgotten) {
-        self.ages.insert((forgotten.failed, forgotten.at, handle));
+        let age = (forgotten.failed, forgotten.at, handle);
+        self.ages.insert(age);
+        self.ages_by_tenant.entry(forgotten.tenant.clone()).or_default().insert(age);
         self.names.insert(forgotten.name.clone());
         self.forgotten.insert(handle, (forgotten, self.next_cursor));
         self.cursors.insert(self.next_cursor, handle);
@@ -190,7 +196,14 @@ impl Attempts {
     pub fn take_forgotten(&mut self, handle: AttemptHandle) -> Option<Forgotten> {
         let (forgotten, cursor) = self.forgotten.remove(&handle)?;
         self.cursors.remove(&cursor);
-        self.ages.remove(&(forgotten.failed, forgotten.at, handle));
+        let age = (forgotten.failed, forgotten.at, handle);
+        self.ages.remove(&age);
+        if let Some(ages) = self.ages_by_tenant.get_mut(&forgotten.tenant) {
+            ages.remove(&age);
+            if ages.is_empty() {
+                self.ages_by_tenant.remove(&forgotten.tenant);
+            }
+        }
         self.names.remove(&forgotten.name);
         Some(forgotten)
     }
@@ -198,6 +211,11 @@ impl Attempts {
     /// Returns the forgotten attempts in eviction order: successful before failed, then oldest first.
     pub fn forgotten_in_order(&self) -> impl ExactSizeIterator<Item = AttemptHandle> {
         self.ages.iter().map(|&(_, _, attempt)| attempt)
+    }
+
+    /// Returns each tenant's forgotten attempts, in eviction order.
+    pub fn forgotten_by_tenant(&self) -> impl Iterator<Item = impl ExactSizeIterator<Item = AttemptHandle>> {
+        self.ages_by_tenant.values().map(|ages| ages.iter().map(|&(_, _, attempt)| attempt))
     }
 
     /// Returns the attempts forgotten at or after `cursor`, and the next cursor.

@@ -8,8 +8,10 @@ use berth_types::time::Millis;
 
 use super::{Output, Supervisor};
 use crate::clock::Now;
+use crate::effect::Effect;
 use crate::journal::StopCause;
 use crate::protocol::Launch;
+use crate::supervisor::attempts::Forgotten;
 use crate::supervisor::reconcile::Action;
 
 /// A snapshot of the attempts and tenants that use the disk.
@@ -19,6 +21,10 @@ pub(crate) struct DiskUsers {
     pub(crate) attempts: Vec<(AttemptHandle, PathBuf)>,
     /// Each attempt's tenant, and its run directory if it uses one.
     pub(crate) owners: BTreeMap<AttemptHandle, (String, Option<PathBuf>)>,
+    /// The attempts that the server no longer tracks, with their directories and tenants.
+    pub(crate) forgotten: BTreeMap<AttemptHandle, (PathBuf, String)>,
+    /// The uploads that live attempts use, each with one of those attempts.
+    pub(crate) uploads: BTreeMap<String, AttemptHandle>,
     pub(crate) blocked: BTreeMap<String, String>,
     /// True while a blocked tenant has a live attempt that can write persistent files.
     pub(crate) blocked_still_writing: bool,
@@ -29,7 +35,16 @@ impl Supervisor {
         let owner =
             |launch: &Launch| (launch.labels.tenant.clone(), launch.run_dir.as_ref().map(PathBuf::from));
         let all = || self.attempts.iter().filter(|(_, attempt)| attempt.journaled);
+        let forgotten = |handle| {
+            let Forgotten { name, tenant, .. } = self.attempts.forgotten(handle)?;
+            Some((handle, (self.dir(name), tenant.clone())))
+        };
+        let live = all().filter(|(_, attempt)| attempt.is_live());
         DiskUsers {
+            forgotten: self.attempts.forgotten_in_order().filter_map(forgotten).collect(),
+            uploads: live
+                .filter_map(|(handle, attempt)| Some((attempt.launch.as_ref()?.upload.clone()?, handle)))
+                .collect(),
             attempts: all().map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect(),
             owners: all()
                 .filter_map(|(handle, attempt)| Some((handle, owner(attempt.launch.as_ref()?))))
@@ -63,6 +78,19 @@ impl Supervisor {
         // Kill without a grace period, because the task could use that time to keep writing.
         let kill = |attempt| Action::Stop { attempt, grace: Millis(0), cause: StopCause::DiskExceeded };
         self.apply(stop.into_iter().map(kill).collect(), now, out);
+    }
+
+    pub(super) fn evict_for_quota(
+        &mut self,
+        attempts: &[AttemptHandle],
+        uploads: Vec<String>,
+        out: &mut Vec<Output>,
+    ) {
+        self.remove_dirs(attempts, out);
+        // An attempt may have started to use an upload since the measurement.
+        let needed = self.needed_uploads();
+        let unused = uploads.into_iter().filter(|upload| !needed.contains(upload));
+        out.extend(unused.map(|upload| Output::Effect(Effect::RemoveUnpacked(upload))));
     }
 
     pub(super) fn quota_rejection(&self, launch: &Launch) -> Option<&str> {

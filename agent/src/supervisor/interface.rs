@@ -60,6 +60,11 @@ pub enum Input {
         blocked: BTreeMap<String, String>,
         stop: Vec<AttemptHandle>,
     },
+    /// The forgotten attempts and unpacked uploads to delete, because their tenants exceed their quotas.
+    EvictForQuota {
+        attempts: Vec<AttemptHandle>,
+        uploads: Vec<String>,
+    },
     /// All orphaned process trees or containers that an executor found. Sent after each scan.
     Orphans(ExecutorKind, Vec<String>),
     /// The agent is shutting down: stop all attempts and start no more.

@@ -188,10 +188,12 @@ impl Supervisor {
     pub(super) fn forget(&mut self, handle: AttemptHandle, now: Now, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.take(handle) else { return };
         self.reports.withdraw(handle);
-        let Some(kind) = attempt.kind().filter(|_| attempt.journaled) else { return };
-        let (failed, name, at) = (attempt.has_failed(), attempt.name, now.wall);
+        let failed = attempt.has_failed();
+        let Some(launch) = attempt.launch.filter(|_| attempt.journaled) else { return };
+        let (kind, name, at) = (launch.program.kind(), attempt.name, now.wall);
+        let tenant = launch.labels.tenant;
         out.push(Output::Effect(Effect::Forget { kind, attempt: handle, name: name.clone(), at }));
-        self.attempts.insert_forgotten(handle, Forgotten { name, kind, at, failed });
+        self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
     }
 }
 

@@ -51,8 +51,8 @@ impl<D: Disk> Recovery<D> {
         let kind = launch.program.kind();
         if let Some(at) = entry.forgotten {
             let failed = entry.end.as_ref().is_some_and(has_failed);
-            self.attempts
-                .insert_forgotten(handle, Forgotten { name: entry.assignment.name, kind, at, failed });
+            let (name, tenant) = (entry.assignment.name, launch.labels.tenant);
+            self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
             return;
         }
         let is_current_boot = entry.boot_id == self.config.boot_id;

@@ -7,13 +7,16 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::networks::allow_cloud_endpoints;
 use berth_executors::policy::{HostPath, Policy};
+use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
-use berth_types::assignment::Volume;
+use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
+use berth_types::id::AttemptHandle;
 use berth_types::job_spec::SecurityOptions;
 use berth_types::reason::{EndReason, FailureSource};
 
@@ -180,6 +183,37 @@ fn shared_memory_counts_against_memory_limit() {
     let mut launch = script(&fixture, A, "head -c 200M /dev/zero > /dev/shm/fill; exec sleep 300");
     launch.params.limits.memory_max = Some(32 << 20);
     assert_eq!(agent.run_to_completion(&launch).reason, EndReason::OomKilled);
+}
+
+#[test]
+fn task_cannot_fill_the_tmpfs_for_secrets() {
+    #[derive(Debug)]
+    struct LargeSecret;
+    impl SecretSource for LargeSecret {
+        fn fetch(&self, _: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+            Ok(vec![("pw".into(), "x".repeat(64 << 10))])
+        }
+    }
+    let Some((mut fixture, agent)) = privileged_fixture() else { return };
+    drop(agent);
+    let tmpfs = fixture.path().join("secrets");
+    fixture.secrets = Secrets::new(tmpfs.clone(), Some(Arc::new(LargeSecret)));
+    let mut agent = fixture.start();
+    let with_secret = |copies: usize| {
+        let text = "file=$(readlink pw); dir=$(dirname $file); wc -c < pw; chmod -R u+w $dir; \
+                    for path in $file $dir/x; do ! (echo >> $path) || exit; done";
+        let mut launch = script(&fixture, A, text);
+        let source = FileSource::SecretText(vec![Part::Secret("pw".into()); copies]);
+        launch.params.files = vec![LaunchFile { path: "pw".into(), executable: false, source }];
+        launch
+    };
+    let (huge, writer) = (with_secret(5_000), with_secret(1));
+    agent.executor.start(huge.clone());
+    assert!(agent.wait_ended(&huge).reason.text().contains("used up its share"));
+    let end = agent.run_to_completion(&writer);
+    berth_executors::secrets::unmount(&tmpfs);
+    assert_eq!(fixture.read_log(&writer, Stream::Stdout), b"65536\n");
+    assert_eq!(end.reason, EndReason::Succeeded);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use berth_executors::exec::{Config, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Launch, Program};
 use berth_executors::networks;
 use berth_executors::policy::Policy;
+use berth_executors::secrets::Secrets;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
@@ -33,6 +34,7 @@ thread_local! {
 
 #[derive(Debug)]
 pub(crate) struct ExecFixture {
+    pub(crate) secrets: Secrets,
     dir: tempfile::TempDir,
     dirs: AttemptDirs,
     pub(crate) cgroup_root: String,
@@ -50,6 +52,7 @@ impl ExecFixture {
         let cgroup_root = format!("berth-test-{}-{number}", std::process::id());
         let dirs = AttemptDirs::new(dir.path().to_owned());
         ExecFixture {
+            secrets: Secrets::new("/nowhere".into(), None),
             dir,
             dirs,
             cgroup_root,
@@ -76,7 +79,7 @@ impl ExecFixture {
 
     pub(crate) fn exec(&self, sink: EventSink) -> ExecExecutor {
         let config = Config {
-            secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
+            secrets: self.secrets.clone(),
             shim_program: env!("CARGO_BIN_EXE_berth-shim").into(),
             transfer_program: None,
             cgroup_root: self.cgroup_root.clone(),

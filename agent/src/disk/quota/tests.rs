@@ -7,6 +7,10 @@ fn named(sizes: &[u64]) -> Vec<(u64, String)> {
     sizes.iter().map(|size| (size << 20, size.to_string())).collect()
 }
 
+fn run_dirs(sizes: &[u64]) -> Vec<(u64, Leftover)> {
+    named(sizes).into_iter().map(|(bytes, name)| (bytes, Leftover::RunDir(name))).collect()
+}
+
 fn attempts(sizes: &[u64]) -> Vec<(u64, AttemptHandle)> {
     sizes.iter().map(|size| (size << 20, AttemptHandle(*size))).collect()
 }
@@ -28,20 +32,23 @@ fn enforce_fixed<const N: usize>(usages: [TenantUsage; N]) -> Actions {
 #[test]
 fn tenant_within_quota_is_unaffected() {
     assert!(
-        enforce_fixed([TenantUsage { finished: named(&[30]), attempts: attempts(&[30]), ..volume(40) }])
+        enforce_fixed([TenantUsage { finished: run_dirs(&[30]), attempts: attempts(&[30]), ..volume(40) }])
             .is_empty()
     );
 }
 
 #[test]
 fn deletes_largest_finished_run_dirs_if_sufficient() {
-    let usage = TenantUsage { finished: named(&[5, 40, 10]), attempts: attempts(&[20]), ..volume(60) };
-    assert_eq!(enforce_fixed([usage]), Actions { delete: vec!["40".into()], ..Actions::default() });
+    let usage = TenantUsage { finished: run_dirs(&[5, 40, 10]), attempts: attempts(&[20]), ..volume(60) };
+    assert_eq!(
+        enforce_fixed([usage]),
+        Actions { delete: vec![Leftover::RunDir("40".into())], ..Actions::default() }
+    );
 }
 
 #[test]
 fn stops_only_the_runaway_task() {
-    let usage = TenantUsage { finished: named(&[5]), attempts: attempts(&[2, 90]), ..volume(20) };
+    let usage = TenantUsage { finished: run_dirs(&[5]), attempts: attempts(&[2, 90]), ..volume(20) };
     assert_eq!(enforce_fixed([usage]), Actions { stop: vec![AttemptHandle(90)], ..Actions::default() });
 }
 
@@ -88,7 +95,8 @@ fn default_quota_applies_only_when_space_is_low() {
 fn default_quota_frees_only_the_deficit_from_finished_runs_first() {
     // On a 1,000 MiB disk, a tenant has one volume, finished runs of 5 MiB each, and a task that uses 5 MiB.
     let deleted_stopped_blocked = |size, runs| {
-        let usage = TenantUsage { finished: named(&vec![5; runs]), attempts: attempts(&[5]), ..volume(size) };
+        let usage =
+            TenantUsage { finished: run_dirs(&vec![5; runs]), attempts: attempts(&[5]), ..volume(size) };
         let space =
             Space { bytes: 1000 << 20, free: (1000 << 20) - usage.bytes(), inodes: 0, free_inodes: 0 };
         let quota =
@@ -105,7 +113,7 @@ fn default_quota_frees_only_the_deficit_from_finished_runs_first() {
 #[test]
 fn full_disk_reduces_largest_tenant_first() {
     let running = TenantUsage { attempts: attempts(&[50]), ..TenantUsage::default() };
-    let finished = TenantUsage { finished: named(&[40]), ..TenantUsage::default() };
+    let finished = TenantUsage { finished: run_dirs(&[40]), ..TenantUsage::default() };
     assert_eq!(
         relieve_full_disk(&tenants([finished, running]), 10 << 20, false),
         Actions { stop: vec![AttemptHandle(50)], ..Actions::default() }
@@ -128,11 +136,20 @@ fn small_tenant_is_exempt_until_reserve_is_exhausted() {
 #[test]
 fn keeps_unknown_run_dirs_unless_they_fill_the_disk() {
     let with_unknown_runs = |tenant: &[u64]| {
-        let mut all = tenants([TenantUsage { finished: named(tenant), ..TenantUsage::default() }]);
-        all.insert(Owner::UnknownRuns, TenantUsage { finished: named(&[70, 80]), ..TenantUsage::default() });
+        let mut all = tenants([TenantUsage { finished: run_dirs(tenant), ..TenantUsage::default() }]);
+        all.insert(
+            Owner::UnknownRuns,
+            TenantUsage { finished: run_dirs(&[70, 80]), ..TenantUsage::default() },
+        );
         all
     };
     assert!(enforce(&with_unknown_runs(&[20]), FIXED_QUOTA).is_empty());
-    assert_eq!(relieve_full_disk(&with_unknown_runs(&[90]), 10 << 20, false).delete, ["90"]);
-    assert_eq!(relieve_full_disk(&with_unknown_runs(&[20]), 10 << 20, false).delete, ["80"]);
+    assert_eq!(
+        relieve_full_disk(&with_unknown_runs(&[90]), 10 << 20, false).delete,
+        [Leftover::RunDir("90".into())]
+    );
+    assert_eq!(
+        relieve_full_disk(&with_unknown_runs(&[20]), 10 << 20, false).delete,
+        [Leftover::RunDir("80".into())]
+    );
 }

@@ -12,6 +12,7 @@ use super::{Driver, Request};
 use crate::disk::quota::LARGE;
 use crate::disk::{TRASH, measure, trash};
 use crate::inventory::disk_shortage;
+use crate::runtime::disk_quota;
 use crate::supervisor::Input;
 
 /// Number of cleanups between size measurements of the directories of attempts that the servers no longer
@@ -32,7 +33,7 @@ impl Driver {
         let deps = &self.deps;
         let is_due = self.cleanup_count.is_multiple_of(MEASURE_EVERY);
         self.cleanup_count += 1;
-        let (limited, forgotten) = (deps.supervisor.disk_limited_dirs(), deps.supervisor.forgotten_dirs());
+        let limited = deps.supervisor.disk_limited_dirs();
         let (data_dir, users, started) =
             (deps.config.data_dir.clone(), deps.supervisor.disk_users(), Instant::now());
         let (handle, stop, stuck) = (deps.handle.clone(), deps.tasks.token(), deps.metrics.stuck());
@@ -41,12 +42,15 @@ impl Driver {
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
             send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &stop)));
             if is_due {
-                let sizes = forgotten.iter().map(|(attempt, dir)| (*attempt, measure::bytes_in(dir, &stop)));
+                let sizes = users
+                    .forgotten
+                    .iter()
+                    .map(|(attempt, (dir, _))| (*attempt, measure::bytes_in(dir, &stop)));
                 send(Input::Sizes(sizes.collect()));
             }
             stuck.set(i64::try_from(trash::empty(&data_dir.join(TRASH), stop).stuck).unwrap_or(i64::MAX));
-            free_space(
-                forgotten.iter().map(|(_, dir)| dir.join(TASK_DIR)),
+            let has_deleted = free_space(
+                users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR)),
                 || {
                     disk_shortage(&data_dir).is_some()
                         || quotas.as_ref().is_some_and(|quotas| quotas.missing_bytes() > 0)
@@ -54,8 +58,12 @@ impl Driver {
                 &stop,
             );
             let Some(quotas) = quotas.as_mut() else { return };
+            if has_deleted {
+                quotas.clear_sizes();
+            }
             let actions = quotas.evaluate(&users, &stop);
             send(Input::QuotaExceeded { blocked: actions.blocked.clone(), stop: actions.stop.clone() });
+            send(disk_quota::evictions(&actions));
             quotas.reclaim(&actions, &users, &stop);
             if !actions.is_empty() || quotas.missing_bytes() > 0 {
                 // Wait longer before the next cleanup if this one was slow. The send only fails during
@@ -72,16 +80,23 @@ impl Driver {
 }
 
 /// While the disk is full, empties the private directories of finished tasks, largest first, and keeps their
-/// logs. Otherwise one task could block the node for the whole log retention period.
-fn free_space(dirs: impl Iterator<Item = PathBuf>, is_full: impl Fn() -> bool, stop: &impl Fn() -> bool) {
+/// logs. Otherwise one task could block the node for the whole log retention period. Returns true if it
+/// may have deleted anything.
+fn free_space(
+    dirs: impl Iterator<Item = PathBuf>,
+    is_full: impl Fn() -> bool,
+    stop: &impl Fn() -> bool,
+) -> bool {
     let sizes = dirs.take_while(|_| is_full()).map(|dir| (measure::charged_bytes(&dir, PER_FILE, stop), dir));
     let mut large: Vec<(u64, PathBuf)> = sizes.filter(|(bytes, _)| *bytes >= LARGE).collect();
     large.sort();
+    let has_large = !large.is_empty();
     while let Some((_, dir)) = large.pop().filter(|_| is_full()) {
         tracing::warn!(dir = %dir.display(), "the disk is full: deleting the files of a finished task");
         // Delete in place, because a rename into the trash may need free space.
         trash::empty(&dir, stop);
     }
+    has_large
 }
 
 #[cfg(test)]

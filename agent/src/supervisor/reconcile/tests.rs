@@ -44,8 +44,13 @@ fn observed() -> Attempts {
     attempts.insert(AttemptHandle(1), running(1));
     attempts.insert(AttemptHandle(2), Attempt { stopping: true, ..running(2) });
     attempts.insert(AttemptHandle(3), ended(3));
-    let forgotten =
-        Forgotten { name: "a4".into(), kind: ExecutorKind::Fake, at: Timestamp(1), failed: false };
+    let forgotten = Forgotten {
+        name: "a4".into(),
+        tenant: "t".into(),
+        kind: ExecutorKind::Fake,
+        at: Timestamp(1),
+        failed: false,
+    };
     attempts.insert_forgotten(AttemptHandle(4), forgotten);
     attempts
 }

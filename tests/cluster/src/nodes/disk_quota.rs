@@ -60,6 +60,18 @@ fn full_volume_is_kept_and_blocks_node_only_for_its_tenant() {
 }
 
 #[test]
+fn volume_that_takes_all_inodes_blocks_node_only_for_its_tenant() {
+    with_small_node(async |cluster, disk| {
+        let reserve = disk.join("reserve-inodes");
+        until("the reserve", TIMEOUT, async || Ok(reserve.exists().then_some(()))).await?;
+        let script = "cd /data; seq 5000 | xargs touch 2> /dev/null; sleep 600";
+        let fills = start(cluster, with_volume(job(GREEDY, script)?, false)).await?;
+        check_result(cluster, &fills, EndReason::DiskExceeded).await?;
+        check_other_tenant_works(cluster).await.map(drop)
+    });
+}
+
+#[test]
 fn non_volume_files_are_reclaimed_automatically() {
     with_small_node(async |cluster, disk| {
         let innocent = check_other_tenant_works(cluster).await?;

@@ -1,0 +1,126 @@
+//! Divides the secrets tmpfs among tenants (`docs/adr/0086`).
+//!
+//! Tasks cannot write to the tmpfs, so the space that an attempt needs is known before it starts. A tenant may
+//! use as much as it leaves free: half of the tmpfs if it is alone, and a second tenant half of the rest.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use berth_shim::launch::secrets::{SecretDir, SecretValues};
+use berth_types::assignment::{FileSource, Launch, Part, Program};
+
+use super::SecretError;
+
+/// Size of the tmpfs, in bytes.
+pub(super) const TMPFS_BYTES: u64 = 256 << 20;
+/// The bytes that tenants can be charged for. The rest is for the agent's own files.
+const CAPACITY: u64 = TMPFS_BYTES / 4 * 3;
+/// Files in a tmpfs take whole pages.
+const PAGE_BYTES: u64 = 4 << 10;
+/// Allowance for the tokens of node identities, which the agent adds to a transfer's secrets.
+const TOKEN_BYTES: u64 = 32 << 10;
+/// The file in an attempt's secrets directory from which a restarted agent reads its [`Charge`].
+const CHARGE_FILE: &str = "charge";
+
+/// The space that one attempt takes.
+#[derive(Debug)]
+pub(super) struct Charge {
+    tenant: String,
+    bytes: u64,
+}
+
+impl Charge {
+    /// Computes the size of an attempt's values and files, without substituting the values.
+    pub(super) fn of(launch: &Launch, SecretValues(values): &SecretValues) -> Charge {
+        let lengths: HashMap<&String, usize> =
+            values.iter().map(|(name, value)| (name, value.len())).collect();
+        let length = |part: &Part| match part {
+            Part::Text(text) => text.len() as u64,
+            Part::Secret(name) => lengths.get(name).map_or(0, |length| *length as u64),
+        };
+        let files = launch.files.iter().filter_map(|file| match &file.source {
+            FileSource::SecretText(parts) => Some(parts.iter().map(length).sum()),
+            FileSource::Text(_) | FileSource::Download { .. } => None,
+        });
+        // Escaping can double the length of a value.
+        let stored: u64 = values.iter().map(|(name, value)| 2 * (name.len() + value.len()) as u64).sum();
+        let tokens = if launch.program == Program::Transfer { TOKEN_BYTES } else { 0 };
+        let sizes = files.chain([stored, tokens]).map(|bytes: u64| (bytes / PAGE_BYTES + 1) * PAGE_BYTES);
+        Charge { tenant: launch.labels.tenant.clone(), bytes: sizes.sum() }
+    }
+
+    pub(super) fn save(&self, dir: &SecretDir) -> std::io::Result<()> {
+        dir.write_private(CHARGE_FILE, format!("{} {}", self.bytes, self.tenant).as_bytes())
+    }
+
+    fn load(dir: &Path) -> Option<Charge> {
+        let text = fs::read_to_string(dir.join(CHARGE_FILE)).ok()?;
+        let (bytes, tenant) = text.split_once(' ')?;
+        Some(Charge { tenant: tenant.to_owned(), bytes: bytes.parse().ok()? })
+    }
+}
+
+/// The charges of all attempts, by secrets directory.
+#[derive(Debug, Default)]
+pub(super) struct Shares(HashMap<PathBuf, Charge>);
+
+impl Shares {
+    /// Reads the charges of the attempts that have secrets in `tmpfs`.
+    pub(super) fn load(tmpfs: &Path) -> Shares {
+        let dirs = fs::read_dir(tmpfs).into_iter().flatten().flatten().map(|entry| entry.path());
+        Shares(dirs.filter_map(|dir| Charge::load(&dir).map(|charge| (dir, charge))).collect())
+    }
+
+    /// Checks that a charge fits into its tenant's share.
+    pub(super) fn check(&self, new: &Charge) -> Result<(), SecretError> {
+        let all = || self.0.values().chain([new]);
+        let total: u64 = all().map(|charge| charge.bytes).sum();
+        let own: u64 = all().filter(|charge| charge.tenant == new.tenant).map(|charge| charge.bytes).sum();
+        if own <= CAPACITY.saturating_sub(total) { Ok(()) } else { Err(SecretError::OverShare) }
+    }
+
+    pub(super) fn insert(&mut self, dir: &SecretDir, charge: Charge) {
+        self.0.insert(dir.0.clone(), charge);
+    }
+
+    pub(super) fn remove(&mut self, dir: &Path) {
+        self.0.remove(dir);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::assignment::LaunchFile;
+    use berth_types::fixtures::test_launch;
+
+    use super::*;
+
+    /// Returns the charge for a file that repeats a secret of 64 KiB.
+    fn charge(tenant: &str, copies: usize) -> Charge {
+        let mut launch = test_launch(Program::Exec { command: Vec::new(), image: None });
+        let source = FileSource::SecretText(vec![Part::Secret("pw".into()); copies]);
+        launch.files = vec![LaunchFile { path: "pw".into(), executable: false, source }];
+        launch.labels.tenant = tenant.to_owned();
+        Charge::of(&launch, &SecretValues(vec![("pw".into(), "x".repeat(64 << 10))]))
+    }
+
+    #[test]
+    fn tenant_that_fills_its_share_leaves_space_for_others_even_after_a_restart() {
+        let tmpfs = tempfile::tempdir().unwrap();
+        let mut shares = Shares::default();
+        assert_eq!(shares.check(&charge("evil", 70_000)), Err(SecretError::OverShare));
+        let dir = |number: usize| SecretDir(tmpfs.path().join(number.to_string()));
+        while shares.check(&charge("evil", 16)).is_ok() {
+            let dir = dir(shares.0.len());
+            dir.create(&SecretValues::default()).unwrap();
+            charge("evil", 16).save(&dir).unwrap();
+            shares.insert(&dir, charge("evil", 16));
+        }
+        let mut shares = Shares::load(tmpfs.path());
+        assert_eq!(shares.check(&charge("evil", 16)), Err(SecretError::OverShare));
+        assert_eq!(shares.check(&charge("good", 16)), Ok(()));
+        shares.remove(&dir(0).0);
+        assert_eq!(shares.check(&charge("evil", 16)), Ok(()));
+    }
+}
