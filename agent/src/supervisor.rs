@@ -203,12 +203,21 @@ impl Supervisor {
 
     /// Returns the location of an attempt's logs, or `None` if this node has none.
     pub fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
-        let (name, kind, finished) = match (self.attempts.get(attempt), self.attempts.forgotten(attempt)) {
-            (Some(known), _) => (&known.name, known.kind()?, !known.is_live()),
-            (None, Some(Forgotten { name, kind, .. })) => (name, *kind, true),
-            (None, None) => return None,
-        };
-        Some(AttemptLocation { name: name.clone(), dir: self.dir(name), kind, finished })
+        let (name, tenant, kind, finished) =
+            match (self.attempts.get(attempt), self.attempts.forgotten(attempt)) {
+                (Some(known), _) => {
+                    (&known.name, &known.launch.as_ref()?.labels.tenant, known.kind()?, !known.is_live())
+                }
+                (None, Some(Forgotten { name, tenant, kind, .. })) => (name, tenant, *kind, true),
+                (None, None) => return None,
+            };
+        Some(AttemptLocation {
+            name: name.clone(),
+            tenant: tenant.clone(),
+            dir: self.dir(name),
+            kind,
+            finished,
+        })
     }
 
     /// Returns the attempts that may have new log output: those that the server tracks, plus those that it

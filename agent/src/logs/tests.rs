@@ -31,7 +31,13 @@ fn server() -> LogServer {
 }
 
 pub(crate) fn located(dir: &Path, finished: bool) -> AttemptLocation {
-    AttemptLocation { name: "a".to_owned(), dir: dir.to_owned(), kind: ExecutorKind::Exec, finished }
+    AttemptLocation {
+        name: "a".to_owned(),
+        tenant: "t".to_owned(),
+        dir: dir.to_owned(),
+        kind: ExecutorKind::Exec,
+        finished,
+    }
 }
 
 fn open(credit: u64) -> LogOpen {

@@ -95,6 +95,7 @@ pub enum Output {
 pub struct AttemptLocation {
     /// The attempt's name, which is unique on the node.
     pub name: String,
+    pub tenant: String,
     pub dir: PathBuf,
     pub kind: ExecutorKind,
     /// If true, the attempt's logs are complete.

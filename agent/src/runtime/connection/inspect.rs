@@ -23,7 +23,7 @@ use berth_shim::progress::Progress;
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ExecutorKind;
 use futures_util::StreamExt;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -34,11 +34,14 @@ use crate::clock::Now;
 use crate::runtime::AgentHandle;
 use crate::supervisor::AttemptLocation;
 use crate::task_files::{self, Roots};
+use slots::Slots;
 
-/// Maximum number of concurrent exec sessions.
-const MAX_EXECS: usize = 64;
+mod slots;
+
+/// Maximum number of concurrent exec sessions. A tenant gets at most half of this and of the next limit.
+const MAX_EXECS: usize = 128;
 /// Maximum number of concurrent file requests. Usage requests have a separate limit of the same size.
-const MAX_READS: usize = 16;
+const MAX_READS: usize = 32;
 /// Time allowed for terminating the process after the client disconnects.
 const EXEC_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of tasks whose usage is read concurrently.
@@ -53,9 +56,9 @@ pub(crate) struct InspectHandler {
     pub(crate) inspectors: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
     /// The parent of all run directories.
     pub(crate) run_dirs: PathBuf,
-    permits: Arc<Semaphore>,
-    file_permits: Arc<Semaphore>,
-    usage_permits: Arc<Semaphore>,
+    execs: Slots,
+    file_reads: Slots,
+    usage_reads: Slots,
 }
 
 type ResponseSender = mpsc::Sender<InspectionFrame>;
@@ -66,10 +69,8 @@ impl InspectHandler {
         inspectors: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
         run_dirs: PathBuf,
     ) -> InspectHandler {
-        let permits = |size| Arc::new(Semaphore::new(size));
-        let (permits, file_permits, usage_permits) =
-            (permits(MAX_EXECS), permits(MAX_READS), permits(MAX_READS));
-        InspectHandler { handle, inspectors, run_dirs, permits, file_permits, usage_permits }
+        let [execs, file_reads, usage_reads] = [MAX_EXECS, MAX_READS, MAX_READS].map(Slots::new);
+        InspectHandler { handle, inspectors, run_dirs, execs, file_reads, usage_reads }
     }
 
     /// Serves one request until either side closes it.
@@ -83,16 +84,17 @@ impl InspectHandler {
                 return tracing::debug!(code = ?status.code(), reason = status.message(), "the inspection client disconnected");
             }
         };
-        let permits = match open.purpose {
-            Some(Purpose::Files(_)) => &self.file_permits,
-            Some(Purpose::Measure(_)) => &self.usage_permits,
-            Some(Purpose::Exec(_)) | None => &self.permits,
+        let (slots, tenant) = match &open.purpose {
+            Some(Purpose::Exec(exec)) => (&self.execs, self.tenant_of(exec.attempt).await),
+            Some(Purpose::Files(files)) => (&self.file_reads, self.tenant_of(files.attempt).await),
+            // Usage requests are short, and can cover several tenants.
+            Some(Purpose::Measure(_)) | None => (&self.usage_reads, String::new()),
         };
-        let result = match Arc::clone(permits).try_acquire_owned() {
-            Err(_) => {
+        let result = match slots.take(tenant) {
+            None => {
                 Err(unavailable("too many concurrent exec, file or usage requests on the node".to_owned()))
             }
-            Ok(_permit) => match open.purpose {
+            Some(_slot) => match open.purpose {
                 Some(Purpose::Exec(exec)) => self.exec(exec, &mut inputs, &responses).await,
                 Some(Purpose::Files(files)) => self.read_files(files, &responses).await,
                 Some(Purpose::Measure(measure)) => self.measure(measure, &responses).await,
@@ -106,6 +108,11 @@ impl InspectHandler {
         // responses in flight.
         drop(responses);
         while let Ok(Some(_)) = inputs.message().await {}
+    }
+
+    /// Returns the tenant of an attempt, or an empty name if the attempt is unknown.
+    async fn tenant_of(&self, attempt: u64) -> String {
+        self.handle.locate(AttemptHandle(attempt)).await.map(|location| location.tenant).unwrap_or_default()
     }
 
     /// Returns the location and the inspector of a running attempt.
