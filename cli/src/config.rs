@@ -35,6 +35,18 @@ pub(crate) struct Settings {
     pub(crate) log: telemetry::Config,
 }
 
+impl Settings {
+    /// Returns the node policy, with the ports that these settings assign to Berth.
+    pub(crate) fn node_policy(&self) -> Policy {
+        let Settings { server, agent, .. } = self;
+        let listeners = [server.listen, server.peer_listen, server.metrics_listen, agent.metrics_listen];
+        let listeners = listeners.into_iter().chain(server.ui_listen).map(|address| address.port());
+        let servers =
+            agent.servers.iter().filter_map(|address| address.rsplit_once(':')?.1.parse::<u16>().ok());
+        Policy { berth_ports: listeners.chain(servers).collect(), ..self.policy.clone() }
+    }
+}
+
 impl Sections for Settings {
     const OPTIONAL: &'static [(&'static str, Kind)] = &[
         ("server.advertise", Kind::String),
@@ -61,7 +73,6 @@ impl Sections for Settings {
         ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
         ("agent.docker_socket", Kind::String),
-        ("agent.registry_auth_file", Kind::String),
         ("agent.resources", Kind::Map),
         ("agent.attributes", Kind::Map),
         ("policy.image_dir", Kind::String),

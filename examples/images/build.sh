@@ -1,5 +1,6 @@
 #!/bin/sh
 # Builds the images for the container examples. Usage: build.sh [NAME...], such as build.sh python nginx.
+# Outside `berth dev`, the node's policy must offer them: images = [{ name = "berth-example-*" }]
 set -e
 cd "$(dirname "$0")"
 if ! docker image inspect debian:12 > /dev/null 2>&1 && ! docker pull debian:12; then

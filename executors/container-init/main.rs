@@ -2,12 +2,17 @@
 //! (`docs/adr/0062`), like the init of the `exec` sandbox. See pid_namespaces(7).
 //!
 //! ```text
-//! init SIGNAL all|main PATH... -- ARGUMENT...
+//! init supervise SIGNAL all|main STOPPED_MARKER EXITED_MARKER WORK_DIR COMMAND...
+//! init enter WORK_DIR COMMAND...
 //! ```
 //!
-//! It runs the first `PATH` that exists, and exits with the task's exit code, or 128 plus the number of the
-//! signal that killed it. SIGTERM is the request to stop: the init sends the signal numbered `SIGNAL` to all
-//! processes or to the main one, and from then on exits only after the last process has.
+//! Both forms run `COMMAND` in `WORK_DIR`. The engine would enter that directory as root, whereas this program
+//! has only the task's permissions (`docs/adr/0088`). `enter` does nothing else, and serves `berth exec`.
+//!
+//! `supervise` exits with the task's exit code, or 128 plus the number of the signal that killed it. SIGTERM is
+//! the request to stop: the init sends the signal numbered `SIGNAL` to all processes or to the main one, and
+//! from then on exits only after the last process has. The markers record what an exit code cannot.
+//! The init creates the first if the request came from outside the container, and the second when it exits.
 //!
 //! The program must run in any image, so it is statically linked and uses no C library. `build.rs` compiles it.
 
@@ -16,15 +21,18 @@
 #![no_builtins]
 
 use core::arch::{asm, global_asm};
+use core::mem::MaybeUninit;
 
 /// System call numbers.
 #[cfg(target_arch = "x86_64")]
 mod number {
+    pub const CHDIR: usize = 80;
     pub const CLONE: usize = 56;
     pub const EXECVE: usize = 59;
     pub const EXIT_GROUP: usize = 231;
     pub const GETPID: usize = 39;
     pub const KILL: usize = 62;
+    pub const MKDIRAT: usize = 258;
     pub const RT_SIGPROCMASK: usize = 14;
     pub const RT_SIGTIMEDWAIT: usize = 128;
     pub const SETPGID: usize = 109;
@@ -36,11 +44,13 @@ mod number {
 /// System call numbers.
 #[cfg(target_arch = "aarch64")]
 mod number {
+    pub const CHDIR: usize = 49;
     pub const CLONE: usize = 220;
     pub const EXECVE: usize = 221;
     pub const EXIT_GROUP: usize = 94;
     pub const GETPID: usize = 172;
     pub const KILL: usize = 129;
+    pub const MKDIRAT: usize = 34;
     pub const RT_SIGPROCMASK: usize = 135;
     pub const RT_SIGTIMEDWAIT: usize = 137;
     pub const SETPGID: usize = 154;
@@ -58,6 +68,12 @@ const STDERR: usize = 2;
 const ENOENT: isize = -2;
 const ENOEXEC: isize = -8;
 const ECHILD: isize = -10;
+const EACCES: isize = -13;
+const ENOTDIR: isize = -20;
+const AT_FDCWD: isize = -100;
+const PATH_MAX: usize = 4096;
+/// The `si_code` of a signal that was sent with kill(2).
+const SI_USER: i32 = 0;
 /// As the PID argument of kill(2) and wait4(2), selects every process.
 const EVERY_PROCESS: isize = -1;
 const ALL_SIGNALS: u64 = u64::MAX;
@@ -68,6 +84,32 @@ const EXIT_NOT_FOUND: usize = 127;
 /// A NUL-terminated string.
 type Text = *const u8;
 
+/// The `siginfo_t` of sigaction(2).
+#[repr(C, align(8))]
+struct SignalInfo {
+    number: i32,
+    errno: i32,
+    code: i32,
+    padding: i32,
+    /// The sender's PID, or 0 if the sender is outside the container.
+    sender: i32,
+    rest: [i32; 27],
+}
+
+struct Signal {
+    /// The signal's number, or an error.
+    number: isize,
+    is_from_outside: bool,
+}
+
+struct Supervision {
+    task: isize,
+    stop_signal: isize,
+    stop_target: isize,
+    stopped_marker: Text,
+    exited_marker: Text,
+}
+
 // The kernel starts a program with the argument count, the arguments and the environment on its stack.
 #[cfg(target_arch = "x86_64")]
 global_asm!(".globl _start", "_start:", "mov rdi, rsp", "call {}", sym start);
@@ -77,33 +119,52 @@ global_asm!(".globl _start", "_start:", "mov x0, sp", "bl {}", sym start);
 /// # Safety
 /// `stack` must be the initial stack pointer of a process whose arguments follow the usage above.
 unsafe extern "C" fn start(stack: *mut usize) -> ! {
-    // SAFETY: getpid(2) takes no arguments.
-    if unsafe { syscall(number::GETPID, 0, 0, 0, 0) } != 1 {
-        // Anywhere else, signaling every process would reach processes that do not belong to the task.
-        fail("berth: the container's init must be PID 1\n", EXIT_NOT_EXECUTABLE);
-    }
-    set_blocked_signals(ALL_SIGNALS);
     // SAFETY: the stack holds the count, that many arguments, a null pointer and the environment. Without
     // `CLONE_VM`, clone(2) gives the child its own copy of the address space.
     unsafe {
         let arguments = stack.add(1).cast::<Text>();
-        let (stop_signal, main_only) = (parse_number(*arguments.add(1)), **arguments.add(2) == b'm');
+        let environment = arguments.add(*stack + 1);
+        if **arguments.add(1) == b'e' {
+            run(arguments.add(2), environment);
+        }
+        if syscall(number::GETPID, 0, 0, 0, 0) != 1 {
+            // Anywhere else, signaling every process would reach processes that do not belong to the task.
+            fail("berth: the container's init must be PID 1\n", EXIT_NOT_EXECUTABLE);
+        }
+        set_blocked_signals(ALL_SIGNALS);
         match syscall(number::CLONE, SIGCHLD as usize, 0, 0, 0) {
-            0 => exec(arguments.add(3), arguments.add(*stack + 1)),
-            task @ 1.. => supervise(task, stop_signal, if main_only { task } else { EVERY_PROCESS }),
+            0 => {
+                set_blocked_signals(0);
+                // Give the task its own process group, so that signaling that group does not signal the init.
+                syscall(number::SETPGID, 0, 0, 0, 0);
+                // Keep new files in shared host directories private to the tenant.
+                syscall(number::UMASK, 0o027, 0, 0, 0);
+                run(arguments.add(6), environment)
+            }
+            task @ 1.. => supervise(&Supervision {
+                task,
+                stop_signal: parse_number(*arguments.add(2)),
+                stop_target: if **arguments.add(3) == b'm' { task } else { EVERY_PROCESS },
+                stopped_marker: *arguments.add(4),
+                exited_marker: *arguments.add(5),
+            }),
             _ => fail("berth: cannot create the task's process\n", EXIT_NOT_EXECUTABLE),
         }
     }
 }
 
 /// Forwards signals and reaps processes until the task has finished.
-fn supervise(task: isize, stop_signal: isize, stop_target: isize) -> ! {
+fn supervise(&Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker }: &Supervision) -> ! {
     let (mut stopping, mut exit_code) = (false, None);
     loop {
-        match wait_for_signal() {
+        let signal = wait_for_signal();
+        match signal.number {
             SIGTERM if stopping => {}
             SIGTERM => {
                 stopping = true;
+                if signal.is_from_outside {
+                    create_dir(stopped_marker);
+                }
                 kill(stop_target, stop_signal);
             }
             SIGCHLD => {
@@ -115,50 +176,147 @@ fn supervise(task: isize, stop_signal: isize, stop_target: isize) -> ! {
                     }
                 };
                 if let Some(code) = exit_code.filter(|_| !stopping || !has_children) {
+                    create_dir(exited_marker);
                     exit(code);
                 }
             }
-            signal @ 1.. if exit_code.is_none() => kill(task, signal),
+            number @ 1.. if exit_code.is_none() => kill(task, number),
             _ => {}
         }
     }
 }
 
-/// Runs the first of `paths` that can be executed, like execvp(3).
+/// Enters a directory and runs a command there, searching `PATH` like execvp(3).
 ///
 /// # Safety
-/// `paths` must be followed by `--`, at least one argument and a null pointer. `environment` must end with a
-/// null pointer.
-unsafe fn exec(mut paths: *mut Text, environment: *const Text) -> ! {
-    set_blocked_signals(0);
+/// `arguments` must hold the directory, at least one word of the command and a null pointer, all in writable
+/// memory. `environment` must end with a null pointer.
+unsafe fn run(arguments: *mut Text, environment: *const Text) -> ! {
+    let mut buffer = MaybeUninit::<[u8; PATH_MAX]>::uninit();
+    let path = buffer.as_mut_ptr().cast::<u8>();
     let mut is_missing = true;
-    // SAFETY: guaranteed by the caller.
+    // SAFETY: guaranteed by the caller. `path` is written only after checking that the text fits.
     unsafe {
-        // Give the task its own process group, so that signaling that group does not signal the init.
-        syscall(number::SETPGID, 0, 0, 0, 0);
-        // Keep new files in shared host directories private to the tenant.
-        syscall(number::UMASK, 0o027, 0, 0, 0);
-        let mut separator = paths;
-        while !(**separator == b'-' && *(*separator).add(1) == b'-' && *(*separator).add(2) == 0) {
-            separator = separator.add(1);
-        }
-        let arguments = separator.add(1);
-        while paths != separator {
-            let error = syscall(number::EXECVE, *paths as usize, arguments as usize, environment as usize, 0);
-            is_missing &= error == ENOENT;
-            if error == ENOEXEC {
-                // The file is a script without a `#!` line.
-                (*separator, *arguments) = (c"/bin/sh".as_ptr().cast(), *paths);
-                syscall(number::EXECVE, *separator as usize, separator as usize, environment as usize, 0);
+        enter((*arguments).cast_mut());
+        let command = arguments.add(1);
+        let (program, program_length) = (*command, length_before(*command, 0));
+        let has_slash = length_before(program, b'/') < program_length;
+        let mut dirs = if has_slash { c"".as_ptr().cast() } else { search_path(environment) };
+        loop {
+            let dir_length = length_before(dirs, b':');
+            if dir_length + 1 + program_length < PATH_MAX && (has_slash || dir_length > 0) {
+                let name = if has_slash { path } else { append(append(path, dirs, dir_length), c"/".as_ptr().cast(), 1) };
+                append(name, program, program_length + 1);
+                let error = syscall(number::EXECVE, path as usize, command as usize, environment as usize, 0);
+                is_missing &= error == ENOENT || error == ENOTDIR;
+                if error == ENOEXEC {
+                    // The file is a script without a `#!` line.
+                    (*arguments, *command) = (c"/bin/sh".as_ptr().cast(), path.cast_const());
+                    syscall(number::EXECVE, *arguments as usize, arguments as usize, environment as usize, 0);
+                    break;
+                }
+            }
+            if *dirs.add(dir_length) == 0 {
                 break;
             }
-            paths = paths.add(1);
+            dirs = dirs.add(dir_length + 1);
         }
     }
     if is_missing {
         fail("berth: cannot run the command: it or its interpreter does not exist\n", EXIT_NOT_FOUND)
     }
     fail("berth: cannot run the command: it is not executable\n", EXIT_NOT_EXECUTABLE)
+}
+
+/// Enters `dir`, and creates it first if necessary. Exits on failure.
+///
+/// # Safety
+/// `dir` must be a writable, NUL-terminated string.
+unsafe fn enter(dir: *mut u8) {
+    // SAFETY: every access is within the string.
+    unsafe {
+        let length = length_before(dir, 0);
+        if syscall(number::CHDIR, dir as usize, 0, 0, 0) == 0 {
+            return;
+        }
+        let mut end = 1;
+        while end < length {
+            if *dir.add(end) == b'/' {
+                *dir.add(end) = 0;
+                create_dir(dir);
+                *dir.add(end) = b'/';
+            }
+            end += 1;
+        }
+        create_dir(dir);
+        let cause = match syscall(number::CHDIR, dir as usize, 0, 0, 0) {
+            0 => return,
+            EACCES => ": permission denied",
+            ENOENT => ": it does not exist, and the task cannot create it",
+            _ => ": not a directory",
+        };
+        print("berth: cannot enter the working directory ");
+        syscall(number::WRITE, STDERR, dir as usize, length, 0);
+        print(cause);
+    }
+    fail("; set `work_dir` to another directory\n", EXIT_NOT_EXECUTABLE)
+}
+
+/// Returns the value of `PATH`, which the engine always sets.
+///
+/// # Safety
+/// `environment` must end with a null pointer.
+unsafe fn search_path(mut environment: *const Text) -> Text {
+    const PREFIX: &str = "PATH=";
+    // SAFETY: the comparison stops at the terminator, which is not in the prefix.
+    unsafe {
+        while !(*environment).is_null() {
+            let mut matched = 0;
+            while matched < PREFIX.len() && *(*environment).add(matched) == *PREFIX.as_ptr().add(matched) {
+                matched += 1;
+            }
+            if matched == PREFIX.len() {
+                return (*environment).add(matched);
+            }
+            environment = environment.add(1);
+        }
+    }
+    c"".as_ptr().cast()
+}
+
+/// Returns the number of bytes before the first `separator`, or before the terminator.
+///
+/// # Safety
+/// `text` must be a NUL-terminated string.
+unsafe fn length_before(text: Text, separator: u8) -> usize {
+    let mut length = 0;
+    // SAFETY: the loop stops at the terminator.
+    while unsafe { *text.add(length) != 0 && *text.add(length) != separator } {
+        length += 1;
+    }
+    length
+}
+
+/// Copies `length` bytes and returns the end of the copy.
+///
+/// # Safety
+/// Both pointers must be valid for `length` bytes.
+unsafe fn append(to: *mut u8, from: Text, length: usize) -> *mut u8 {
+    let mut copied = 0;
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        while copied < length {
+            *to.add(copied) = *from.add(copied);
+            copied += 1;
+        }
+        to.add(length)
+    }
+}
+
+/// Creates a directory, ignoring errors. Unlike opening a file, this cannot block on a FIFO.
+fn create_dir(path: Text) {
+    // SAFETY: the kernel validates the pointer, and only reads from it.
+    unsafe { syscall(number::MKDIRAT, AT_FDCWD as usize, path as usize, 0o777, 0) };
 }
 
 /// # Safety
@@ -180,11 +338,14 @@ fn set_blocked_signals(set: u64) {
     unsafe { syscall(number::RT_SIGPROCMASK, SIG_SETMASK, &raw const set as usize, 0, size_of::<u64>()) };
 }
 
-/// Returns the number of the next signal, or an error.
-fn wait_for_signal() -> isize {
-    let set = ALL_SIGNALS;
-    // SAFETY: the set outlives the call, and its size is passed.
-    unsafe { syscall(number::RT_SIGTIMEDWAIT, &raw const set as usize, 0, 0, size_of::<u64>()) }
+fn wait_for_signal() -> Signal {
+    let (set, mut info) = (ALL_SIGNALS, MaybeUninit::<SignalInfo>::uninit());
+    let info = info.as_mut_ptr();
+    // SAFETY: the set and `info` outlive the call, which initializes `info` if it returns a signal.
+    unsafe {
+        let number = syscall(number::RT_SIGTIMEDWAIT, &raw const set as usize, info as usize, 0, size_of::<u64>());
+        Signal { number, is_from_outside: number > 0 && (*info).code == SI_USER && (*info).sender == 0 }
+    }
 }
 
 /// Reaps a child without blocking. Returns the result of wait4(2) and the child's exit code.
@@ -201,9 +362,13 @@ fn kill(pid: isize, signal: isize) {
     unsafe { syscall(number::KILL, pid as usize, signal as usize, 0, 0) };
 }
 
-fn fail(message: &str, code: usize) -> ! {
+fn print(message: &str) {
     // SAFETY: the message outlives the call, and its length is passed.
     unsafe { syscall(number::WRITE, STDERR, message.as_ptr() as usize, message.len(), 0) };
+}
+
+fn fail(message: &str, code: usize) -> ! {
+    print(message);
     exit(code)
 }
 

@@ -18,7 +18,8 @@
 //! contains the working directory unless the image sets one.
 //!
 //! The engine reports death by signal n as exit code 128 + n, which is indistinguishable from exiting with
-//! that code. This executor reports both as the signal. It reports an OOM kill only if the engine does.
+//! that code. This executor reports both as the signal. It reports an OOM kill only if the engine does. A
+//! container that went down with the engine is reported as lost, which costs its task no retry.
 //!
 //! Orphaned containers of this agent are removed, as are containers left by a previous data directory of the
 //! same node in the same cluster (`docs/adr/0013`).
@@ -45,7 +46,7 @@ use crate::inspect::Inspector;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
-use container::path_checks::ImagePathCache;
+use container::image_files;
 use engine::Engine;
 use images::Images;
 use inspect::DockerInspector;
@@ -55,6 +56,7 @@ use container::volumes;
 pub use container::volumes::VolumeConfig;
 pub use disconnect::DisconnectConfig;
 pub use images::gc::ImageConfig;
+pub use images::reference::Registry;
 
 mod attempt;
 mod container;
@@ -91,8 +93,6 @@ pub struct Config {
     pub agent: String,
     /// The node's name, which is added to containers as a label.
     pub node: String,
-    /// Registry credentials file, in the format of Docker's `config.json`.
-    pub logins: Option<PathBuf>,
     pub images: ImageConfig,
     pub policy: Policy,
     pub devices: Devices,
@@ -115,7 +115,7 @@ struct Shared {
     config: Config,
     engine: Engine,
     images: Images,
-    layouts: ImagePathCache,
+    image_files: image_files::Cache,
     /// The engine's socket, as configured.
     host: String,
     sink: EventSink,
@@ -157,7 +157,7 @@ impl DockerExecutor {
             config,
             engine,
             images: Images::default(),
-            layouts: ImagePathCache::default(),
+            image_files: image_files::Cache::default(),
             host,
             sink,
             boot_id: boot_id().ok(),

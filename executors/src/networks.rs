@@ -335,6 +335,19 @@ fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, St
     Err(format!("`{program}` failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
+/// Returns `true` if `address` is in the network of this host's `exec` tasks or containers.
+pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
+    // The engine chooses the subnet of the bridge. See proc_net(5) for the columns.
+    let is_route_to_bridge = |line: &str| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [CONTAINER_BRIDGE, subnet, _, _, _, _, _, mask, ..] = columns[..] else { return false };
+        let masked = u32::from_str_radix(mask, 16).map(|mask| u32::from_ne_bytes(address.octets()) & mask);
+        masked.is_ok() && masked == u32::from_str_radix(subnet, 16)
+    };
+    address.to_bits().wrapping_sub(RANGE.0.to_bits()) < RANGE.1
+        || fs::read_to_string("/proc/net/route").unwrap_or_default().lines().any(is_route_to_bridge)
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;

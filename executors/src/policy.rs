@@ -7,8 +7,11 @@ use std::path::PathBuf;
 use berth_types::job_spec::{Permission, SecurityOptions};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use containers::ImageAccess;
+pub use containers::{ImageGrant, PortRange, RegistryGrant};
 pub use host_path::HostPath;
 
+mod containers;
 mod host_path;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +49,20 @@ pub struct Policy {
     /// Cloud identities of the node that the transfers of some tenants can use. Each entry has a `name`,
     /// `tenants`, and the `kind`, `auth` and other settings of a connection.
     pub identities: Vec<Identity>,
+    /// Images on the node that tasks may run without being able to pull them. Each entry has a `name`, which
+    /// may end in `*`, and optionally `tenants`.
+    pub images: Vec<ImageGrant>,
+    /// Registries that tasks may pull from even on a loopback or link-local address. Each entry has a `host`,
+    /// and optionally `tenants` and an `auth_file` that `docker login` wrote.
+    pub registries: Vec<RegistryGrant>,
+    /// Denies every registry that is not in `registries`, including public ones.
+    pub listed_registries_only: bool,
+    /// Host ports that containers may request, such as `[80, "8000-8999"]`. Berth's own ports are always
+    /// excluded.
+    pub static_ports: Vec<PortRange>,
+    /// The ports that the other sections of the configuration assign to Berth.
+    #[serde(skip)]
+    pub berth_ports: Vec<u16>,
 }
 
 /// Lets transfers read a directory regardless of file permissions.
@@ -81,10 +98,13 @@ impl Policy {
     /// Returns the node attributes that the servers use to place tasks that need these privileges.
     pub fn attributes(&self) -> BTreeMap<String, String> {
         let network = self.host_network.then_some(Permission { key: "host_network", value: None });
+        let ports = (!self.static_ports.is_empty())
+            .then_some(Permission { key: Permission::STATIC_PORTS, value: None });
         let allowed = self
             .allowed_settings()
             .flat_map(|allowed_settings| allowed_settings.permissions())
-            .chain(network);
+            .chain(network)
+            .chain(ports);
         allowed.map(|permission| (permission.attribute(), "yes".to_owned())).collect()
     }
 

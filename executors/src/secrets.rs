@@ -84,10 +84,7 @@ impl Secrets {
         if !uses_secrets(&launch.params) {
             return Ok(None);
         }
-        let source = self.0.source.as_ref();
-        let source = source
-            .ok_or_else(|| SecretError::Unreachable("this agent has no server to connect to".to_owned()))?;
-        let values = SecretValues(source.fetch(launch.attempt)?);
+        let values = self.fetch(launch.attempt)?;
         let no_memory = |error: io::Error| SecretError::NoMemory(error.to_string());
         let charge = Charge::of(&launch.params, &values);
         let mut shares = self.0.shares();
@@ -98,6 +95,19 @@ impl Secrets {
         dir.create(&values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
         shares.insert(&dir, charge);
         Ok(Some(dir))
+    }
+
+    /// Fetches one of an attempt's secrets for the agent's own use, without storing it. May block while
+    /// waiting for a server.
+    pub(crate) fn fetch_one(&self, attempt: AttemptHandle, name: &str) -> Result<String, SecretError> {
+        let found = self.fetch(attempt)?.0.into_iter().find(|(key, _)| key == name);
+        let missing = || SecretError::Refused(format!("the servers did not send secret `{name}`"));
+        found.map(|(_, value)| value).ok_or_else(missing)
+    }
+
+    fn fetch(&self, attempt: AttemptHandle) -> Result<SecretValues, SecretError> {
+        let offline = || SecretError::Unreachable("this agent has no server to connect to".to_owned());
+        self.0.source.as_ref().ok_or_else(offline)?.fetch(attempt).map(SecretValues)
     }
 
     /// Returns the secrets of a prepared attempt, which are empty if it uses none.

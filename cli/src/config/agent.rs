@@ -55,8 +55,6 @@ pub(crate) struct Agent {
     pub(crate) cgroup: Option<String>,
     /// Docker Engine socket. If `None`, uses `DOCKER_HOST`, falling back to the default socket.
     pub(crate) docker_socket: Option<String>,
-    /// File with container registry credentials, in the format written by `docker login`.
-    pub(crate) registry_auth_file: Option<PathBuf>,
     /// How long pulled images are retained after their last use.
     pub(crate) image_retention: DurationArg,
     /// Maximum size of the image cache, such as `50Gi`. The least recently used images are evicted first.
@@ -96,7 +94,6 @@ impl Default for Agent {
             attributes: BTreeMap::new(),
             cgroup: None,
             docker_socket: None,
-            registry_auth_file: None,
             image_retention: DurationArg::from_secs(14 * 24 * 3600),
             image_cache_size: "50Gi".to_owned(),
             tenant_disk_quota: None,

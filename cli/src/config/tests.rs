@@ -47,6 +47,19 @@ fn policy_paths_can_be_per_tenant_unless_a_task_could_redirect_them() {
 }
 
 #[test]
+fn node_policy_reserves_the_configured_ports() {
+    let env = [
+        ("BERTH_POLICY_STATIC_PORTS", r#"[80, "9000-9999"]"#),
+        ("BERTH_POLICY_IMAGES", r#"[{ name = "tools/*" }]"#),
+        ("BERTH_SERVER_PEER_LISTEN", "127.0.0.1:9001"),
+        ("BERTH_AGENT_SERVERS", "berth.example:9002"),
+    ];
+    let policy = loaded_with(&env, Vec::new()).unwrap().value.node_policy();
+    assert_eq!((policy.static_ports.len(), policy.images.len()), (2, 1));
+    assert!([9001, 9002].iter().all(|port| policy.berth_ports.contains(port)), "{policy:?}");
+}
+
+#[test]
 fn sample_file_is_valid_with_and_without_examples() {
     let sample = include_str!("../../../xtask/dist/berth.toml");
     let uncommented = |line: &str| {

@@ -106,7 +106,6 @@ fn docker_config(
         secrets,
         disconnect_timeouts: Some(disconnect_timeouts),
         host: config.docker_socket.clone(),
-        logins: config.registry_auth_file.clone(),
         images: ImageConfig {
             dir: Some(config.data_dir.join(IMAGES)),
             retention: config.image_retention.get(),

@@ -20,7 +20,7 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::container::init::STOP_REQUEST;
+use super::container::init::{Ending, STOP_REQUEST};
 use super::engine::phase::{Exit, Phase, parse_phase};
 use super::output_log::OutputLog;
 use super::{Shared, engine};
@@ -37,6 +37,9 @@ const KILL_INTERVAL: Duration = Duration::from_secs(10);
 const SINK_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Maximum delay between a container's exit and the engine reporting the OOM kill.
 const OOM_REPORT_DELAY: Duration = Duration::from_millis(300);
+/// The exit code that the engine reports for a container whose exit it did not observe.
+const EXIT_CODE_UNKNOWN: i32 = 255;
+pub(super) const KILLED: Outcome = Outcome::Signaled(9);
 
 /// State of the async task that drives one attempt. The task stops when the attempt finishes or the executor
 /// is dropped.
@@ -52,6 +55,8 @@ pub(super) struct Attempt {
     pub(super) stop_request: watch::Receiver<Option<Millis>>,
     /// The container was asked to stop, so exit code 0 no longer implies that it completed its work.
     pub(super) stopped: bool,
+    /// The engine was unreachable at some point since the container was last seen running.
+    pub(super) missed_engine: bool,
     /// Host ports published for the container.
     pub(super) ports: Vec<PublishedPort>,
     /// Progress socket, bound before the container starts.
@@ -84,15 +89,27 @@ impl Attempt {
             }
         };
         let end = match phase {
-            Some(Phase::Exited(exited)) => {
+            Some(Phase::Exited(mut exited)) => {
+                if !self.stopped
+                    && is_lost_with_engine(&exited, Ending::of(&self.launch.dir), self.missed_engine)
+                {
+                    tracing::warn!(
+                        container = self.container,
+                        "container was stopped by the Docker engine or lost with it"
+                    );
+                    exited.outcome = Outcome::Disconnected;
+                }
                 record_exit(&self.shared, &self.launch, &self.container, log, exited, usage, self.stopped)
                     .await
             }
             Some(Phase::NotStarted(_)) => {
                 self.force_remove().await;
-                record_removed(&self.launch, None, log)
+                record_removed(&self.launch, None, KILLED, log)
             }
-            Some(Phase::Running { .. }) | None => record_removed(&self.launch, started_at, log),
+            Some(Phase::Running { .. }) | None => {
+                let outcome = if self.missed_engine { Outcome::Disconnected } else { KILLED };
+                record_removed(&self.launch, started_at, outcome, log)
+            }
         };
         self.report_end(end).await
     }
@@ -136,7 +153,7 @@ impl Attempt {
                     SignalOutcome::Unconfirmed => {}
                 }
             }
-            let Attempt { shared, container, stop_request, .. } = self;
+            let Attempt { shared, container, stop_request, missed_engine, .. } = self;
             let engine = &shared.engine;
             if kill_at.is_some_and(|at| at <= Instant::now()) {
                 let killed = signal(engine, container, "SIGKILL").await != SignalOutcome::Unconfirmed;
@@ -144,12 +161,13 @@ impl Attempt {
             }
             match engine.inspect(container).await {
                 Ok(response) => match parse_phase(response) {
-                    Phase::Running { .. } => {}
+                    Phase::Running { .. } => *missed_engine = false,
                     exited => return Some(self.recheck_oom(exited).await),
                 },
                 Err(error) if error.is_not_found() => return None,
                 Err(error) => {
                     tracing::debug!(container, %error, "cannot inspect container; retrying");
+                    *missed_engine = true;
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
@@ -197,6 +215,19 @@ impl Shared {
     }
 }
 
+/// Returns `true` if the engine, rather than the task, ended a container that the agent did not stop. An
+/// engine that shuts down or restarts asks its containers to stop, so even exit code 0 may be a loss.
+fn is_lost_with_engine(exit: &Exit, ending: Ending, missed_engine: bool) -> bool {
+    match ending {
+        Ending::Stopped => true,
+        Ending::Exited => false,
+        Ending::Unknown if exit.oom => false,
+        Ending::Unknown => {
+            exit.outcome == Outcome::Exited(EXIT_CODE_UNKNOWN) || (missed_engine && exit.outcome == KILLED)
+        }
+    }
+}
+
 /// Drains the log of an exited container and records its result.
 async fn record_exit(
     shared: &Shared,
@@ -227,11 +258,12 @@ async fn record_exit(
     exit::end(&launch.dir, record)
 }
 
-/// Records the result of an attempt whose container was removed externally. A running container can only be
-/// removed by force, which kills it. The engine's log is lost with it.
+/// Records the result of an attempt whose container no longer exists, which is `outcome` if it had started.
+/// The engine's log is lost with the container.
 pub(super) fn record_removed(
     launch: &Launch,
     started: Option<Timestamp>,
+    outcome: Outcome,
     mut log: OutputLog,
 ) -> AttemptResult {
     if started.is_some() {
@@ -239,7 +271,7 @@ pub(super) fn record_removed(
     }
     let finished_ms = clock::wall_ms();
     let outcome = match started {
-        Some(_) => Outcome::Signaled(9),
+        Some(_) => outcome,
         None => {
             let cause = "the container was never created, or was removed before it started".to_owned();
             Outcome::NotStarted { cause, source: FailureSource::AgentRestart }
@@ -281,5 +313,27 @@ async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exits_that_the_engine_caused_are_losses() {
+        for (outcome, ending, missed_engine, is_lost) in [
+            (Outcome::Signaled(15), Ending::Stopped, false, true),
+            (Outcome::Exited(0), Ending::Stopped, false, true),
+            (Outcome::Exited(255), Ending::Unknown, false, true),
+            (KILLED, Ending::Unknown, true, true),
+            (KILLED, Ending::Unknown, false, false),
+            (Outcome::Exited(255), Ending::Exited, true, false),
+            (Outcome::Signaled(15), Ending::Exited, true, false),
+            (Outcome::Exited(0), Ending::Unknown, true, false),
+        ] {
+            let exit = Exit { started: Timestamp(1), finished: Timestamp(2), outcome, oom: false };
+            assert_eq!(is_lost_with_engine(&exit, ending, missed_engine), is_lost, "{exit:?} {ending:?}");
+        }
     }
 }

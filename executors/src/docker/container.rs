@@ -1,25 +1,29 @@
 //! Builds the configuration of a container, with the options that are always set.
 //!
-//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`), its `init` and its `ports`, and validate its image
-//! (`path_checks`, `program`).
+//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`), its `init` and its
+//! `ports`, and check it against the files of its image (`image_files`, `mount_points`, `program`).
 
 use std::collections::HashMap;
 use std::path::Path;
 
 use berth_shim::{OUTPUT_FILE, SOCKET_IN_SANDBOX};
+use berth_types::job_spec::{TaskFile, VolumeMount};
+use berth_types::name::NameKind;
 use bollard::models::{
-    ContainerCreateBody, ContainerSummary, DeviceMapping, HostConfig, HostConfigLogConfig, ImageConfig,
-    Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
+    ContainerCreateBody, ContainerSummary, DeviceMapping, HealthConfig, HostConfig, HostConfigLogConfig,
+    ImageConfig, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
 };
 
 use super::Config;
 use super::attempt::record::ContainerRecord;
 use crate::executor::{Launch, Program};
 use permissions::{User, Writable};
+use program::Command;
 
 pub(super) mod host_paths;
+pub(super) mod image_files;
 pub(super) mod init;
-pub(super) mod path_checks;
+pub(super) mod mount_points;
 pub(super) mod permissions;
 pub(super) mod ports;
 pub(super) mod program;
@@ -61,12 +65,39 @@ pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {
     Some(listed.names.as_ref()?.first()?.trim_start_matches('/').to_owned())
 }
 
+/// Checks the text that a launch contributes to the container's configuration. The servers check specs too,
+/// but not rendered templates, and only the node's policy may widen what a task can do on the node.
+pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String> {
+    let (params, options) = (&launch.params, &launch.params.container);
+    let invalid = |what: &str, problem: &str| Err(format!("cannot create the container: {what} {problem}"));
+    let mut dirs =
+        options.tmpfs.iter().chain(&options.work_dir).chain(params.volumes.iter().map(|volume| &volume.path));
+    if let Some(problem) = dirs.find_map(|path| VolumeMount::path_error(path)) {
+        return invalid("a `work_dir`, `tmpfs` or volume path", problem);
+    }
+    if let Some(problem) = params.files.iter().find_map(|file| TaskFile::path_error(&file.path)) {
+        return invalid("the path of a file", problem);
+    }
+    if options.ports.iter().any(|port| !NameKind::Object.is_valid(&port.name)) {
+        return invalid("a port", "has an invalid name");
+    }
+    if params.env.iter().any(|(name, _)| name.is_empty() || name.contains(['=', '\0'])) {
+        return invalid("an environment variable", "has an invalid name");
+    }
+    let mut words =
+        command.iter().chain(&options.entrypoint).chain(params.env.iter().map(|(_, value)| value));
+    if words.any(|word| word.contains('\0')) {
+        return invalid("its command or environment", "contains a NUL byte");
+    }
+    Ok(())
+}
+
 /// Builds the container creation request for the image `image_id`. Fails if a mount path is not valid UTF-8.
 pub(super) fn body(
     config: &Config,
     launch: &Launch,
     image_id: &str,
-    command: &[String],
+    command: &Command,
     image_config: &ImageConfig,
     user: User,
     writable: &Writable,
@@ -78,7 +109,6 @@ pub(super) fn body(
         let (source, target) = (Some(utf8(source)?), Some(utf8(target)?));
         Ok::<_, String>(Mount { source, target, typ: Some(MountType::BIND), ..Default::default() })
     };
-    let options = &launch.params.container;
     let (dir, work) = (writable.private_dir(), utf8(&writable.work())?);
     let mut mounts = vec![mount(&dir, &dir)?, mount(&writable.tmp(), Path::new("/tmp"))?];
     if let Some(run) = &writable.run {
@@ -87,17 +117,11 @@ pub(super) fn body(
     let socket = SOCKET_IN_SANDBOX.to_owned();
     let socket_dir = Path::new(SOCKET_IN_SANDBOX).parent().unwrap_or(Path::new("/"));
     mounts.push(Mount { read_only: Some(true), ..mount(&writable.progress_dir(), socket_dir)? });
-    if let Some(dir) = options
-        .work_dir
-        .as_deref()
-        .or(image_config.working_dir.as_deref())
-        .filter(|dir| is_custom_work_dir(dir))
-    {
+    if let Some(dir) = &command.work_dir {
         for file in &launch.params.files {
-            mounts.push(mount(&writable.work().join(&file.path), &Path::new(dir).join(&file.path))?);
+            mounts.push(mount(&writable.work().join(&file.path), &dir.join(&file.path))?);
         }
     }
-    let has_dir = image_config.working_dir.as_deref().is_some_and(is_custom_work_dir);
     let mut env: Vec<String> =
         launch.params.env.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let output = utf8(&launch.dir.join(OUTPUT_FILE))?;
@@ -117,26 +141,22 @@ pub(super) fn body(
         labels.push(format!("berth.image={image}"));
     }
     let labels = labels.iter().filter_map(|label| label.split_once('='));
-    let command: Vec<String> = program::command_line(command, image_config).cloned().collect();
-    let paths =
-        command.first().map_or_else(Vec::new, |name| program::search_paths(name, launch, image_config));
+    let work_dir = command.work_dir.as_deref().unwrap_or(work.as_ref());
     Ok(ContainerCreateBody {
         image: Some(image_id.to_owned()),
-        cmd: Some(command),
+        cmd: Some(command.words.clone()),
         env: Some(env),
         user: Some(format!("{}:{}", user.id, user.group)),
-        working_dir: options.work_dir.clone().or((!has_dir).then_some(work)),
-        entrypoint: Some(init::entrypoint(launch.stop_spec(), paths)),
+        // The engine would enter the directory as root, so the init does it instead.
+        working_dir: Some("/".to_owned()),
+        entrypoint: Some(init::entrypoint(launch.stop_spec(), writable, work_dir)),
+        // Nothing uses the result, and the engine would keep running commands outside the init.
+        healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..Default::default() }),
         stop_signal: Some(init::STOP_REQUEST.to_owned()),
         labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
         host_config: Some(host_config(config, launch, user, mounts)),
         ..Default::default()
     })
-}
-
-/// Returns `true` if `dir` is an explicit working directory rather than the default.
-fn is_custom_work_dir(dir: &str) -> bool {
-    !matches!(dir, "" | "/")
 }
 
 fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>) -> HostConfig {
@@ -205,4 +225,28 @@ const CPU_PERIOD_US: i64 = 100_000;
 
 fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::assignment;
+    use berth_types::fixtures::test_launch;
+    use berth_types::id::AttemptHandle;
+
+    use super::*;
+
+    #[test]
+    fn rejects_text_that_the_engine_would_interpret() {
+        let is_valid = |change: fn(&mut assignment::Launch)| {
+            let mut params = test_launch(Program::Docker { image: "a".to_owned(), command: Vec::new() });
+            change(&mut params);
+            let (name, boot_id, dir, contact) = Default::default();
+            validate(&Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params }, &[]).is_ok()
+        };
+        assert!(is_valid(|params| params.container.tmpfs.push("/run".to_owned())));
+        assert!(!is_valid(|params| params.container.tmpfs.push("/a/../proc".to_owned())));
+        assert!(!is_valid(|params| params.container.work_dir = Some("/proc/self/fd/7".to_owned())));
+        assert!(!is_valid(|params| params.container.entrypoint.push("a\0".to_owned())));
+        assert!(!is_valid(|params| params.env.push(("A=B".to_owned(), String::new()))));
+    }
 }

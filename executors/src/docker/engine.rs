@@ -15,9 +15,9 @@ use bollard::models::{
     ExecInspectResponse, ImageInspect, NetworkCreateRequest,
 };
 use bollard::query_parameters::{
-    ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, InspectContainerOptions,
-    InspectNetworkOptions, KillContainerOptions, ListContainersOptions, RemoveContainerOptions,
-    RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
+    ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
+    InspectContainerOptions, InspectNetworkOptions, KillContainerOptions, ListContainersOptions,
+    RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures_util::StreamExt;
@@ -26,11 +26,15 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::images::reference::Reference;
 use super::socket_path;
 use crate::executor::{Health, Isolation};
 use crate::networks;
 
+pub(super) use responses::{FileStat, PullProgress};
+
 pub(super) mod phase;
+mod responses;
 
 /// Timeout for read-only calls.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,6 +47,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default Docker network for containers.
 pub(super) const NETWORK: &str = "berth";
+/// Enough of a tar archive for the headers of one symlink.
+const LINK_ARCHIVE_BYTES_MAX: usize = 16 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, thiserror::Error)]
@@ -77,37 +83,6 @@ impl Error {
     /// Returns `true` if the container, image or file does not exist.
     pub(super) fn is_not_found(&self) -> bool {
         matches!(self, Error::Refused { status: 404, .. })
-    }
-}
-
-/// Progress of an image pull, summed over the layers that have started.
-#[derive(Debug, Default)]
-pub(super) struct PullProgress {
-    pub(super) bytes: i64,
-    pub(super) total: i64,
-    layers: HashMap<String, (i64, i64)>,
-}
-
-impl PullProgress {
-    fn update(&mut self, layer: String, bytes: i64, total: i64) {
-        let before = self.layers.insert(layer, (bytes, total)).unwrap_or_default();
-        self.bytes += bytes - before.0;
-        self.total += total - before.1;
-    }
-}
-
-/// A file in a container.
-#[derive(Debug)]
-pub(super) struct FileStat {
-    /// Permission and type bits, encoded as Go's `FileMode`.
-    pub(super) mode: u32,
-    /// The target of a symbolic link, within the container; empty for other files.
-    pub(super) link: String,
-}
-
-impl FileStat {
-    pub(super) fn is_dir(&self) -> bool {
-        self.mode & (1 << 31) != 0
     }
 }
 
@@ -274,7 +249,8 @@ impl Engine {
     }
 
     /// Inspects an image. Returns `None` if the engine does not have it.
-    pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
+    pub(super) async fn image(&self, image: &Reference) -> Result<Option<ImageInspect>, Error> {
+        let name = &image.to_string();
         match self
             .call("inspect the image", READ_TIMEOUT, async |client| client.inspect_image(name).await)
             .await
@@ -295,15 +271,12 @@ impl Engine {
     /// Pulls an image from its registry and reports progress.
     pub(super) async fn pull(
         &self,
-        name: &str,
+        image: &Reference,
         login: Option<DockerCredentials>,
         mut on_progress: impl FnMut(&PullProgress),
     ) -> Result<(), Error> {
-        let what = "pull the image";
-        // Without a tag, the engine would pull every tag.
-        let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
-        let name = if has_tag { name.to_owned() } else { format!("{name}:latest") };
-        let options = CreateImageOptions { from_image: Some(name), ..Default::default() };
+        let what = "download the image";
+        let options = CreateImageOptions { from_image: Some(image.to_string()), ..Default::default() };
         let client = self.client()?;
         let mut stream = client.create_image(Some(options), None, login);
         let mut progress = PullProgress::default();
@@ -438,11 +411,28 @@ impl Engine {
             Ok(stat) => {
                 // Podman reports a regular file as its own link target.
                 let link = if stat.link_target == path { String::new() } else { stat.link_target };
-                Ok(Some(FileStat { mode: stat.file_mode, link }))
+                Ok(Some(FileStat { mode: stat.file_mode, bytes: stat.size.unsigned_abs(), link }))
             }
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the target of a symlink in a container, like readlink(2). [`Engine::stat`] returns only the
+    /// end of a chain of symlinks. Returns `None` if the engine follows the symlink here too.
+    pub(super) async fn read_link(&self, name: &str, path: &str) -> Result<Option<PathBuf>, Error> {
+        let options = DownloadFromContainerOptions { path: path.to_owned() };
+        let send = async |client: Docker| {
+            let (mut chunks, mut archive) =
+                (client.download_from_container(name, Some(options)), Vec::<u8>::new());
+            while archive.len() < LINK_ARCHIVE_BYTES_MAX
+                && let Some(chunk) = chunks.next().await
+            {
+                archive.extend_from_slice(&chunk?);
+            }
+            Ok(responses::link_target(&archive))
+        };
+        self.call("read a symlink in the container", READ_TIMEOUT, send).await
     }
 
     /// Waits, up to a timeout, until the container is not running. Call [`Engine::inspect`] afterward to get

@@ -16,6 +16,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
 use super::attempt::record::ContainerRecord;
+use super::container::init;
 use super::engine::{Engine, Error};
 use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Frame, Inspector, Resize, Stream};
 
@@ -62,13 +63,14 @@ async fn run_exec(
 ) -> Result<i32, Error> {
     let (client, tty) = (engine.client()?, spec.terminal.is_some());
     let env = spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let entrypoint = engine.inspect(container).await?.config.and_then(|config| config.entrypoint);
     let options = CreateExecOptions {
         attach_stdin: Some(true),
         attach_stdout: Some(true),
         attach_stderr: Some(true),
         tty: Some(tty),
         env: Some(env),
-        cmd: Some(spec.command),
+        cmd: Some(init::in_work_dir(&entrypoint.unwrap_or_default(), spec.command)),
         ..Default::default()
     };
     let exec = engine.create_exec(container, options).await?;

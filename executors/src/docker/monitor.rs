@@ -289,7 +289,20 @@ impl Monitor {
             .map(|record| (record.stopped, record.ports))
             .unwrap_or_default();
         let socket = OnceLock::new();
-        (handle, Attempt { shared, launch, container, home, stop_request, stopped, ports, socket })
+        (
+            handle,
+            Attempt {
+                shared,
+                launch,
+                container,
+                home,
+                stop_request,
+                stopped,
+                missed_engine: false,
+                ports,
+                socket,
+            },
+        )
     }
 
     async fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {

@@ -31,7 +31,7 @@ use bollard::models::ContainerSummaryStateEnum as State;
 use tokio::time::{Instant, timeout_at};
 
 use super::attempt::record::ContainerRecord;
-use super::attempt::record_removed;
+use super::attempt::{KILLED, record_removed};
 use super::engine::phase::{Phase, parse_phase};
 use super::output_log::OutputLog;
 use super::{Shared, container};
@@ -168,10 +168,10 @@ async fn inspect(shared: &Shared, launch: &Launch, recorded: Option<Timestamp>) 
                 }
                 let cause = "the agent exited before starting the container";
                 exit::record_not_started(&launch.dir, cause, FailureSource::AgentRestart);
-                exit::recorded(&launch.dir).unwrap_or_else(|| record_removed(launch, None, log()))
+                exit::recorded(&launch.dir).unwrap_or_else(|| record_removed(launch, None, KILLED, log()))
             }
         },
-        Err(error) if error.is_not_found() => record_removed(launch, recorded, log()),
+        Err(error) if error.is_not_found() => record_removed(launch, recorded, KILLED, log()),
         Err(error) => {
             tracing::warn!(container = name, %error, "cannot inspect container; assuming that it is running until the engine responds");
             return assume_running(launch, recorded);

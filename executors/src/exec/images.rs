@@ -8,6 +8,7 @@ use berth_shim::sandbox::image::Image;
 
 use super::{Host, lost};
 use crate::executor::{Launch, Program};
+use crate::policy::ImageAccess;
 
 /// Opens the task's image, if it has one. The first use can take seconds. The error is a user-facing message.
 pub(super) fn open(host: &Host, launch: &Launch) -> Result<Option<Image>, String> {
@@ -15,6 +16,10 @@ pub(super) fn open(host: &Host, launch: &Launch) -> Result<Option<Image>, String
     let error_message = |cause: &str| format!("cannot use image `{name}`: {cause}");
     if !host.isolation.sandbox {
         return Err(error_message("this node's agent cannot create sandboxes"));
+    }
+    let access = host.config.policy.image_access(std::slice::from_ref(name), &launch.params.labels.tenant);
+    if access == ImageAccess::Reserved {
+        return Err(error_message("this node's policy offers it only to other tenants"));
     }
     let dir = host.config.policy.image_dir.as_ref();
     let dir = dir.ok_or_else(|| error_message("this node's policy has no `image_dir`"))?;

@@ -8,7 +8,9 @@ use std::sync::mpsc::sync_channel;
 
 use berth_executors::docker::Config;
 use berth_executors::executor::{Executor, Health, Launch, Program};
-use berth_executors::policy::Policy;
+use berth_executors::policy::{Policy, PortRange};
+use berth_shim::log::Stream;
+use berth_types::assignment::{FileSource, LaunchFile, Volume};
 use berth_types::job_spec::Port;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
@@ -27,8 +29,7 @@ fn privileged_fixture() -> Option<DockerFixture> {
 }
 
 fn with_policy(fixture: &DockerFixture, policy: Policy) -> Agent {
-    let (sink, events) = sync_channel(16);
-    Agent { executor: connect(Config { policy, ..fixture.config() }, sink), events }
+    Agent::new(Config { policy, ..fixture.config() })
 }
 
 fn script(fixture: &DockerFixture, user: u32, text: &str) -> Launch {
@@ -81,50 +82,88 @@ impl Drop for Image<'_> {
     }
 }
 
-fn rejection(agent: &mut Agent, launch: &Launch) -> String {
-    agent.executor.start(launch.clone());
-    agent.wait_ended(launch).reason.text().to_owned()
-}
-
 #[test]
-fn image_cannot_make_engine_mount_private_host_directory() {
+fn working_directory_is_entered_as_the_tasks_user() {
     let Some(fixture) = privileged_fixture() else { return };
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
     let (share, inner) = (home.path().display(), format!("{}/closed/open", home.path().display()));
     on_host(&fixture, &format!("mkdir -p {inner}; chmod 700 {share}/closed; chmod 777 {share}"));
-    let mut agent = with_policy(
-        &fixture,
-        Policy { writable_paths: vec![home.path().to_owned().into()], ..Policy::default() },
-    );
-    for (files, line, expected) in [
-        ("true".to_owned(), format!("WORKDIR {inner}"), "is inside"),
-        ("true".to_owned(), format!("VOLUME {inner}/new"), "is inside"),
-        ("true".to_owned(), format!("WORKDIR /proc/self/root{inner}"), "is inside"),
-        (format!("ln -s {inner} link"), "WORKDIR /link".to_owned(), "is a symlink"),
-        (format!("ln -s {inner} link"), "VOLUME /link/".to_owned(), "is a symlink"),
-        (
-            "mkdir other; ln -s /other var".to_owned(),
-            format!("WORKDIR {}", inner.replace("/var/", "/other/")),
-            "is a symlink",
-        ),
+    let mut agent =
+        with_policy(&fixture, Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() });
+    for (files, line) in [
+        ("true".to_owned(), format!("WORKDIR {inner}")),
+        (format!("ln -s {inner}/new link"), "WORKDIR /link".to_owned()),
     ] {
         let image = Image::new(&fixture, &files, &line);
-        let message = rejection(&mut agent, &image.script("true"));
-        assert!(message.contains(expected), "{line}: {message}");
+        let launch = image.script("true");
+        assert_eq!(agent.run_to_completion(&launch).reason, EndReason::FailedExit(126), "{line}");
+        let stderr = String::from_utf8(fixture.read_log(&launch, Stream::Stderr)).unwrap();
+        assert!(stderr.contains("permission denied"), "{line}: {stderr}");
     }
-    let mut launch = script(&fixture, A, "ls");
-    launch.params.container.work_dir = Some(share.to_string());
-    assert_eq!(run(&fixture, &mut agent, &launch), "closed\n");
+    assert_eq!(fs::read_dir(inner).unwrap().count(), 0);
+    for dir in [format!("{share}/new/dir"), "/not/in/image".to_owned()] {
+        let mut launch = script(&fixture, A, "test -O . && pwd");
+        launch.params.container.work_dir = Some(dir.clone());
+        assert_eq!(run(&fixture, &mut agent, &launch), format!("{dir}\n"));
+    }
 }
 
 #[test]
-fn rejects_image_with_fifo_that_would_hang_engine() {
+fn image_cannot_make_engine_create_files_in_host_directory() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let home = tempfile::tempdir_in("/var/tmp").unwrap();
+    let share = home.path().display();
+    let mut agent =
+        with_policy(&fixture, Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() });
+    for (files, line) in [
+        ("true".to_owned(), format!("VOLUME {share}/new")),
+        (format!("ln -s {share} link"), "VOLUME /link/a/b/c/".to_owned()),
+        (format!("ln -s {share}/new tmp"), "ENV A=b".to_owned()),
+        (format!("mkdir app; ln -s {share} app/conf"), "WORKDIR /app".to_owned()),
+        // The engine's `stat` shows only the harmless end of this chain, which the mount then hides.
+        (
+            format!("mkdir -p .{share}; ln -s /harmless .{share}/hop; ln -s {share}/hop link"),
+            "VOLUME /link/a/b/c".to_owned(),
+        ),
+    ] {
+        let image = Image::new(&fixture, &files, &line);
+        let mut launch = image.script("true");
+        let source = FileSource::Text(String::new());
+        launch.params.files =
+            vec![LaunchFile { path: "conf/a/b/file".to_owned(), executable: false, source }];
+        let cause = agent.rejection(&launch);
+        assert!(cause.contains("leads into the mount"), "{files}; {line}: {cause}");
+    }
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+    let image = Image::new(&fixture, "mkdir run var; ln -s ../run var/run", "VOLUME /var/run/app");
+    run(&fixture, &mut agent, &image.script("test -d /run/app"));
+}
+
+#[test]
+fn rejects_fifo_that_would_hang_engine() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut agent = fixture.start();
     for files in ["mkfifo etc/group", "mkfifo etc/passwd", "mkfifo pipe; ln -s /pipe etc/group"] {
         let image = Image::new(&fixture, files, "ENV A=b");
-        assert!(rejection(&mut agent, &image.script("true")).contains("is not a regular file"), "{files}");
+        assert!(agent.rejection(&image.script("true")).contains("is not a regular file"), "{files}");
     }
+    // An earlier task can leave a FIFO in a volume, which would hide the image's regular file.
+    let image = Image::new(&fixture, "mkdir data; touch data/group; ln -s /data/group etc/group", "ENV A=b");
+    for path in ["/data", "/etc"] {
+        let mut launch = image.script("true");
+        launch.params.volumes =
+            vec![Volume { dir: "acme.data.1".to_owned(), path: path.to_owned(), read_only: false }];
+        assert!(agent.rejection(&launch).contains("leads into the mount"), "{path}");
+    }
+}
+
+#[test]
+fn static_port_is_denied_by_default() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let mut launch = script(&fixture, A, "true");
+    launch.params.container.ports =
+        vec![Port { name: "ssh".to_owned(), container: 80, node: Some(22), udp: false }];
+    assert!(fixture.start().rejection(&launch).contains("`static_ports`"));
 }
 
 #[test]
@@ -183,7 +222,7 @@ fn image_cannot_choose_its_user() {
 #[test]
 fn custom_user_shares_run_directory_only_through_its_group() {
     let Some(fixture) = privileged_fixture() else { return };
-    let mut agent = with_policy(&fixture, Policy { users: vec![4711], ..Policy::default() });
+    let mut agent = with_policy(&fixture, Policy { users: vec![4711], ..fixture.policy() });
     let dir = fixture.path().join("runs/one");
     let mut launch = script(&fixture, A, &format!("touch {}/file && id -u", dir.display()));
     (launch.params.run_dir, launch.params.security.user) = (Some(dir.display().to_string()), Some(4711));
@@ -201,7 +240,7 @@ fn container_reads_policy_host_paths() {
     let host_paths =
         [scripts.path(), "/bin".as_ref(), fixture.path()].map(|path| path.to_owned().into()).into();
     fs::write(fixture.path().join("journal"), "secret").unwrap();
-    let mut agent = with_policy(&fixture, Policy { host_paths, ..Policy::default() });
+    let mut agent = with_policy(&fixture, Policy { host_paths, ..fixture.policy() });
     let (scripts, data) = (scripts.path().display(), fixture.path().display());
     let text = format!("cat {scripts}/word && ! touch {scripts}/new && ! test -e {data}/journal");
     assert_eq!(run(&fixture, &mut agent, &script(&fixture, A, &text)), "hello\n");
@@ -217,16 +256,13 @@ fn invalid_spec_is_not_a_node_failure() {
     launches[1].params.container.work_dir = Some("/bin/busybox/below".to_owned());
     launches[2].params.container.ports =
         vec![Port { name: "http".to_owned(), container: 80, node, udp: false }];
-    let mut agent = fixture.start();
+    let mut agent =
+        with_policy(&fixture, Policy { static_ports: vec![PortRange(1..=u16::MAX)], ..fixture.policy() });
     for (launch, expected) in
         launches.iter().zip(["not a directory", "not a directory", "is already in use on the node"])
     {
-        agent.executor.start(launch.clone());
-        let end = agent.wait_ended(launch);
-        assert!(
-            end.fault == FailureSource::MissingProgram && end.reason.text().contains(expected),
-            "{end:?}"
-        );
+        let cause = agent.rejection(launch);
+        assert!(cause.contains(expected), "{cause}");
     }
 }
 

@@ -1,12 +1,14 @@
 //! Tests that inject faults into containers, the Docker engine and the agent. They use a real engine.
 
 use std::fs;
-use std::io::Read;
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::os::unix::net::{UnixDatagram, UnixListener};
-use std::sync::mpsc::sync_channel;
-use std::time::{Duration, SystemTime};
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::Duration;
 
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig};
@@ -25,16 +27,10 @@ use berth_types::id::{ClusterId, NodeEpoch};
 use berth_types::job_spec::{Container, Network, Port};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
-use bollard::Docker;
-use bollard::auth::DockerCredentials;
 use bollard::models::RestartPolicyNameEnum;
-use bollard::query_parameters::{
-    InspectContainerOptions, KillContainerOptions, PushImageOptions, RemoveContainerOptions,
-    RemoveImageOptions, TagImageOptions,
-};
-use futures_util::StreamExt;
+use bollard::query_parameters::{InspectContainerOptions, KillContainerOptions, RemoveContainerOptions};
 
-use crate::fixture::{DockerFixture, wait_for};
+use crate::fixture::{Agent, DockerFixture, wait_for};
 
 /// Returns a fixture, or skips the test if no engine is available.
 macro_rules! fixture {
@@ -186,6 +182,33 @@ fn externally_killed_container_reports_signal() {
     assert_eq!(agent.wait_ended(&launch).reason, EndReason::FailedSignal(9));
 }
 
+/// An engine stops its containers in this way when it shuts down, and when it restarts after a crash.
+#[test]
+fn container_stopped_by_engine_is_lost_even_if_it_exits_cleanly() {
+    let fixture = fixture!();
+    let mut agent = fixture.start();
+    let launch = fixture.script("trap 'exit 0' TERM; echo up; while :; do sleep 0.1; done");
+    agent.executor.start(launch.clone());
+    agent.wait_started(&launch);
+    wait_for("the trap", || stdout(&fixture, &launch).contains("up"));
+    drop(agent);
+    fixture.engine(async |docker| docker.stop_container(&fixture.container(&launch), None).await).unwrap();
+    let mut restarted = fixture.start();
+    restarted.executor.recover(vec![launch.clone()]);
+    assert_eq!(restarted.wait_ended(&launch).reason, EndReason::NodeLost);
+}
+
+#[test]
+fn own_failure_is_not_mistaken_for_an_engine_crash() {
+    let fixture = fixture!();
+    let mut agent = fixture.start();
+    for (script, reason) in
+        [("exit 255", EndReason::FailedExit(255)), ("kill 1; sleep 300", EndReason::FailedSignal(15))]
+    {
+        assert_eq!(agent.run_to_completion(&fixture.script(script)).reason, reason);
+    }
+}
+
 #[test]
 fn force_removed_container_reports_sigkill() {
     let fixture = fixture!();
@@ -226,7 +249,7 @@ fn missing_image_is_named_in_start_failure() {
     agent.executor.start(launch.clone());
     match agent.wait_ended(&launch).reason {
         EndReason::StartFailed(cause) => {
-            assert!(cause.contains("berth-no-such:1") && cause.contains("cannot be pulled"), "{cause}");
+            assert!(cause.contains("berth-no-such:1") && cause.contains("cannot pull"), "{cause}");
         }
         other => panic!("{other}"),
     }
@@ -515,107 +538,6 @@ fn network_mode_follows_spec_and_policy() {
     assert_eq!(end.fault, FailureSource::MissingProgram, "another node may allow it");
 }
 
-/// A private image registry that is stopped when the test ends.
-struct Registry(std::process::Child);
-
-impl Registry {
-    fn start(dir: &std::path::Path) -> (Registry, String) {
-        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let (config, users) = (dir.join("registry.yml"), dir.join("registry.users"));
-        // The password is `secret`.
-        fs::write(&users, "ann:$2b$04$iRYdDR2UshtKI53URvpJSekE4H3c.qq56swR4TQ8AsIRg0PcWV6Hy\n").unwrap();
-        let text = format!(
-            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: \"{address}\" }}\n\
-             auth: {{ htpasswd: {{ realm: test, path: {} }} }}\n",
-            dir.join("registry").display(),
-            users.display()
-        );
-        fs::write(&config, text).unwrap();
-        let mut command = std::process::Command::new("docker-registry");
-        command
-            .arg("serve")
-            .arg(config)
-            .stdout(std::process::Stdio::null())
-            .stderr(std::process::Stdio::null());
-        let registry = Registry(command.spawn().unwrap());
-        wait_for("the registry", || TcpStream::connect(address).is_ok());
-        (registry, address.to_string())
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-#[test]
-fn pulls_image_once_for_concurrent_attempts() {
-    let fixture = fixture!();
-    let (_registry, address) = Registry::start(fixture.path());
-    let launch = fixture.script("true");
-    let Program::Docker { image, command } = launch.params.program.clone() else {
-        panic!("expected a Docker task")
-    };
-    let (repo, name) = (format!("{address}/berth/pulled"), format!("{address}/berth/pulled:1"));
-    let remove = async |docker: &Docker| {
-        let options = None::<RemoveImageOptions>;
-        docker.remove_image(&name, options, None).await
-    };
-    fixture.engine(async |docker| {
-        let tag = TagImageOptions { repo: Some(repo.clone()), tag: Some("1".to_owned()) };
-        docker.tag_image(&image, Some(tag)).await.unwrap();
-        let login = DockerCredentials {
-            username: Some("ann".into()),
-            password: Some("secret".into()),
-            ..Default::default()
-        };
-        let options = PushImageOptions { tag: Some("1".to_owned()), ..Default::default() };
-        let pushed: Vec<_> = docker.push_image(&repo, Some(options), Some(login)).collect().await;
-        assert!(pushed.iter().all(Result::is_ok), "{pushed:?}");
-        remove(&docker).await.unwrap();
-    });
-    let (logins, (sink, events)) = (fixture.path().join("logins.json"), sync_channel(16));
-    let config = Config { logins: Some(logins.clone()), ..fixture.config() };
-    let mut agent = crate::fixture::Agent { executor: crate::fixture::connect(config, sink), events };
-    let start = |executor: &mut DockerExecutor| {
-        let mut launch = fixture.script("true");
-        launch.params.program = Program::Docker { image: name.clone(), command: command.clone() };
-        executor.start(launch.clone());
-        launch
-    };
-    let unauthenticated = start(&mut agent.executor);
-    let end = agent.wait_ended(&unauthenticated);
-    assert!(end.reason.text().contains("`registry_auth_file` has no credentials"), "{end:?}");
-    // Base64-encoded credentials: user `ann`, password `secret`.
-    fs::write(&logins, format!(r#"{{"auths": {{"{address}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#)).unwrap();
-    let launches: Vec<Launch> = (0..4).map(|_| start(&mut agent.executor)).collect();
-    let mut ended = 0;
-    while ended < launches.len() {
-        if let Event::Ended { end, .. } = agent.events.recv_timeout(Duration::from_secs(90)).unwrap() {
-            assert_eq!(end.reason, EndReason::Succeeded);
-            ended += 1;
-        }
-    }
-    launches.iter().for_each(|launch| agent.executor.remove(launch.attempt));
-    wait_for("the removal", || fixture.containers().is_empty());
-    drop(agent);
-    // Simulate an image that has been unused for two hours.
-    let usage_records: Vec<_> = fs::read_dir(fixture.path().join("images")).unwrap().flatten().collect();
-    assert_eq!(usage_records.len(), 1);
-    let usage_record = fs::File::options().write(true).open(usage_records[0].path()).unwrap();
-    usage_record.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
-    let (sink, _events) = sync_channel(16);
-    let mut restarted = crate::fixture::connect(
-        Config { sweep_interval: Duration::from_millis(200), ..fixture.config() },
-        sink,
-    );
-    restarted.recover(Vec::new());
-    let exists = || fixture.engine(async |docker| docker.inspect_image(&name).await).is_ok();
-    wait_for("the image's removal", || !exists());
-}
-
 #[test]
 fn container_uses_inspected_image_id() {
     let fixture = fixture!();
@@ -711,10 +633,8 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     let fixture = fixture!();
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-    let policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..Policy::default() };
-    let (sink, events) = sync_channel(16);
-    let executor = crate::fixture::connect(Config { policy, ..fixture.config() }, sink);
-    let mut agent = crate::fixture::Agent { executor, events };
+    let policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..fixture.policy() };
+    let mut agent = Agent::new(Config { policy, ..fixture.config() });
     let file = dir.path().join("users");
     for (user, expected) in [(1_900_000_001, "1900000001\n"), (1_900_000_002, "1900000001\n1900000002\n")] {
         let text = format!("umask 077; id -u >> {0} && cat {0}", file.display());
@@ -771,7 +691,6 @@ fn rejects_non_local_engine_host() {
         log: LogSizes::default(),
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
-        logins: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
         policy: Policy::default(),
         devices: Devices::default(),
@@ -844,4 +763,47 @@ fn exec_and_usage_work_in_container() {
     });
     agent.executor.stop(launch.attempt, Millis(0));
     agent.wait_ended(&launch);
+}
+
+/// Forwards connections to the engine, but never answers a request to start a container. Sends a message for
+/// each such request.
+fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
+    let (listener, (hung, starts)) = (UnixListener::bind(socket).unwrap(), sync_channel(1));
+    let forward = move |mut client: UnixStream| -> io::Result<u64> {
+        let mut head = [0; 1024];
+        let length = client.read(&mut head)?;
+        if String::from_utf8_lossy(&head[..length]).contains("/start") {
+            let _ = hung.send(());
+            return io::copy(&mut client, &mut io::sink());
+        }
+        let mut server = UnixStream::connect(&engine)?;
+        server.write_all(&head[..length])?;
+        let (mut requests, mut to_server) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut requests, &mut to_server));
+        io::copy(&mut server, &mut client)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().map_while(Result::ok) {
+            let forward = forward.clone();
+            thread::spawn(move || forward(client));
+        }
+    });
+    starts
+}
+
+#[test]
+fn hung_start_can_be_cancelled_and_never_runs_the_task() {
+    let fixture = fixture!();
+    let socket = fixture.path().join("docker.sock");
+    let starts = hang_starts(&socket, fixture.host.trim_start_matches("unix://").into());
+    let mut agent = Agent::new(Config { host: Some(socket.display().to_string()), ..fixture.config() });
+    let launch = fixture.script("touch ran");
+    agent.executor.start(launch.clone());
+    starts.recv_timeout(crate::fixture::TIMEOUT).unwrap();
+    agent.executor.stop(launch.attempt, Millis(0));
+    assert!(matches!(agent.wait_ended(&launch).reason, EndReason::Cancelled(_)));
+    // The engine gets to the request after all.
+    let _ = fixture.engine(async |docker| docker.start_container(&fixture.container(&launch), None).await);
+    wait_for("the container's exit", || !is_running(&fixture, &launch));
+    assert!(!launch.dir.join("task/work/ran").exists());
 }

@@ -13,13 +13,14 @@ use berth_executors::docker::{
     Config, DisconnectConfig, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig,
 };
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Health, Launch, Limits, Program};
-use berth_executors::policy::Policy;
+use berth_executors::policy::{ImageGrant, Policy};
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
 use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
+use berth_types::reason::FailureSource;
 use bollard::query_parameters::{ListContainersOptions, RemoveContainerOptions};
 use bollard::{API_DEFAULT_VERSION, Docker};
 
@@ -36,7 +37,7 @@ pub(crate) struct DockerFixture {
     dirs: AttemptDirs,
     pub(crate) agent: String,
     pub(crate) host: String,
-    image: String,
+    pub(crate) image: String,
 }
 
 impl DockerFixture {
@@ -61,19 +62,25 @@ impl DockerFixture {
         self.dir.path()
     }
 
+    /// Returns a policy that grants only the images of the tests.
+    pub(crate) fn policy(&self) -> Policy {
+        let images = [self.image.as_str(), "berth-test"]
+            .map(|name| ImageGrant { name: name.to_owned(), tenants: None });
+        Policy { images: images.into(), ..Policy::default() }
+    }
+
     pub(crate) fn config(&self) -> Config {
         Config {
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             host: Some(self.host.clone()),
             agent: self.agent.clone(),
             node: self.agent.clone(),
-            logins: None,
             images: ImageConfig {
                 dir: Some(self.dir.path().join("images")),
                 retention: Duration::from_secs(3600),
                 bytes_max: u64::MAX,
             },
-            policy: Policy::default(),
+            policy: self.policy(),
             devices: Default::default(),
             volumes: VolumeConfig {
                 shim_program: env!("CARGO_BIN_EXE_berth-shim").into(),
@@ -95,8 +102,7 @@ impl DockerFixture {
     }
 
     pub(crate) fn start(&self) -> Agent {
-        let (sink, events) = sync_channel(1024);
-        Agent { executor: self.docker(sink), events }
+        Agent::new(self.config())
     }
 
     /// Returns a launch that runs a shell script.
@@ -221,6 +227,19 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
+    pub(crate) fn new(config: Config) -> Agent {
+        let (sink, events) = sync_channel(1024);
+        Agent { executor: connect(config, sink), events }
+    }
+
+    /// Starts an attempt that must fail to start, and returns the cause.
+    pub(crate) fn rejection(&mut self, launch: &Launch) -> String {
+        self.executor.start(launch.clone());
+        let end = self.wait_ended(launch);
+        assert_ne!(end.fault, FailureSource::Node, "{end:?}");
+        end.reason.text().to_owned()
+    }
+
     pub(crate) fn wait_started(&self, launch: &Launch) {
         match self.events.recv_timeout(TIMEOUT).unwrap() {
             Event::Started { attempt, .. } => assert_eq!(attempt, launch.attempt),

@@ -13,4 +13,5 @@ mod attacks;
 mod contract;
 mod faults;
 mod fixture;
+mod images;
 mod unresponsive;

@@ -9,7 +9,7 @@ use berth_executors::contract::AttemptDirs;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Health, Launch, Program, Recovered};
-use berth_executors::policy::Policy;
+use berth_executors::policy::{ImageGrant, Policy};
 use berth_shim::record::LogSizes;
 use berth_types::fixtures::test_launch;
 use berth_types::reason::EndReason;
@@ -31,9 +31,11 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
         log: LogSizes::default(),
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
-        logins: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
-        policy: Policy::default(),
+        policy: Policy {
+            images: vec![ImageGrant { name: "any".to_owned(), tenants: None }],
+            ..Policy::default()
+        },
         devices: Devices::default(),
         volumes: VolumeConfig {
             shim_program: "/nowhere".into(),

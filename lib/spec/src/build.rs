@@ -221,6 +221,7 @@ fn container(docker: &DockerFields) -> Option<Container> {
         shared_memory: docker.shared_memory.value().map(|memory| memory.0),
         writable: docker.writable.value()?.0,
         ports: docker.ports.value().map_or_else(Vec::new, |ports| ports.0.clone()),
+        pull_secret: docker.pull_secret.value().map(|name| name.0.clone()),
     })
 }
 

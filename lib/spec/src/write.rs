@@ -240,13 +240,14 @@ fn channel(notify: &Notify) -> String {
 }
 
 fn container(container: &Container) -> Vec<String> {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports } = container;
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports, pull_secret } = container;
     let port = |port: &Port| {
         let node = port.node.map(|node| format!("{node}:")).unwrap_or_default();
         let kind = if port.udp { "/udp" } else { "" };
         format!("{}: {}", double_quote(&port.name), double_quote(&format!("{node}{}{kind}", port.container)))
     };
     [
+        pull_secret.as_ref().map(|name| format!("pull_secret: {}", double_quote(name))),
         string_list("entrypoint", entrypoint),
         work_dir.as_ref().map(|dir| format!("work_dir: {}", double_quote(dir))),
         string_list("tmpfs", tmpfs),

@@ -175,6 +175,7 @@ fn random_container(rng: &mut Rng) -> Container {
         shared_memory: rng.maybe(|rng| 1 + rng.below(1 << 30)),
         writable: rng.index(2) == 0,
         ports: rng.maybe(|_| vec![port("a", None, false), port("b", Some(53), true)]).unwrap_or_default(),
+        pull_secret: rng.maybe(|_| "registry/login".to_owned()),
     }
 }
 

@@ -390,7 +390,8 @@ impl TaskSpec {
             ProgramSpec::Transfer(transfer) => transfer.mask_key(),
             _ => None,
         };
-        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"))).chain(mask_key)
+        let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
+        named.chain(connections).chain(mask_key).chain(self.container.pull_secret.clone())
     }
 
     /// Returns an error message if the task uses a secret where it could leak.

@@ -206,6 +206,7 @@ fn sample_container() -> Container {
         shared_memory: Some(1 << 20),
         writable: true,
         ports: vec![Port { name: "http".to_owned(), container: 80, node: Some(8080), udp: false }],
+        pull_secret: Some("registry/login".to_owned()),
     }
 }
 

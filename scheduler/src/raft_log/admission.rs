@@ -13,7 +13,7 @@ use berth_state::apply::after::find_after_error;
 use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec};
+use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Permission};
 use berth_types::resources::MEMORY;
 
 use crate::clock;
@@ -108,7 +108,11 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
 fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     let (index, permission) = explain::find_forbidden(state, spec)?;
     let (task, line) = (&spec.tasks[usize::from(index)].name, permission.policy_line());
-    let field = if permission.key == "host_network" { "network" } else { "security" };
+    let field = match permission.key {
+        "host_network" => "network",
+        Permission::STATIC_PORTS => "docker.ports",
+        _ => "security",
+    };
     let message = format!("no node is allowed to run task {task}: it requires `{line}` in the node's policy");
     let help = "ask the node's operator to set this under `[policy]` in the agent's configuration";
     Some(violation(format!("tasks[{index}].{field}"), Code::NeverFits, message, help, Severity::Error))

@@ -52,7 +52,8 @@ impl Agent {
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let started =
-            daemons::start_agent(&loaded.agent, &loaded.policy, TaskLifetime::OutliveAgent, &tasks).await?;
+            daemons::start_agent(&loaded.agent, &loaded.node_policy(), TaskLifetime::OutliveAgent, &tasks)
+                .await?;
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }

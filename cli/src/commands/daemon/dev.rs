@@ -9,6 +9,7 @@ use berth_client::api::{NodeState, RunView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
+use berth_executors::policy::{ImageGrant, PortRange};
 use berth_web::{Listener, LoginMethods};
 use clap::Args;
 
@@ -116,6 +117,9 @@ impl Dev {
             host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).map(Into::into).collect(),
             host_network: true,
             no_sandbox: true,
+            // The only user is the host's own, who builds images locally.
+            images: vec![ImageGrant { name: "*".to_owned(), tenants: None }],
+            static_ports: vec![PortRange(1..=u16::MAX)],
             ..config::Policy::default()
         };
         let agent = agent(dir, cgroup, socket.clone());

@@ -1,8 +1,8 @@
 //! Creates and starts the container of an attempt.
 
+use std::future::pending;
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
-use bollard::models::{ImageInspect, Mount};
+use bollard::models::{ContainerCreateBody, ImageConfig, ImageInspect, Mount};
 use tokio::select;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -20,35 +20,26 @@ use tokio::time::{sleep, timeout};
 use super::record::ContainerRecord;
 use super::start_error::Error;
 use super::{Attempt, RETRY_DELAY, SinkClosed};
+use crate::docker::container::image_files::Probe;
 use crate::docker::container::permissions::{self, PASSWD, User, Writable};
-use crate::docker::container::{self, host_paths, ports, program, volumes};
+use crate::docker::container::program::Command;
+use crate::docker::container::{self, host_paths, init, mount_points, ports, volumes};
 use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::monitor::PROBE_INTERVAL;
-use crate::docker::{engine, orphans};
+use crate::docker::{Shared, engine, orphans};
 use crate::executor::{Event, Kind, Program, exit};
 use crate::staging;
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
 /// other containers.
 const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a start may continue after a stop request, before it is abandoned.
+const ABANDON_START_AFTER: Duration = Duration::from_secs(5);
 
 impl Attempt {
     /// Starts the attempt and monitors it until it finishes.
     pub(in crate::docker) async fn start(mut self, starting: Arc<Semaphore>) -> Result<(), SinkClosed> {
-        let result = match self.find_image().await {
-            Ok(image) => {
-                self.ports = ports::choose(&self.launch);
-                let permit = starting.acquire().await;
-                let mut begin = pin!(self.create_and_start(image));
-                let result = timeout(START_PERMIT_TIMEOUT, &mut begin).await;
-                drop(permit);
-                match result {
-                    Ok(result) => result,
-                    Err(_) => begin.await,
-                }
-            }
-            Err(error) => Err(error),
-        };
+        let result = self.try_start(&starting).await;
         match result {
             Ok(started) => {
                 self.container_record(Some(started)).update(&self.launch.dir);
@@ -70,6 +61,45 @@ impl Attempt {
         }
     }
 
+    async fn try_start(&mut self, starting: &Semaphore) -> Result<Timestamp, Error> {
+        let Program::Docker { image, command } = &self.launch.params.program else {
+            return Err(Error::NotDocker);
+        };
+        let Shared { config, engine, images, .. } = &*self.shared;
+        if ContainerRecord::find(&self.launch.dir).is_some() {
+            return Err(Error::StartedBefore);
+        }
+        if let Some(rejection) = config.policy.rejection(&self.launch.params.security) {
+            return Err(Error::Rights(rejection));
+        }
+        container::validate(&self.launch, command).map_err(Error::Unfit)?;
+        // Other attempts can start during the pull.
+        let image = self.unless_stopped(Box::pin(images.find(engine, config, &self.launch, image))).await??;
+        let permit = self.unless_stopped(starting.acquire()).await?;
+        self.ports = ports::choose(&self.launch, &config.policy)?;
+        let mut begin = Box::pin(self.create_and_start(image));
+        let result = timeout(START_PERMIT_TIMEOUT, &mut begin).await;
+        drop(permit);
+        match result {
+            Ok(result) => result,
+            Err(_) => begin.await,
+        }
+    }
+
+    /// Runs `work` until it finishes or the attempt is asked to stop.
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        select! {
+            result = work => Ok(result),
+            () = self.stop_requested() => Err(Error::Stopped),
+        }
+    }
+
+    async fn stop_requested(&self) {
+        if self.stop_request.clone().wait_for(Option::is_some).await.is_err() {
+            pending::<()>().await;
+        }
+    }
+
     /// Determines what to blame for a start failure. If the Docker engine died, the failure counts against
     /// neither the task nor the node.
     async fn failure_source(&mut self, error: &Error) -> FailureSource {
@@ -80,24 +110,6 @@ impl Attempt {
         // placed on this node again.
         let _ = timeout(PROBE_INTERVAL + RETRY_DELAY, self.stop_request.wait_for(Option::is_some)).await;
         FailureSource::AgentRestart
-    }
-
-    /// Resolves the container's image, pulling it if necessary. Other attempts can start in the meantime.
-    async fn find_image(&self) -> Result<ImageInspect, Error> {
-        let Program::Docker { image, .. } = &self.launch.params.program else { return Err(Error::NotDocker) };
-        if ContainerRecord::find(&self.launch.dir).is_some() {
-            return Err(Error::StartedBefore);
-        }
-        if let Some(rejection) = self.shared.config.policy.rejection(&self.launch.params.security) {
-            return Err(Error::Rights(rejection));
-        }
-        let (engine, config) = (&self.shared.engine, &self.shared.config);
-        let mut stop_request = self.stop_request.clone();
-        let logins = config.logins.as_deref();
-        select! {
-            found = self.shared.images.find(engine, image, logins, &config.images, &self.launch.dir) => Ok(found?),
-            Ok(_) = stop_request.wait_for(Option::is_some) => Err(Error::Stopped),
-        }
     }
 
     /// Returns the name of the Docker network for the container.
@@ -135,12 +147,8 @@ impl Attempt {
         let id = found
             .id
             .ok_or_else(|| Error::Unfit(format!("the Docker engine returned no ID for image `{image}`")))?;
-        let mut image_config = found.config.unwrap_or_default();
-        if !self.launch.params.container.entrypoint.is_empty() {
-            // Overriding the entrypoint also discards the image's command.
-            image_config.entrypoint = Some(self.launch.params.container.entrypoint.clone());
-            image_config.cmd = None;
-        }
+        let image_config = found.config.unwrap_or_default();
+        let command = Command::new(&self.launch, command, &image_config);
         // Check for an existing container too, because the attempt's directory may have been wiped while the
         // engine kept the container.
         if !engine.list(&container::attempt_labels(config, &self.launch)).await?.is_empty() {
@@ -160,7 +168,7 @@ impl Attempt {
         preparing.await.expect("the blocking task does not panic")?;
         // Keep the volume staging mounts until the container is running. Dropping this value unmounts them.
         let volume_mounts = self.mount_volumes(user).await?;
-        let mut body = container::body(config, &self.launch, &id, command, &image_config, user, &writable)
+        let mut body = container::body(config, &self.launch, &id, &command, &image_config, user, &writable)
             .map_err(Error::Unfit)?;
         body.env
             .get_or_insert_default()
@@ -181,8 +189,6 @@ impl Attempt {
         }
         let read_only =
             self.host_paths(mounts, image_config.working_dir.as_deref().unwrap_or_default()).await;
-        let mut shared = config.policy.writable_paths_for(&self.launch);
-        shared.extend(read_only.iter().filter_map(|mount| mount.target.as_ref()).map(PathBuf::from));
         mounts.extend(read_only);
         if let Some(name) = &self.launch.params.upload {
             let dir = config.uploads.join(name);
@@ -198,14 +204,9 @@ impl Attempt {
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
-        self.shared
-            .layouts
-            .check(engine, &self.container, &body, &self.launch, &image_config, &shared)
-            .await?;
+        let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, &writable));
+        self.unless_stopped(fitting).await??;
         engine.create(&self.container, body).await?;
-        program::check(engine, &self.container, &self.launch, image, command, &image_config)
-            .await
-            .map_err(Error::Unfit)?;
         if self.stop_request.borrow().is_some() {
             return Err(Error::Stopped);
         }
@@ -219,7 +220,41 @@ impl Attempt {
         if let Ok(socket) = berth_shim::hear_at(&permissions::progress_dir(&self.launch.dir)) {
             let _ = self.socket.set(socket);
         }
-        self.start_container().await
+        select! {
+            started = self.start_container() => started,
+            () = self.abandon_start() => Err(Error::Stopped),
+        }
+    }
+
+    /// Checks the container against the files of its image. If the image lacks the working directory, mounts
+    /// the task's own there.
+    async fn fit_to_image(
+        &self,
+        body: &mut ContainerCreateBody,
+        command: &Command,
+        image: &ImageConfig,
+        dirs: &Writable,
+    ) -> Result<(), Error> {
+        let points = mount_points::list(body.host_config.get_or_insert_default(), image, &self.launch, dirs)?;
+        let mut files = Probe::new(&self.shared.image_files, &self.shared.engine, &self.container, body);
+        let mut mounts = mount_points::check(&mut files, points).await?;
+        let missing = command.missing_work_dir(&mut files, &mounts).await?;
+        mounts.extend(missing.clone());
+        command.check_executable(&mut files, &mounts).await?;
+        files.close().await?;
+        let binds = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+        binds.extend(missing.map(|dir| volumes::bind(&dirs.work(), &dir, false)));
+        Ok(())
+    }
+
+    /// Returns once the attempt has been asked to stop and its task can no longer start. While a start hangs,
+    /// the engine answers no request about the container.
+    async fn abandon_start(&self) {
+        self.stop_requested().await;
+        sleep(ABANDON_START_AFTER).await;
+        while !init::revoke(&self.launch.dir) {
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Builds the mounts for the policy's `host_paths`, given the container's other mounts and the image's

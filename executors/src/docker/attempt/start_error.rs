@@ -6,7 +6,7 @@ use berth_shim::launch::run_dir;
 use berth_shim::record::FailureSource;
 
 use crate::devices;
-use crate::docker::container::{path_checks, permissions, volumes};
+use crate::docker::container::{image_files, mount_points, permissions, ports, program, volumes};
 use crate::docker::{engine, images};
 use crate::secrets::SecretError;
 
@@ -46,16 +46,28 @@ pub(super) enum Error {
     Stopped,
 }
 
-impl From<path_checks::Error> for Error {
-    fn from(error: path_checks::Error) -> Error {
+impl From<ports::Error> for Error {
+    fn from(error: ports::Error) -> Error {
+        Error::Rights(error.to_string())
+    }
+}
+
+impl From<mount_points::Error> for Error {
+    fn from(error: mount_points::Error) -> Error {
         match error {
-            path_checks::Error::Engine(error) => Error::Engine(error),
-            path_checks::Error::NoFile(_) => Error::Unfit(error.to_string()),
-            // These paths are rejected only on nodes with shared host directories, so the task may still run
-            // on another node.
-            path_checks::Error::Link(_) | path_checks::Error::Inside { .. } => {
-                Error::Rights(error.to_string())
-            }
+            mount_points::Error::Image(image_files::Error::Engine(error)) => Error::Engine(error),
+            // The conflict may be with a host path that other nodes do not have.
+            mount_points::Error::Inside { .. } => Error::Rights(error.to_string()),
+            error => Error::Unfit(error.to_string()),
+        }
+    }
+}
+
+impl From<program::Error> for Error {
+    fn from(error: program::Error) -> Error {
+        match error {
+            program::Error::Image(image_files::Error::Engine(error)) => Error::Engine(error),
+            error => Error::Unfit(error.to_string()),
         }
     }
 }
@@ -69,29 +81,32 @@ impl Error {
 
     pub(super) fn failure_source(&self) -> FailureSource {
         match self {
-            Error::Image(images::Error::NotPulled { .. }) | Error::HostNetwork | Error::Rights(_) => {
-                FailureSource::MissingProgram
-            }
+            Error::Image(error) => error.failure_source().unwrap_or_else(engine_failure_source),
+            Error::HostNetwork | Error::Rights(_) => FailureSource::MissingProgram,
             Error::Volume(_) | Error::Network(_) => FailureSource::MissingProgram,
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
             Error::Upload(error) => FailureSource::of_file_error(error),
             Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
-            Error::Engine(error) | Error::Image(images::Error::Engine(error)) => match error {
-                _ if error.is_permanent() => FailureSource::Task,
-                // Either the engine or this container is at fault. Retry on another node to find out which.
-                engine::Error::Refused { .. } | engine::Error::Broken { .. } => FailureSource::MissingProgram,
-                // A timeout means that the host is overloaded.
-                engine::Error::Late { .. } => FailureSource::Node,
-                // Do not blame the whole node. It accepts no containers until the engine is back, but its
-                // other executors are unaffected.
-                engine::Error::Unreachable => FailureSource::AgentRestart,
-            },
+            Error::Engine(error) => engine_failure_source(error),
             Error::NotStarted { failure_source, .. } => *failure_source,
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
             Error::Devices(_) => FailureSource::Node,
             Error::StartedBefore | Error::NotDocker | Error::Unfit(_) | Error::Stopped => FailureSource::Task,
         }
+    }
+}
+
+fn engine_failure_source(error: &engine::Error) -> FailureSource {
+    match error {
+        _ if error.is_permanent() => FailureSource::Task,
+        // Either the engine or this container is at fault. Retry on another node to find out which.
+        engine::Error::Refused { .. } | engine::Error::Broken { .. } => FailureSource::MissingProgram,
+        // A timeout means that the host is overloaded.
+        engine::Error::Late { .. } => FailureSource::Node,
+        // Do not blame the whole node. It accepts no containers until the engine is back, but its
+        // other executors are unaffected.
+        engine::Error::Unreachable => FailureSource::AgentRestart,
     }
 }

@@ -3,18 +3,48 @@
 //! The engine's own init signals only the main process and exits with it, which kills all other processes
 //! without a grace period.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use berth_shim::SOCKET_IN_SANDBOX;
 use berth_shim::record::StopSpec;
+use berth_shim::{SOCKET_IN_SANDBOX, TASK_DIR};
+
+use super::permissions::{Writable, progress_dir};
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/container-init"));
 const FILE_NAME: &str = "init";
 /// The signal that asks the init to stop the task. The init then sends the task's own stop signal.
 pub(crate) const STOP_REQUEST: &str = "SIGTERM";
+const STOPPED_MARKER: &str = ".stopped";
+const EXITED_MARKER: &str = ".exited";
+
+/// How the init ended, according to its markers. They are in the task's own directory, so a task can forge
+/// them, which affects only how its own result is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// A process outside the container asked the init to stop.
+    Stopped,
+    /// The task exited without such a request.
+    Exited,
+    /// The init was killed, or the engine has lost track of it.
+    Unknown,
+}
+
+impl Ending {
+    /// Reads the markers of the attempt in `dir`.
+    pub(crate) fn of(dir: &Path) -> Ending {
+        let exists = |marker: &str| dir.join(TASK_DIR).join(marker).symlink_metadata().is_ok();
+        if exists(STOPPED_MARKER) {
+            Ending::Stopped
+        } else if exists(EXITED_MARKER) {
+            Ending::Exited
+        } else {
+            Ending::Unknown
+        }
+    }
+}
 
 /// Writes the program to `dir`, the directory of the progress socket, which is read-only in the container.
 pub(super) fn install(dir: &Path) -> io::Result<()> {
@@ -23,11 +53,86 @@ pub(super) fn install(dir: &Path) -> io::Result<()> {
     [dir, &file].into_iter().try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o755)))
 }
 
-/// Returns the entrypoint that starts the container's command under the init. The command's program is the
-/// first of `paths` that exists.
-pub(super) fn entrypoint(stop: StopSpec, paths: Vec<String>) -> Vec<String> {
-    let init = Path::new(SOCKET_IN_SANDBOX).with_file_name(FILE_NAME).display().to_string();
+/// Ensures, without the engine's help, that the container of the attempt in `dir` can no longer start its
+/// task. Returns `false` if the init is running, because the kernel then refuses to truncate it (`ETXTBSY`).
+pub(crate) fn revoke(dir: &Path) -> bool {
+    File::create(progress_dir(dir).join(FILE_NAME)).is_ok()
+}
+
+/// Returns the entrypoint that starts the container's command in `work_dir`, under the init.
+pub(super) fn entrypoint(stop: StopSpec, dirs: &Writable, work_dir: &Path) -> Vec<String> {
     let scope = if stop.main_only { "main" } else { "all" };
-    let options = [init, (stop.signal as i32).to_string(), scope.to_owned()];
-    options.into_iter().chain(paths).chain(["--".to_owned()]).collect()
+    let [stopped, exited] = [STOPPED_MARKER, EXITED_MARKER].map(|marker| dirs.private_dir().join(marker));
+    let options = ["supervise".to_owned(), (stop.signal as i32).to_string(), scope.to_owned()];
+    let paths = [&*stopped, &exited, work_dir].map(|path| path.display().to_string());
+    [path_in_container().display().to_string()].into_iter().chain(options).chain(paths).collect()
+}
+
+/// Wraps `command` so that it runs in the working directory of the container with this `entrypoint`.
+pub(crate) fn in_work_dir(entrypoint: &[String], command: Vec<String>) -> Vec<String> {
+    let Some(work_dir) = entrypoint.last().filter(|_| !command.is_empty()) else { return command };
+    let prefix = [path_in_container().display().to_string(), "enter".to_owned(), work_dir.clone()];
+    prefix.into_iter().chain(command).collect()
+}
+
+fn path_in_container() -> PathBuf {
+    Path::new(SOCKET_IN_SANDBOX).with_file_name(FILE_NAME)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Output, Stdio};
+
+    use super::*;
+
+    /// Installs the init with `cp`. Writing it here could leak the descriptor into another test's child, which
+    /// would make the file busy.
+    fn installed(dir: &Path) -> PathBuf {
+        fs::create_dir(progress_dir(dir)).unwrap();
+        let file = progress_dir(dir).join(FILE_NAME);
+        let built = concat!(env!("OUT_DIR"), "/container-init");
+        assert!(Command::new("cp").arg(built).arg(&file).status().unwrap().success());
+        file
+    }
+
+    #[test]
+    fn enters_the_working_directory_and_searches_the_path() {
+        let home = tempfile::tempdir().unwrap();
+        let (init, dir) = (installed(home.path()), home.path().join("new/dir"));
+        let enter = |dir: &Path, command: &[&str]| -> Output {
+            Command::new(&init)
+                .arg("enter")
+                .arg(dir)
+                .args(command)
+                .env("PATH", "/absent::/bin")
+                .output()
+                .unwrap()
+        };
+        let script = "echo 'pwd; echo $1' > script; chmod +x script; touch plain";
+        assert!(enter(&dir, &["sh", "-c", script]).status.success());
+        assert_eq!(enter(&dir, &["./script", "a"]).stdout, format!("{}\na\n", dir.display()).into_bytes());
+        assert_eq!(enter(&dir, &["script"]).status.code(), Some(127));
+        assert_eq!(enter(&dir, &[&"x".repeat(5_000)]).status.code(), Some(127));
+        assert_eq!(enter(&dir, &["./plain"]).status.code(), Some(126));
+        let failed = enter(&dir.join("plain"), &["sh"]);
+        assert!(String::from_utf8_lossy(&failed.stderr).contains("plain: not a directory"), "{failed:?}");
+    }
+
+    #[test]
+    fn can_be_revoked_only_while_it_is_not_running() {
+        let home = tempfile::tempdir().unwrap();
+        let init = installed(home.path());
+        let mut command = Command::new("unshare");
+        command.args(["--user", "--map-root-user", "--pid", "--fork"]).arg(&init);
+        command.args(["supervise", "15", "all", "", "", "/", "/bin/sh", "-c", "echo; read line"]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // Nothing is printed on hosts that disable user namespaces.
+        if child.stdout.take().unwrap().read_exact(&mut [0]).is_ok() {
+            assert!(!revoke(home.path()));
+        }
+        child.wait().unwrap();
+        assert!(revoke(home.path()));
+        assert_eq!(fs::metadata(init).unwrap().len(), 0);
+    }
 }

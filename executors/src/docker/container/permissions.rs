@@ -50,6 +50,11 @@ impl Writable {
         Ok(Writable { dir: std::path::absolute(&launch.dir)?, run, needs_run, owner: launch.user() })
     }
 
+    /// Returns `true` if `path` is in the attempt's directory, which only the agent writes to before the start.
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        path.starts_with(&self.dir)
+    }
+
     /// The task's private directory.
     pub(crate) fn private_dir(&self) -> PathBuf {
         self.dir.join(TASK_DIR)

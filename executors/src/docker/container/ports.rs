@@ -7,29 +7,56 @@ use berth_types::job_spec::{Network, Port};
 use bollard::models::{ContainerCreateBody, PortBinding};
 
 use crate::executor::{Launch, PublishedPort};
+use crate::policy::Policy;
+
+/// Maximum number of unused ports to draw before giving up.
+const DRAWS_MAX: usize = 64;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(
+        "cannot publish host port {0}: it is not among the `static_ports` in this node's policy; specify only \
+         the container port to be assigned a free host port"
+    )]
+    NotAllowed(u16),
+    #[error("cannot publish host port {0}: it is reserved for Berth; choose another port")]
+    Reserved(u16),
+    #[error("cannot publish a port: this node has no free one")]
+    Exhausted,
+}
 
 /// Chooses a host port for each container port. If another process binds a chosen port first, the container
 /// fails to start.
-pub(crate) fn choose(launch: &Launch) -> Vec<PublishedPort> {
+pub(crate) fn choose(launch: &Launch, policy: &Policy) -> Result<Vec<PublishedPort>, Error> {
     let is_host_network = launch.params.runtime.network == Some(Network::Host);
-    let host_port = |port: &Port| match port.node {
-        _ if is_host_network => port.container,
-        Some(wanted) => wanted,
-        None => unused_port(port.udp),
+    let publish = |port: &Port| {
+        let chosen = if is_host_network { port.container } else { host_port(port, policy)? };
+        Ok(PublishedPort { name: port.name.clone(), port: chosen })
     };
-    let ports = launch.params.container.ports.iter();
-    ports.map(|port| PublishedPort { name: port.name.clone(), port: host_port(port) }).collect()
+    launch.params.container.ports.iter().map(publish).collect()
 }
 
-/// Returns a currently unused port, or 0 to let the engine choose.
-fn unused_port(udp: bool) -> u16 {
+fn host_port(port: &Port, policy: &Policy) -> Result<u16, Error> {
+    match port.node {
+        Some(wanted) if policy.is_berth_port(wanted) => Err(Error::Reserved(wanted)),
+        Some(wanted) if policy.is_static_port(wanted) => Ok(wanted),
+        Some(wanted) => Err(Error::NotAllowed(wanted)),
+        None => {
+            let mut unused = (0..DRAWS_MAX).filter_map(|_| unused_port(port));
+            unused.find(|port| !policy.is_berth_port(*port)).ok_or(Error::Exhausted)
+        }
+    }
+}
+
+/// Returns a port from the kernel's ephemeral range that is currently unused for the protocol of `port`.
+fn unused_port(port: &Port) -> Option<u16> {
     let any = (Ipv4Addr::UNSPECIFIED, 0);
-    let address = if udp {
+    let address = if port.udp {
         UdpSocket::bind(any).and_then(|socket| socket.local_addr())
     } else {
         TcpListener::bind(any).and_then(|listener| listener.local_addr())
     };
-    address.map_or(0, |address| address.port())
+    address.ok().map(|address| address.port())
 }
 
 /// Adds the port bindings to `body`, along with environment variables such as `BERTH_PORT_HTTP`.
@@ -61,5 +88,40 @@ pub(crate) fn explain(rejection: String, chosen: &[PublishedPort]) -> String {
             free host port, or set `distinct: node` on a task array"
         ),
         None => rejection,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::PortRange;
+
+    fn request(node: Option<u16>, policy: &Policy) -> Result<u16, Error> {
+        host_port(&Port { name: "a".to_owned(), container: 80, node, udp: false }, policy)
+    }
+
+    #[test]
+    fn static_ports_need_a_range_in_the_policy() {
+        assert_eq!(request(Some(22), &Policy::default()), Err(Error::NotAllowed(22)));
+        let policy = Policy { static_ports: vec![PortRange(8000..=8999)], ..Policy::default() };
+        assert_eq!(request(Some(8999), &policy), Ok(8999));
+        assert_eq!(request(Some(9000), &policy), Err(Error::NotAllowed(9000)));
+        assert_eq!(request(Some(0), &policy), Err(Error::NotAllowed(0)));
+        assert!(policy.attributes().contains_key("allows.static_ports"));
+    }
+
+    #[test]
+    fn berth_ports_are_never_assigned() {
+        let mut policy = Policy {
+            static_ports: vec![PortRange(1..=u16::MAX)],
+            berth_ports: vec![9000],
+            ..Policy::default()
+        };
+        for port in [7070, 7073, 7080, 9000] {
+            assert_eq!(request(Some(port), &policy), Err(Error::Reserved(port)));
+        }
+        assert!(request(None, &policy).is_ok());
+        policy.berth_ports = (1..=u16::MAX).collect();
+        assert_eq!(request(None, &policy), Err(Error::Exhausted));
     }
 }

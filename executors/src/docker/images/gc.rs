@@ -5,6 +5,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use serde::{Deserialize, Serialize};
+
 use crate::docker::engine::Engine;
 
 /// Images used more recently than this are never removed, because the task that needs the image may not have
@@ -22,7 +24,16 @@ pub struct ImageConfig {
     pub bytes_max: u64,
 }
 
-/// A pulled image, as recorded in its tracking file.
+/// The contents of an image's tracking file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PulledImage {
+    pub(super) id: String,
+    pub(super) bytes: u64,
+    /// Every tenant could have made this pull.
+    pub(super) is_public: bool,
+}
+
+/// A candidate for removal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Image {
     name: String,
@@ -32,13 +43,18 @@ struct Image {
 
 impl ImageConfig {
     /// Starts tracking an image that was just pulled.
-    pub(crate) fn record_pull(&self, name: &str, bytes: u64) {
+    pub(super) fn record_pull(&self, name: &str, image: &PulledImage) {
         let Some(dir) = &self.dir else { return };
-        let recorded =
-            fs::create_dir_all(dir).and_then(|()| fs::write(dir.join(encoded(name)), bytes.to_string()));
+        let recorded = fs::create_dir_all(dir)
+            .and_then(|()| fs::write(dir.join(encoded(name)), serde_json::to_vec(image)?));
         if let Err(error) = recorded {
             tracing::warn!(image = name, %error, "cannot record the pull; the image will not be garbage collected");
         }
+    }
+
+    /// Returns the record of the last pull of `name`, if the image is tracked.
+    pub(super) fn pulled(&self, name: &str) -> Option<PulledImage> {
+        serde_json::from_slice(&fs::read(self.dir.as_ref()?.join(encoded(name))).ok()?).ok()
     }
 
     /// Updates the time at which an image was last used, if the image is tracked.
@@ -67,31 +83,31 @@ impl ImageConfig {
     fn tracked_images(&self) -> Vec<Image> {
         let read = |entry: io::Result<fs::DirEntry>| {
             let (path, name) = entry.ok().map(|entry| (entry.path(), entry.file_name()))?;
-            let bytes = fs::read_to_string(&path).ok()?.trim().parse().ok()?;
+            let name = name.to_str()?.replace('+', "/");
             let last_used = fs::metadata(&path).ok()?.modified().ok()?;
-            Some(Image { name: name.to_str()?.replace("%2F", "/"), bytes, last_used })
+            Some(Image { bytes: self.pulled(&name)?.bytes, name, last_used })
         };
         let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
         entries.into_iter().flatten().filter_map(read).collect()
     }
 }
 
-/// Encodes an image name as a file name. Image names cannot contain `%`.
+/// Encodes an image name as a file name. Image names cannot contain `+`.
 fn encoded(name: &str) -> String {
-    name.replace('/', "%2F")
+    name.replace('/', "+")
 }
 
 /// Selects the images to remove.
 fn select_evictions(mut images: Vec<Image>, now: SystemTime, config: &ImageConfig) -> Vec<String> {
     images.sort_by_key(|image| image.last_used);
-    let mut bytes: u64 = images.iter().map(|image| image.bytes).sum();
+    let mut bytes = images.iter().map(|image| image.bytes).fold(0, u64::saturating_add);
     let mut names = Vec::new();
     for image in images {
         let idle = now.duration_since(image.last_used).unwrap_or_default();
         if idle < MIN_IDLE || (idle < config.retention && bytes <= config.bytes_max) {
             break;
         }
-        bytes -= image.bytes;
+        bytes = bytes.saturating_sub(image.bytes);
         names.push(image.name);
     }
     names

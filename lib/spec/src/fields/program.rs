@@ -7,6 +7,7 @@ use crate::reader::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::collection::OneOrMore;
 use crate::shape::program::{Checksum, Command, Ports, VolumePath};
+use crate::shape::secret::SecretName;
 use crate::shape::template::{AnyText, TemplateText};
 use crate::shape::text::{Flag, FreeText, Name};
 use crate::shape::{integer, millis};
@@ -27,6 +28,9 @@ object! {
     DockerFields, "docker" {
         /// Image name and tag.
         required image: TemplateText, aka "img", aka "container";
+        /// Name of a secret with credentials for the image's registry: `USER:PASSWORD`, or the contents of the
+        /// `config.json` that `docker login` writes.
+        optional pull_secret: SecretName, aka "image_pull_secret", aka "imagepullsecrets", aka "auth";
         /// Overrides the image's command.
         optional command: Command, aka "cmd", aka "args", aka "argv";
         /// Overrides the image's entrypoint.
@@ -40,8 +44,8 @@ object! {
         /// Makes the container's root file system writable.
         optional writable: Flag = "false", aka "read_write";
         /// Named ports to publish on the node. `http: 80` uses any free host port, and `http: "8080:80"` uses
-        /// host port 8080. The assigned ports are shown by `berth run show RUN --tasks` and passed to the
-        /// task in variables like `BERTH_PORT_HTTP`.
+        /// host port 8080 if the node's policy allows it. The assigned ports are shown by
+        /// `berth run show RUN --tasks` and passed to the task in variables like `BERTH_PORT_HTTP`.
         optional ports: Ports, aka "port", aka "publish", aka "expose";
     }
 }

@@ -1,6 +1,8 @@
 //! Secret references, and heuristics that detect plaintext secrets in environment variables.
 
 use berth_types::job_spec::template::Template;
+use berth_types::name::is_secret_name as is_valid_name;
+use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -31,6 +33,26 @@ const SECRET_WORDS: [&str; 14] = [
 const HARMLESS_SUFFIXES: [&str; 8] = ["FILE", "PATH", "DIR", "NAME", "ID", "URL", "LENGTH", "TTL"];
 /// Prefixes of well-known credential formats.
 const SECRET_PREFIXES: [&str; 7] = ["AKIA", "ASIA", "ghp_", "github_pat_", "xoxb-", "glpat-", "-----BEGIN "];
+
+/// The name of one of the tenant's secrets.
+#[derive(Debug, Clone)]
+pub(crate) struct SecretName(pub(crate) String);
+
+impl Shape for SecretName {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let name = reader.string(node, "a secret name")?;
+        if is_valid_name(name) {
+            return Some(SecretName(name.to_owned()));
+        }
+        // Do not show the text, which may be the credentials themselves.
+        let message = "invalid secret name; expected a name such as `db/password`".to_owned();
+        reader.reject(reader.invalid_value(node.span, message).mask(node.span))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string" })
+    }
+}
 
 /// Reads `{ secret: NAME }`, a reference to one of the tenant's secrets.
 pub(crate) fn read_reference(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {

@@ -178,9 +178,19 @@ pub struct Container {
     pub writable: bool,
     /// Ports to publish on the node.
     pub ports: Vec<Port>,
+    /// The name of the tenant's secret that holds the credentials for the image's registry.
+    pub pull_secret: Option<String>,
 }
 
-canonical!(Container { 1: entrypoint, 2: work_dir, 3: tmpfs, 4: shared_memory, 5: writable, 6: ports });
+canonical!(Container {
+    1: entrypoint,
+    2: work_dir,
+    3: tmpfs,
+    4: shared_memory,
+    5: writable,
+    6: ports,
+    7: pull_secret,
+});
 
 /// A port on which a container listens.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -126,11 +126,14 @@ impl SecurityOptions {
 }
 
 impl Permission {
+    /// The policy key for fixed host ports. It lists ranges, so a node advertises only that it has some.
+    pub const STATIC_PORTS: &'static str = "static_ports";
+
     /// Returns the attribute that a node advertises when its policy grants this permission.
     pub fn attribute(&self) -> String {
         match &self.value {
-            Some(value) => format!("allows.{}.{value}", self.key),
-            None => format!("allows.{}", self.key),
+            Some(value) if self.key != Permission::STATIC_PORTS => format!("allows.{}.{value}", self.key),
+            Some(_) | None => format!("allows.{}", self.key),
         }
     }
 
@@ -152,6 +155,8 @@ impl TaskSpec {
         let mut permissions = self.security.permissions();
         if self.runtime.network == Some(Network::Host) {
             permissions.push(Permission { key: "host_network", value: None });
+        } else if let Some(port) = self.container.ports.iter().find_map(|port| port.node) {
+            permissions.push(Permission { key: Permission::STATIC_PORTS, value: Some(port.to_string()) });
         }
         permissions
     }
@@ -198,6 +203,13 @@ mod tests {
         ];
         assert_eq!(lines, expected);
         assert!(SecurityOptions::default().permissions().is_empty());
+    }
+
+    #[test]
+    fn static_port_needs_a_node_that_allows_some() {
+        let permission = Permission { key: Permission::STATIC_PORTS, value: Some("8080".to_owned()) };
+        assert_eq!(permission.attribute(), "allows.static_ports");
+        assert_eq!(permission.policy_line(), "static_ports = [8080]");
     }
 
     #[test]

@@ -71,6 +71,7 @@ pub(super) fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvT
 pub(super) fn container_from_proto(docker: &v1::DockerProgram) -> Result<Container, Error> {
     let port = |number: u32, field: &str| narrow(number, u16::MAX.into(), field);
     Ok(Container {
+        pull_secret: docker.pull_secret.clone(),
         entrypoint: docker.entrypoint.clone(),
         work_dir: Some(docker.work_dir.clone()).filter(|dir| !dir.is_empty()),
         tmpfs: docker.tmpfs.clone(),
@@ -93,7 +94,8 @@ fn port_to_proto(port: &Port) -> v1::Port {
 }
 
 pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports } = &task.container;
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports, pull_secret } =
+        &task.container;
     let to_strings = |command: &[Template]| command.iter().map(Template::to_string).collect();
     match &task.program {
         ProgramSpec::Exec { command, image } => v1::task_spec::Program::Exec(v1::ExecProgram {
@@ -109,6 +111,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             shared_memory_bytes: *shared_memory,
             writable: *writable,
             ports: ports.iter().map(port_to_proto).collect(),
+            pull_secret: pull_secret.clone(),
         }),
         ProgramSpec::Fake(fake) => v1::task_spec::Program::Fake(v1::FakeProgram {
             runs_for_ms: fake.runs_for.0,

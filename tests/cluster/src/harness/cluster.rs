@@ -288,6 +288,7 @@ impl Cluster {
         command.envs(agent.join.iter().map(|join| ("BERTH_AGENT_JOIN", join)));
         if let Some(socket) = &agent.docker {
             command.env("BERTH_AGENT_EXECUTORS", "exec,docker").env("BERTH_AGENT_DOCKER_SOCKET", socket);
+            command.env("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#);
         }
         command.envs(self.daemon_env.iter().copied());
         agent.daemon = Some(Daemon::start(&format!("agent {}", agent.name), &mut command, &log)?);

@@ -9,7 +9,7 @@ use crate::job_spec::{
     ProgramSpec, Remote, Transfer, VolumeMount, Wait,
 };
 use crate::model::OUTPUT_BYTES_MAX;
-use crate::name::NameKind;
+use crate::name::{NameKind, is_secret_name};
 
 /// The numeric options of a transfer.
 const TRANSFER_NUMBERS: [(&str, Bounds); 8] = [
@@ -55,7 +55,7 @@ pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
 }
 
 fn check_container(container: &Container) -> Checked {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable: _, ports } = container;
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable: _, ports, pull_secret } = container;
     let mount_path = |field, path: &String| no_error(field, VolumeMount::path_error(path));
     at_most("docker.entrypoint", entrypoint.len(), PORTS_MAX)?;
     ensure("docker.entrypoint", entrypoint.iter().all(|text| !text.contains('\0')), "contains a NUL byte")?;
@@ -63,6 +63,7 @@ fn check_container(container: &Container) -> Checked {
     at_most("docker.tmpfs", tmpfs.len(), PORTS_MAX)?;
     tmpfs.iter().try_for_each(|path| mount_path("docker.tmpfs", path))?;
     in_range("docker.shared_memory", *shared_memory, limits::BYTES)?;
+    ensure("docker.pull_secret", pull_secret.as_deref().is_none_or(is_secret_name), "is not a secret name")?;
     at_most("docker.ports", ports.len(), PORTS_MAX)?;
     for Port { name, container, node, udp: _ } in ports {
         valid_name("docker.ports", name, NameKind::Object)?;

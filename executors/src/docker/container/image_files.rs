@@ -1,0 +1,217 @@
+//! Resolves paths in an image as the engine will, without mounting anything from the host. See
+//! path_resolution(7). Images are immutable, so the results stay valid and can be cached.
+
+use std::collections::HashMap;
+use std::path::{Component, Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bollard::models::{ContainerCreateBody, HostConfig};
+
+use crate::docker::engine::{self, Engine};
+
+/// Maximum number of cached paths. The cache is cleared when it is full.
+const CACHE_CAPACITY: usize = 4_096;
+/// Maximum number of paths that the engine is asked about for one container.
+const LOOKUPS_MAX: usize = 512;
+/// Maximum number of symlinks and `..` components on the way to one path.
+const DETOURS_MAX: usize = 32;
+const PATH_BYTES_MAX: usize = 2_048;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Engine(#[from] engine::Error),
+    #[error("cannot inspect the image: the container's paths are too long or have too many symlinks")]
+    TooComplex,
+}
+
+/// The file at a path in an image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Absent,
+    Dir,
+    File {
+        bytes: u64,
+        is_executable: bool,
+    },
+    /// A symlink and its unresolved target.
+    Link(PathBuf),
+    /// A special file, or a path below a file that is not a directory.
+    Other,
+}
+
+/// The result of resolving a path.
+#[derive(Debug)]
+pub(crate) struct Resolved {
+    /// The absolute path, without symlinks.
+    pub(crate) path: PathBuf,
+    pub(crate) entry: Entry,
+    /// The symlinks that were followed, and the directories that were left with `..`.
+    pub(crate) detours: Vec<PathBuf>,
+}
+
+impl Resolved {
+    /// Returns `true` if the resolution ended at or passed through `dir`.
+    pub(crate) fn enters(&self, dir: &Path) -> bool {
+        self.path.starts_with(dir) || self.detours.iter().any(|path| path.starts_with(dir))
+    }
+}
+
+/// The file system of an image.
+pub(crate) trait ImageFiles {
+    /// Returns the entry at an absolute path whose ancestors are directories.
+    async fn entry(&mut self, path: &Path) -> Result<Entry, Error>;
+
+    async fn resolve(&mut self, path: &Path) -> Result<Resolved, Error> {
+        let (mut rest, mut path, mut detours) = (path.to_owned(), PathBuf::from("/"), Vec::new());
+        // The entries of the components of `path`.
+        let mut entries: Vec<Entry> = Vec::new();
+        loop {
+            if detours.len() > DETOURS_MAX || path.as_os_str().len() + rest.as_os_str().len() > PATH_BYTES_MAX
+            {
+                return Err(Error::TooComplex);
+            }
+            let mut components = rest.components();
+            let Some(component) = components.next() else { break };
+            let mut next = components.as_path().to_owned();
+            match component {
+                Component::RootDir => (path, entries) = (PathBuf::from("/"), Vec::new()),
+                Component::CurDir | Component::Prefix(_) => {}
+                Component::ParentDir => {
+                    detours.push(path.clone());
+                    path.pop();
+                    entries.pop();
+                }
+                Component::Normal(name) => {
+                    let child = path.join(name);
+                    let entry = match entries.last() {
+                        None | Some(Entry::Dir) => self.entry(&child).await?,
+                        Some(Entry::Absent) => Entry::Absent,
+                        Some(_) => Entry::Other,
+                    };
+                    if let Entry::Link(target) = entry {
+                        next = target.join(next);
+                        detours.push(child);
+                    } else {
+                        path = child;
+                        entries.push(entry);
+                    }
+                }
+            }
+            rest = next;
+        }
+        Ok(Resolved { path, entry: entries.pop().unwrap_or(Entry::Dir), detours })
+    }
+}
+
+/// Entries by image ID and path.
+#[derive(Debug, Default)]
+pub(crate) struct Cache(Mutex<HashMap<(String, PathBuf), Entry>>);
+
+impl Cache {
+    fn entries(&self) -> MutexGuard<'_, HashMap<(String, PathBuf), Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads an image's files through a temporary container, which is created on the first cache miss and never
+/// started.
+#[derive(Debug)]
+pub(crate) struct Probe<'a> {
+    cache: &'a Cache,
+    engine: &'a Engine,
+    container: &'a str,
+    /// The request for the attempt's own container.
+    body: &'a ContainerCreateBody,
+    lookups: usize,
+}
+
+impl<'a> Probe<'a> {
+    /// The temporary container has the name and labels of the attempt's container, so that it is cleaned up
+    /// in the same way if the start fails.
+    pub(crate) fn new(
+        cache: &'a Cache,
+        engine: &'a Engine,
+        container: &'a str,
+        body: &'a ContainerCreateBody,
+    ) -> Probe<'a> {
+        Probe { cache, engine, container, body, lookups: 0 }
+    }
+
+    /// Removes the temporary container.
+    pub(crate) async fn close(self) -> Result<(), engine::Error> {
+        if self.lookups > 0 { self.engine.remove(self.container).await } else { Ok(()) }
+    }
+
+    async fn look_up(&mut self, path: &str) -> Result<Entry, Error> {
+        if self.lookups == LOOKUPS_MAX {
+            return Err(Error::TooComplex);
+        }
+        if self.lookups == 0 {
+            let host_config =
+                Some(HostConfig { network_mode: Some("none".to_owned()), ..Default::default() });
+            self.engine
+                .create(self.container, ContainerCreateBody { host_config, ..self.body.clone() })
+                .await?;
+        }
+        self.lookups += 1;
+        Ok(match self.engine.stat(self.container, path).await? {
+            None => Entry::Absent,
+            Some(stat) if !stat.link.is_empty() => Entry::Link(
+                self.engine.read_link(self.container, path).await?.unwrap_or_else(|| stat.link.into()),
+            ),
+            Some(stat) if stat.is_dir() => Entry::Dir,
+            Some(stat) if stat.is_file() => {
+                Entry::File { bytes: stat.bytes, is_executable: stat.is_executable() }
+            }
+            Some(_) => Entry::Other,
+        })
+    }
+}
+
+impl ImageFiles for Probe<'_> {
+    async fn entry(&mut self, path: &Path) -> Result<Entry, Error> {
+        let key = (self.body.image.clone().unwrap_or_default(), path.to_owned());
+        if let Some(entry) = self.cache.entries().get(&key) {
+            return Ok(entry.clone());
+        }
+        // The engine cannot be asked about a name that is not UTF-8, and it could be a symlink.
+        let entry = self.look_up(path.to_str().ok_or(Error::TooComplex)?).await?;
+        let mut entries = self.cache.entries();
+        if entries.len() >= CACHE_CAPACITY {
+            entries.clear();
+        }
+        entries.insert(key, entry.clone());
+        Ok(entry)
+    }
+}
+
+/// An image for tests. Directories exist implicitly.
+#[cfg(test)]
+impl ImageFiles for Vec<(&str, Entry)> {
+    async fn entry(&mut self, path: &Path) -> Result<Entry, Error> {
+        let exact = self.iter().find(|(listed, _)| Path::new(listed) == path).map(|(_, entry)| entry.clone());
+        let is_dir = self.iter().any(|(listed, _)| Path::new(listed).starts_with(path));
+        Ok(exact.unwrap_or(if is_dir { Entry::Dir } else { Entry::Absent }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn follows_symlinks_and_records_each_hop() {
+        let mut image = vec![
+            ("/var/run", Entry::Link("../run".into())),
+            ("/run/app", Entry::Link("/srv/./app/".into())),
+            ("/srv/app", Entry::Dir),
+            ("/loop", Entry::Link("loop".into())),
+        ];
+        let found = image.resolve("/var/run/app/new".as_ref()).await.unwrap();
+        assert_eq!((found.path.to_str(), found.entry), (Some("/srv/app/new"), Entry::Absent));
+        assert_eq!(found.detours, ["/var/run", "/var", "/run/app"].map(PathBuf::from));
+        assert_eq!(image.resolve("../absent/../run/app".as_ref()).await.unwrap().entry, Entry::Dir);
+        assert!(matches!(image.resolve("/loop".as_ref()).await, Err(Error::TooComplex)));
+    }
+}

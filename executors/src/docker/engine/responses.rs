@@ -1,0 +1,73 @@
+//! The engine's responses about pulls and files. A registry or an image controls their contents.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+/// Maximum number of layers that count toward the progress of a pull.
+const LAYERS_MAX: usize = 256;
+/// The bit of Go's `FileMode` that marks a directory.
+const DIR_BIT: u32 = 1 << 31;
+/// The bits of Go's `FileMode` that mark anything other than a regular file.
+const TYPE_BITS: u32 = 0x8F28_0000;
+
+/// Progress of an image pull, summed over the layers that have started.
+#[derive(Debug, Default)]
+pub(crate) struct PullProgress {
+    pub(crate) bytes: u64,
+    pub(crate) total: u64,
+    layers: HashMap<String, (u64, u64)>,
+}
+
+impl PullProgress {
+    pub(super) fn update(&mut self, layer: String, bytes: i64, total: i64) {
+        if self.layers.len() < LAYERS_MAX || self.layers.contains_key(&layer) {
+            self.layers.insert(layer, (bytes.try_into().unwrap_or(0), total.try_into().unwrap_or(0)));
+        }
+        self.bytes = self.layers.values().map(|(bytes, _)| *bytes).fold(0, u64::saturating_add);
+        self.total = self.layers.values().map(|(_, total)| *total).fold(0, u64::saturating_add);
+    }
+}
+
+/// A file in a container.
+#[derive(Debug)]
+pub(crate) struct FileStat {
+    /// Permission and type bits, encoded as Go's `FileMode`.
+    pub(super) mode: u32,
+    pub(crate) bytes: u64,
+    /// The resolved target of a symbolic link, within the container; empty for other files.
+    pub(crate) link: String,
+}
+
+impl FileStat {
+    pub(crate) fn is_dir(&self) -> bool {
+        self.mode & DIR_BIT != 0
+    }
+
+    pub(crate) fn is_file(&self) -> bool {
+        self.mode & TYPE_BITS == 0
+    }
+
+    pub(crate) fn is_executable(&self) -> bool {
+        self.mode & 0o111 != 0
+    }
+}
+
+/// Returns the target of the first entry of a tar archive, if that entry is a symlink.
+pub(super) fn link_target(archive: &[u8]) -> Option<PathBuf> {
+    let mut archive = tar::Archive::new(archive);
+    let entry = archive.entries().ok()?.next()?.ok()?;
+    let target = entry.link_name().ok()??;
+    entry.header().entry_type().is_symlink().then(|| target.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extreme_layer_sizes_do_not_overflow() {
+        let mut progress = PullProgress::default();
+        (0..1_000).for_each(|layer| progress.update(layer.to_string(), i64::MIN, i64::MAX));
+        assert_eq!((progress.bytes, progress.total, progress.layers.len()), (0, u64::MAX, LAYERS_MAX));
+    }
+}

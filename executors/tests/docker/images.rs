@@ -1,0 +1,197 @@
+//! Tests of pulls, and of which tenant may run which image. They use a real engine and a real registry.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use berth_executors::docker::Config;
+use berth_executors::executor::{Event, Executor, Launch, Program};
+use berth_executors::policy::{ImageGrant, Policy, RegistryGrant};
+use berth_executors::secrets::{SecretError, SecretSource, Secrets};
+use berth_types::id::AttemptHandle;
+use berth_types::reason::EndReason;
+use bollard::auth::DockerCredentials;
+use bollard::query_parameters::{PushImageOptions, RemoveImageOptions, TagImageOptions};
+use futures_util::StreamExt;
+
+use crate::fixture::{Agent, DockerFixture, TIMEOUT, wait_for};
+
+/// A private image registry that is stopped when the test ends.
+struct Registry(std::process::Child);
+
+impl Registry {
+    fn start(dir: &std::path::Path) -> (Registry, String) {
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (config, users) = (dir.join("registry.yml"), dir.join("registry.users"));
+        // The password is `secret`.
+        fs::write(&users, "ann:$2b$04$iRYdDR2UshtKI53URvpJSekE4H3c.qq56swR4TQ8AsIRg0PcWV6Hy\n").unwrap();
+        let text = format!(
+            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: \"{address}\" }}\n\
+             auth: {{ htpasswd: {{ realm: test, path: {} }} }}\n",
+            dir.join("registry").display(),
+            users.display()
+        );
+        fs::write(&config, text).unwrap();
+        let mut command = std::process::Command::new("docker-registry");
+        command
+            .arg("serve")
+            .arg(config)
+            .stdout(std::process::Stdio::null())
+            .stderr(std::process::Stdio::null());
+        let registry = Registry(command.spawn().unwrap());
+        wait_for("the registry", || TcpStream::connect(address).is_ok());
+        (registry, address.to_string())
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Pushes the test image to a registry, and returns its name there.
+fn push(fixture: &DockerFixture, address: &str) -> String {
+    let (repo, name) = (format!("{address}/berth/pulled"), format!("{address}/berth/pulled:1"));
+    fixture.engine(async |docker| {
+        let tag = TagImageOptions { repo: Some(repo.clone()), tag: Some("1".to_owned()) };
+        docker.tag_image(&fixture.image, Some(tag)).await.unwrap();
+        let login = DockerCredentials {
+            username: Some("ann".into()),
+            password: Some("secret".into()),
+            ..Default::default()
+        };
+        let options = PushImageOptions { tag: Some("1".to_owned()), ..Default::default() };
+        let pushed: Vec<_> = docker.push_image(&repo, Some(options), Some(login)).collect().await;
+        assert!(pushed.iter().all(Result::is_ok), "{pushed:?}");
+        docker.remove_image(&name, None::<RemoveImageOptions>, None).await.unwrap();
+    });
+    name
+}
+
+fn launch(fixture: &DockerFixture, tenant: &str, image: &str) -> Launch {
+    let mut launch = fixture.script("true");
+    launch.params.labels.tenant = tenant.to_owned();
+    launch.params.program = Program::Docker { image: image.to_owned(), command: vec!["true".to_owned()] };
+    launch
+}
+
+fn grant(address: &str, tenants: &[&str]) -> RegistryGrant {
+    let tenants = Some(tenants.iter().map(ToString::to_string).collect());
+    RegistryGrant { host: address.parse().unwrap(), tenants, auth_file: None }
+}
+
+#[derive(Debug)]
+struct Logins;
+
+impl SecretSource for Logins {
+    fn fetch(&self, _: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+        Ok(vec![("right".into(), "ann:secret".into()), ("wrong".into(), "ann:guess".into())])
+    }
+}
+
+#[test]
+fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let (_registry, address) = Registry::start(fixture.path());
+    let (name, file) = (push(&fixture, &address), fixture.path().join("logins.json"));
+    // Base64-encoded credentials: user `ann`, password `secret`.
+    fs::write(&file, format!(r#"{{"auths": {{"{address}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#)).unwrap();
+    let registries = vec![RegistryGrant { auth_file: Some(file), ..grant(&address, &["good"]) }];
+    let mut agent =
+        Agent::new(Config { policy: Policy { registries, ..Policy::default() }, ..fixture.config() });
+    let launches = [(); 4].map(|()| launch(&fixture, "good", &name));
+    launches.iter().for_each(|launch| agent.executor.start(launch.clone()));
+    let mut ended = 0;
+    while ended < launches.len() {
+        if let Event::Ended { end, .. } = agent.events.recv_timeout(TIMEOUT).unwrap() {
+            assert_eq!(end.reason, EndReason::Succeeded);
+            ended += 1;
+        }
+    }
+    launches.iter().for_each(|launch| agent.executor.remove(launch.attempt));
+    wait_for("the removal", || fixture.containers().is_empty());
+    drop(agent);
+    // Simulate an image that has been unused for two hours.
+    let usage_records: Vec<_> = fs::read_dir(fixture.path().join("images")).unwrap().flatten().collect();
+    assert_eq!(usage_records.len(), 1);
+    let usage_record = fs::File::options().write(true).open(usage_records[0].path()).unwrap();
+    usage_record.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
+    let mut restarted = Agent::new(Config { sweep_interval: Duration::from_millis(200), ..fixture.config() });
+    restarted.executor.recover(Vec::new());
+    let exists = || fixture.engine(async |docker| docker.inspect_image(&name).await).is_ok();
+    wait_for("the image's removal", || !exists());
+}
+
+#[test]
+fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let (registry, address) = Registry::start(fixture.path());
+    let name = push(&fixture, &address);
+    let policy = Policy { registries: vec![grant(&address, &["good", "evil"])], ..Policy::default() };
+    let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+    let with_secret = |tenant, secret: Option<&str>| {
+        let mut launch = launch(&fixture, tenant, &name);
+        launch.params.container.pull_secret = secret.map(str::to_owned);
+        launch
+    };
+    assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
+    for (tenant, secret, expected) in [
+        ("evil", None, "no basic auth credentials"),
+        ("evil", Some("wrong"), "unauthorized"),
+        ("good", None, "no basic auth credentials"),
+        ("other", Some("right"), "may not connect"),
+    ] {
+        let cause = agent.rejection(&with_secret(tenant, secret));
+        assert!(cause.contains(expected), "{tenant} {secret:?}: {cause}");
+    }
+    drop(registry);
+    assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
+    let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
+}
+
+#[test]
+fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let images = vec![ImageGrant { name: "*".to_owned(), tenants: Some(vec!["good".to_owned()]) }];
+    let policy = Policy { images, listed_registries_only: true, ..Policy::default() };
+    let mut agent = Agent::new(Config { policy, ..fixture.config() });
+    assert_eq!(
+        agent.run_to_completion(&launch(&fixture, "good", &fixture.image)).reason,
+        EndReason::Succeeded
+    );
+    assert!(agent.rejection(&launch(&fixture, "evil", &fixture.image)).contains("only to other tenants"));
+    let id = fixture.engine(async |docker| docker.inspect_image(&fixture.image).await).unwrap().id.unwrap();
+    let (hex, by_digest) = (&id["sha256:".len()..], format!("any@{id}"));
+    for image in [id.as_str(), &id[..9], hex, &hex[..2], &hex[..12], &by_digest] {
+        let cause = agent.rejection(&launch(&fixture, "good", image));
+        assert!(
+            cause.contains("an image ID") || cause.contains("only the registries in"),
+            "{image}: {cause}"
+        );
+    }
+    let policy = Policy { listed_registries_only: true, ..Policy::default() };
+    let mut agent = Agent::new(Config { policy, ..fixture.config() });
+    assert!(agent.rejection(&launch(&fixture, "good", &fixture.image)).contains("cannot pull"));
+}
+
+#[test]
+fn engine_does_not_connect_to_loopback_for_a_tenant() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (port, mut agent) = (listener.local_addr().unwrap().port(), fixture.start());
+    for host in
+        ["127.0.0.1", "localhost", "LOCALHOST", "0.0.0.0", "127.1", "2130706433", "[::ffff:127.0.0.1]"]
+    {
+        let cause = agent.rejection(&launch(&fixture, "evil", &format!("{host}:{port}/internal/path:tag")));
+        assert!(
+            cause.contains("may not connect") || cause.contains("standard IP address"),
+            "{host}: {cause}"
+        );
+    }
+    listener.set_nonblocking(true).unwrap();
+    assert!(listener.accept().is_err());
+}
