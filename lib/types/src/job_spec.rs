@@ -303,7 +303,7 @@ impl TaskSpec {
     /// limit counts as larger than every node.
     pub fn memory_burst(&self) -> u64 {
         const UNLIMITED: u64 = 1 << 50;
-        let request = self.resources.get(crate::resources::MEMORY).copied().unwrap_or(0);
+        let request = self.resources.get(MEMORY).copied().unwrap_or(0);
         match self.memory_max.unwrap_or(request) {
             0 => UNLIMITED,
             max => max.saturating_sub(request),

@@ -95,7 +95,7 @@ impl Log {
             key: None,
             actor: format!("server {}", self.node.identity().member),
             // An operator asked for this, so it belongs in the audit log.
-            origin: Origin::Client,
+            origin: Origin::Operator,
             command: Command::ConfirmSkip { index },
             from: String::new(),
         };

@@ -22,7 +22,10 @@ const INTERNAL_HOLD: Millis = Millis::from_secs(600);
 
 /// Records a log entry as skipped, instead of applying it. Its idempotency key stays unused.
 pub fn skip(state: &mut State, entry: EntryId, envelope: &Envelope) -> Applied {
-    let hold = if envelope.origin == Origin::Client { CLIENT_HOLD } else { INTERNAL_HOLD };
+    let hold = match envelope.origin {
+        Origin::Client | Origin::Operator => CLIENT_HOLD,
+        Origin::Leader | Origin::Agent => INTERNAL_HOLD,
+    };
     let skipped =
         SkippedEntry { fingerprint: fingerprint(envelope), request: envelope.request, hold, confirmed: None };
     state.tables.skipped_entries.insert(entry.index, skipped);
@@ -57,10 +60,10 @@ fn rejection(index: u64, skipped: &SkippedEntry) -> Rejection {
 fn fingerprint(envelope: &Envelope) -> u128 {
     match (envelope.origin, &envelope.command) {
         // Each invocation starts its run under a new key, and the server resolves the data again.
-        (Origin::Client, Command::Submit(submit)) => {
+        (Origin::Client | Origin::Operator, Command::Submit(submit)) => {
             hash::of(&(submit.start.is_some(), Submit { start: None, facts: None, ..submit.clone() }))
         }
-        (Origin::Client, command) => hash::of(command),
+        (Origin::Client | Origin::Operator, command) => hash::of(command),
         // These commands are built from the current state, so a repetition is rarely identical.
         (Origin::Leader | Origin::Agent, command) => hash::of(&(&envelope.actor, command.variant_name())),
     }

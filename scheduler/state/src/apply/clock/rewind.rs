@@ -269,6 +269,10 @@ fn rewind_retained(tables: &mut Tables, shift: Shift) {
     rewrite(&mut tables.tokens, |token| {
         token.expires = token.expires.map(|due| shift.counted_from(token.created, due));
         shift.move_event(&mut token.created);
+        token.last_used = token.last_used.map(|at| shift.event(at));
+    });
+    rewrite(&mut tables.skipped_entries, |skipped| {
+        skipped.confirmed = skipped.confirmed.map(|at| shift.event(at));
     });
 }
 
