@@ -42,7 +42,7 @@ pub use tasks::broker::ExecBroker;
 #[derive(Debug)]
 pub struct Api {
     auth: authorize::Authorizer,
-    /// Held while a large spec is parsed, which needs a lot of memory.
+    /// Held while a large spec is parsed or an upload is unpacked, which needs a lot of memory.
     parsing: Mutex<()>,
 }
 

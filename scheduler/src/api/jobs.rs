@@ -4,7 +4,7 @@ pub(super) mod list;
 mod spec_text;
 mod upload;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::from_invalid;
@@ -123,8 +123,9 @@ impl Jobs for Api {
         let v1::UploadRequest { tenant, name, parts, part, data } = request;
         let part = UploadPart { tenant, name, parts, part, bytes: Bytes(data.into()) };
         if upload::is_last(&part) {
-            let (view, last) = (admitted.read(false).await?, part.clone());
-            self.parsing.run(move || upload::validate(&view.state, &last)).await??;
+            let view = admitted.read(false).await?;
+            let _parsing = self.parsing.lock().unwrap_or_else(PoisonError::into_inner);
+            upload::validate(&view.state, &part)?;
         }
         // Uploading a part is idempotent, so it needs no idempotency key.
         let (index, _) = admitted.write(None, Command::Upload(part)).await?;
