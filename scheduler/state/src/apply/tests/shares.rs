@@ -66,6 +66,8 @@ fn new_token(tenant: &str, number: u32) -> Command {
         hash,
         lifetime: None,
         join: JoinTerms::default(),
+        parent: None,
+        user: None,
     })
 }
 

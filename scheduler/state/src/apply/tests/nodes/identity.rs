@@ -44,7 +44,7 @@ impl Cluster {
         self.execute(Command::ApplyTenant(spec));
     }
 
-    fn accepts(&mut self, run: RunHandle, node: NodeHandle) -> bool {
+    fn accepts_placement(&mut self, run: RunHandle, node: NodeHandle) -> bool {
         self.place(self.task(run, 0, 0), node).is_some()
     }
 }
@@ -79,7 +79,7 @@ fn revoked_node_gets_no_more_tasks() {
     let (node, run) = (cluster.node("n1"), cluster.run(job_of("default")));
     assert_eq!(cluster.change_identity("n1", IdentityChange::Revoke), Reply::Done);
     assert_eq!(cluster.state.certificate_status("n1", serial), Revoked);
-    assert!(!cluster.accepts(run, node));
+    assert!(!cluster.accepts_placement(run, node));
 }
 
 #[test]
@@ -97,13 +97,13 @@ fn binding_overrides_what_the_agent_claims() {
     assert_eq!(attributes, ["arch=x86_64", "pool=edge", "zone=dmz"]);
 
     let (own, foreign) = (cluster.run(job_of("acme")), cluster.run(job_of("default")));
-    assert!(!cluster.accepts(foreign, node));
+    assert!(!cluster.accepts_placement(foreign, node));
     let attempt = cluster.place(cluster.task(own, 0, 0), node).unwrap();
     let rebind = || IdentityChange::Bind { binding: Some(bound_to("default")) };
     assert!(matches!(cluster.change_identity("n1", rebind()), Reply::Rejected(Rejection::InUse(_))));
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.change_identity("n1", rebind()), Reply::Done);
-    assert!(cluster.accepts(foreign, node), "the binding applies without waiting for the agent");
+    assert!(cluster.accepts_placement(foreign, node), "the binding applies without waiting for the agent");
 
     assert!(matches!(cluster.try_join("n1", true, None), Reply::Joined { .. }));
     assert_eq!(
