@@ -332,7 +332,9 @@ impl Log {
             let state = &self.latest().state;
             let envelope = request.into_envelope(state, term, self.clocks.cluster_time(state));
             // The state machine would reject the command, and its sender would propose it again at once.
-            if matches!(envelope.origin, Origin::Leader | Origin::Agent) && poison::check(state, &envelope).is_err() {
+            if matches!(envelope.origin, Origin::Leader | Origin::Agent)
+                && poison::check(state, &envelope).is_err()
+            {
                 return Err(ProposeError::Busy { retry_after_ms: HELD_RETRY_MS });
             }
             envelope

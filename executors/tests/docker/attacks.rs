@@ -88,8 +88,10 @@ fn working_directory_is_entered_as_the_tasks_user() {
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
     let (share, inner) = (home.path().display(), format!("{}/closed/open", home.path().display()));
     on_host(&fixture, &format!("mkdir -p {inner}; chmod 700 {share}/closed; chmod 777 {share}"));
-    let mut agent =
-        with_policy(&fixture, Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() });
+    let mut agent = with_policy(
+        &fixture,
+        Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() },
+    );
     for (files, line) in [
         ("true".to_owned(), format!("WORKDIR {inner}")),
         (format!("ln -s {inner}/new link"), "WORKDIR /link".to_owned()),
@@ -113,8 +115,10 @@ fn image_cannot_make_engine_create_files_in_host_directory() {
     let Some(fixture) = privileged_fixture() else { return };
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
     let share = home.path().display();
-    let mut agent =
-        with_policy(&fixture, Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() });
+    let mut agent = with_policy(
+        &fixture,
+        Policy { writable_paths: vec![home.path().to_owned().into()], ..fixture.policy() },
+    );
     for (files, line) in [
         ("true".to_owned(), format!("VOLUME {share}/new")),
         (format!("ln -s {share} link"), "VOLUME /link/a/b/c/".to_owned()),

@@ -223,5 +223,4 @@ impl Change<'_> {
     fn emit(&mut self, event: StateEvent) {
         self.events.push(event);
     }
-
 }

@@ -15,7 +15,7 @@ pub use intervals::intervals;
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
-use berth_types::model::{PostponedWork, Job, Superseded, Timer};
+use berth_types::model::{Job, PostponedWork, Superseded, Timer};
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 

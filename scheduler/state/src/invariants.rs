@@ -288,8 +288,9 @@ fn outbox_is_bounded(state: &State) -> Check {
 fn audit_log_is_bounded(state: &State) -> Check {
     let tables = &state.tables;
     let limit = state.limits.audit_bytes;
-    let known = [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log]
-        .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
+    let known =
+        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log]
+            .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
     let fits = known.iter().all(|known| *known <= limit);
     ensure("the audit log is bounded", fits, || format!("{known:?}, limit {limit}"))
 }

@@ -219,7 +219,16 @@ impl SpecRecord {
         let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
         let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
         let memory = SpecRecord::memory_of(&spec);
-        SpecRecord { spec, users, dependents, output_edges, input_edges, classes: classes.into(), key, memory }
+        SpecRecord {
+            spec,
+            users,
+            dependents,
+            output_edges,
+            input_edges,
+            classes: classes.into(),
+            key,
+            memory,
+        }
     }
 
     /// Returns the positions of the tasks that read the outputs of the task at `source`.

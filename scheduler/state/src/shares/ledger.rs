@@ -214,7 +214,12 @@ impl Index {
         for (key, request) in tables.requests.iter() {
             ledger.replies.insert(quotas, request.payer, (request.at, *key), 1);
         }
-        for table in [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log] {
+        for table in [
+            &tables.admin_audit_log,
+            &tables.job_audit_log,
+            &tables.run_audit_log,
+            &tables.rejection_audit_log,
+        ] {
             for (index, record) in table.iter() {
                 ledger.audit(record.audit_event.kind).insert(quotas, record.payer, *index, record.memory());
             }

@@ -4,8 +4,8 @@ use berth_types::command::{Command, Reserve, TenantInTree};
 use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
-    Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay, TenantPolicy, Timer,
-    PostponedWork,
+    PostponedWork, Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay,
+    TenantPolicy, Timer,
 };
 use berth_types::time::{Millis, Timestamp};
 

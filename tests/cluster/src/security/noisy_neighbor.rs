@@ -37,7 +37,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
         let good =
             Client::connect(Config::new([&secure.port]).token(add_tenant(&secure, "good", &[]).await?))?;
-        let idle = work(&good, Duration::from_secs(2)).await.context("before the attacks")?;
+        let idle = Box::pin(work(&good, Duration::from_secs(2))).await.context("before the attacks")?;
 
         attacker.start_hostile_tasks().await;
         let mut attacks = JoinSet::new();
@@ -46,7 +46,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
                 attacks.spawn(attacker.clone().repeat(attack, worker));
             }
         }
-        let attacked = work(&good, Duration::from_secs(crate::size(15, 600))).await;
+        let attacked = Box::pin(work(&good, Duration::from_secs(crate::size(15, 600)))).await;
         for daemon in [&mut secure.daemon, &mut node.daemon] {
             if attacked.is_err() {
                 daemon.print_log_tail();
@@ -75,7 +75,8 @@ async fn work(client: &Client, duration: Duration) -> Result<Vec<Duration>> {
     let spec = berth_client::parse_spec("work", GOOD_JOB)?;
     let (began, mut latencies) = (Instant::now(), Vec::new());
     while began.elapsed() < duration {
-        let submitted = timed(&mut latencies, client.submit(Submit::spec(spec.clone()).start())).await?;
+        let submitted =
+            timed(&mut latencies, Box::pin(client.submit(Submit::spec(spec.clone()).start()))).await?;
         for _ in 0..REQUESTS_PER_RUN {
             timed(&mut latencies, client.jobs(Some("good")).collect()).await?;
         }
