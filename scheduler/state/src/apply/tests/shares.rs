@@ -122,14 +122,15 @@ impl Cluster {
 
 #[test]
 fn tenant_and_its_children_get_half_of_each_resource() {
-    let new_class = |tenant: &str, number| requesting(tenant, number, "cpu");
-    let cases: [(SharedResource, &dyn Fn(&str, u32) -> Command); 6] = [
-        (SharedResource::Memory, &new_job),
-        (SharedResource::Memory, &new_run),
-        (SharedResource::Classes, &new_class),
-        (SharedResource::Secrets, &new_secret),
-        (SharedResource::Tokens, &new_token),
-        (SharedResource::Uploads, &new_upload),
+    type NewCommand = fn(&str, u32) -> Command;
+    let new_class: NewCommand = |tenant, number| requesting(tenant, number, "cpu");
+    let cases: [(SharedResource, NewCommand); 6] = [
+        (SharedResource::Memory, new_job),
+        (SharedResource::Memory, new_run),
+        (SharedResource::Classes, new_class),
+        (SharedResource::Secrets, new_secret),
+        (SharedResource::Tokens, new_token),
+        (SharedResource::Uploads, new_upload),
     ];
     for (resource, command) in cases {
         let mut cluster = cluster();
