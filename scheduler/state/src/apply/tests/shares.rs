@@ -257,7 +257,7 @@ fn audit_events_of_others_survive_a_flood() {
 #[test]
 fn idempotency_keys_of_others_survive_a_flood() {
     let mut cluster = cluster();
-    cluster.state.limits.audit_bytes = 0;
+    cluster.state.limits.audit_bytes = 1 << 10;
     cluster.apply(Some(RequestId(0)), new_secret("good", 0));
     for key in 1..600 {
         cluster.apply(Some(RequestId(key as u128)), new_secret(FAMILY[key % 4], 0));
