@@ -141,7 +141,7 @@ fn disconnect_timeout_kills_container_when_engine_hangs() {
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     let config = Config { host: Some(socket.display().to_string()), ..fixture.config() };
     let (sink, events) = sync_channel(16);
-    let mut agent = crate::fixture::Agent { executor: crate::fixture::connect(config, sink), events };
+    let mut agent = Agent { executor: crate::fixture::connect(config, sink), events };
     let expiring = with_disconnect_timeout(&fixture);
     agent.executor.start(expiring.clone());
     agent.wait_started(&expiring);
