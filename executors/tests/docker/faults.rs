@@ -348,7 +348,7 @@ fn result_includes_resource_usage() {
         .script("trap 'exit 0' TERM; x=$(head -c 8000000 /dev/zero | tr '\\0' x); while :; do :; done");
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
-    std::thread::sleep(Duration::from_secs(4));
+    thread::sleep(Duration::from_secs(4));
     agent.executor.stop(launch.attempt, Millis(10_000));
     let end = agent.wait_ended(&launch);
     assert!(end.cpu_ms >= 100 && end.memory_peak >= 4 << 20, "{end:?}");
