@@ -268,8 +268,8 @@ impl Source for Sftp {
             }
             // The data that was read is valid only if the file has not changed in the meantime.
             let found = file.stat()?;
-            let version = self.version(&format!("{}{}", self.dir, expected.path), &found);
-            Ok((version == expected.version && found.size == expected.size).then_some(()))
+            let modified = expected.modified.map(|time| time.as_second());
+            Ok((modified == Some(found.modified.into()) && found.size == expected.size).then_some(()))
         })
     }
 
