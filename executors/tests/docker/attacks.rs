@@ -147,7 +147,13 @@ fn image_cannot_make_engine_create_files_in_host_directory() {
 fn rejects_fifo_that_would_hang_engine() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut agent = fixture.start();
-    for files in ["mkfifo etc/group", "mkfifo etc/passwd", "mkfifo pipe; ln -s /pipe etc/group"] {
+    for files in [
+        "mkfifo etc/group",
+        "mkfifo etc/passwd",
+        "mkfifo pipe; ln -s /pipe etc/group",
+        "mkfifo etc/nsswitch.conf",
+        "truncate -s 5M etc/group",
+    ] {
         let image = Image::new(&fixture, files, "ENV A=b");
         assert!(agent.rejection(&image.script("true")).contains("is not a regular file"), "{files}");
     }

@@ -7,8 +7,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::models::{ContainerCreateBody, HostConfig};
 
+use super::permissions::PASSWD;
 use crate::docker::engine::{self, Engine};
 
+/// The files that the engine reads to look up users and groups.
+pub(super) const USER_DATABASES: [&str; 3] = [PASSWD, "/etc/group", "/etc/nsswitch.conf"];
+const USER_DATABASE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of cached paths. The cache is cleared when it is full.
 const CACHE_CAPACITY: usize = 4_096;
 /// Maximum number of paths that the engine is asked about for one container.
@@ -23,6 +27,8 @@ pub(crate) enum Error {
     Engine(#[from] engine::Error),
     #[error("cannot inspect the image: the container's paths are too long or have too many symlinks")]
     TooComplex,
+    #[error("cannot use the image: its {0} is not a regular file of at most 4 MiB")]
+    UserDatabase(&'static str),
 }
 
 /// The file at a path in an image.
@@ -31,7 +37,6 @@ pub(crate) enum Entry {
     Absent,
     Dir,
     File {
-        bytes: u64,
         is_executable: bool,
     },
     /// A symlink and its unresolved target.
@@ -143,27 +148,41 @@ impl<'a> Probe<'a> {
         if self.lookups > 0 { self.engine.remove(self.container).await } else { Ok(()) }
     }
 
+    /// Rejects user databases that would hang the engine. It reads them when it starts a container, and older
+    /// engines also do when they are asked for a symlink's target, so this comes before any other lookup.
+    async fn check_user_databases(&self) -> Result<(), Error> {
+        for file in USER_DATABASES {
+            let found = match self.engine.stat(self.container, file).await? {
+                Some(stat) if !stat.link.is_empty() => self.engine.stat(self.container, &stat.link).await?,
+                found => found,
+            };
+            if found.is_some_and(|stat| !stat.is_file() || stat.bytes > USER_DATABASE_BYTES_MAX) {
+                return Err(Error::UserDatabase(file));
+            }
+        }
+        Ok(())
+    }
+
     async fn look_up(&mut self, path: &str) -> Result<Entry, Error> {
         if self.lookups == LOOKUPS_MAX {
             return Err(Error::TooComplex);
         }
-        if self.lookups == 0 {
+        self.lookups += 1;
+        if self.lookups == 1 {
             let host_config =
                 Some(HostConfig { network_mode: Some("none".to_owned()), ..Default::default() });
             self.engine
                 .create(self.container, ContainerCreateBody { host_config, ..self.body.clone() })
                 .await?;
+            self.check_user_databases().await?;
         }
-        self.lookups += 1;
         Ok(match self.engine.stat(self.container, path).await? {
             None => Entry::Absent,
             Some(stat) if !stat.link.is_empty() => Entry::Link(
                 self.engine.read_link(self.container, path).await?.unwrap_or_else(|| stat.link.into()),
             ),
             Some(stat) if stat.is_dir() => Entry::Dir,
-            Some(stat) if stat.is_file() => {
-                Entry::File { bytes: stat.bytes, is_executable: stat.is_executable() }
-            }
+            Some(stat) if stat.is_file() => Entry::File { is_executable: stat.is_executable() },
             Some(_) => Entry::Other,
         })
     }

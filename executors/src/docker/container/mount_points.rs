@@ -9,13 +9,10 @@ use std::path::{Component, Path, PathBuf};
 
 use bollard::models::{HostConfig, ImageConfig, Mount};
 
-use super::image_files::{self, Entry, ImageFiles, Resolved};
-use super::permissions::{PASSWD, Writable};
+use super::image_files::{self, ImageFiles, Resolved, USER_DATABASES};
+use super::permissions::Writable;
 use crate::executor::Launch;
 
-/// The files that the engine reads to determine the container's user. It hangs if one is a FIFO.
-const USER_DATABASES: [&str; 2] = [PASSWD, "/etc/group"];
-const USER_DATABASE_BYTES_MAX: u64 = 4 << 20;
 /// What the engine mounts in every container.
 const ENGINE_MOUNTS: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
 const IMAGE_VOLUMES_MAX: usize = 64;
@@ -25,8 +22,6 @@ const IMAGE_VOLUMES_MAX: usize = 64;
 pub(crate) enum Error {
     #[error("{0}")]
     Image(#[from] image_files::Error),
-    #[error("cannot use the image: its {0} is not a regular file of at most 4 MiB")]
-    UserDatabase(&'static str),
     #[error("cannot use the image: it declares more than {IMAGE_VOLUMES_MAX} volumes")]
     TooManyVolumes,
     #[error("cannot mount {0}: the path contains `..`")]
@@ -82,15 +77,11 @@ pub(crate) async fn check(
     image: &mut impl ImageFiles,
     mut points: BTreeSet<MountPoint>,
 ) -> Result<Vec<PathBuf>, Error> {
-    for file in USER_DATABASES {
-        match image.resolve(file.as_ref()).await?.entry {
-            Entry::Absent | Entry::File { bytes: ..=USER_DATABASE_BYTES_MAX, .. } => {}
-            Entry::File { .. } | Entry::Dir | Entry::Link(_) | Entry::Other => {
-                return Err(Error::UserDatabase(file));
-            }
-        }
-        points.insert(MountPoint { path: file.into(), is_from_task: true, is_opaque: false });
-    }
+    points.extend(USER_DATABASES.map(|path| MountPoint {
+        path: path.into(),
+        is_from_task: true,
+        is_opaque: false,
+    }));
     points.extend(ENGINE_MOUNTS.map(|path| MountPoint {
         path: path.into(),
         is_from_task: false,
@@ -138,6 +129,7 @@ impl Placed {
 
 #[cfg(test)]
 mod tests {
+    use super::image_files::Entry;
     use super::*;
 
     /// Checks a container with a host path at `/share` and a volume at `/volume`. `extra` are mount points
@@ -197,17 +189,6 @@ mod tests {
     async fn task_cannot_mount_inside_a_host_path_or_volume() {
         for path in ["/share/new", "/volume/file", "/berth/files/new", "/a/../share/new"] {
             assert!(check_with(&[path], &[]).await.is_err(), "{path}");
-        }
-    }
-
-    #[tokio::test]
-    async fn user_databases_must_be_small_regular_files() {
-        for entry in [Entry::Other, Entry::Dir, Entry::File { bytes: 1 << 30, is_executable: false }] {
-            let mut image = vec![("/etc/group", Entry::Link("real".into())), ("/etc/real", entry)];
-            assert!(matches!(
-                check(&mut image, BTreeSet::new()).await,
-                Err(Error::UserDatabase("/etc/group"))
-            ));
         }
     }
 }

@@ -95,7 +95,7 @@ impl Command {
             let found = image.resolve(&path).await?;
             match found.entry {
                 _ if mounts.iter().any(|mount| found.enters(mount)) => return Ok(()),
-                Entry::File { is_executable: true, .. } => return Ok(()),
+                Entry::File { is_executable: true } => return Ok(()),
                 Entry::Absent => {}
                 _ => error = Error::NotExecutable(program.clone()),
             }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     fn image() -> Vec<(&'static str, Entry)> {
-        let file = |is_executable| Entry::File { bytes: 1, is_executable };
+        let file = |is_executable| Entry::File { is_executable };
         vec![("/bin", Entry::Link("usr/bin".into())), ("/usr/bin/sh", file(true)), ("/app/data", file(false))]
     }
 
