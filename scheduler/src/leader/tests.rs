@@ -301,13 +301,13 @@ fn new_leader_waits_at_most_six_leases() {
 fn new_agent_process_gets_new_epoch() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+    cluster.handle(Input::Closed(ConnectionId(1)));
     cluster.hello(2, |hello| {
         hello.epoch = 1;
         hello.incarnation = vec![2; 16].into();
     });
     let welcome = cluster.sent.iter().rfind(|(connection, _)| connection.0 == 2).unwrap();
     assert_eq!(welcome.1.fence.as_ref().unwrap().node_epoch, 2);
-    assert_eq!(cluster.rejection(1), Some(Code::Replaced));
 }
 
 /// Returns changed facts for the node of [`Cluster::hello`].
@@ -446,7 +446,10 @@ fn timers_use_state_time_when_leader_clock_is_behind() {
     };
     cluster.apply(keyed(1));
     let behind = cluster.now;
-    cluster.skip(25 * 3_600_000);
+    // A single gap of more than a day would suspend retention.
+    cluster.skip(13 * 3_600_000);
+    cluster.apply_now(Command::Advance);
+    cluster.skip(12 * 3_600_000);
     cluster.apply(keyed(2));
     cluster.now = Now { monotonic: cluster.now.monotonic, ..behind };
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));

@@ -74,7 +74,7 @@ impl Endpoint {
             Bearer::new(config.token.as_deref()).map_err(|error| token_error(error.to_string()))?;
         bearer.epoch = config.epoch.clone();
         let dialer = dialer(config).map_err(token_error)?;
-        if matches!(dialer, Dialer::Plain) && config.token.is_some() && !is_same_host(&address) {
+        if matches!(dialer, Dialer::Plain) && config.token.is_some() && !is_same_host(&name, &address) {
             // Without TLS, the token would cross the network in plain text.
             return Err(token_error(
                 "incomplete token: the cluster's CA fingerprint (the part after the dot) is missing, so the \
@@ -103,7 +103,7 @@ impl Endpoint {
 
     /// Returns true if nobody on the network can read the connection or pose as the server.
     pub(crate) fn is_private(&self) -> bool {
-        !matches!(self.dialer, Dialer::Plain) || is_same_host(&self.address)
+        !matches!(self.dialer, Dialer::Plain) || is_same_host(&self.name, &self.address)
     }
 
     /// Returns true if a server responds at this address, even with an error.
@@ -133,10 +133,9 @@ impl Endpoint {
 }
 
 /// Returns true for loopback addresses and Unix sockets.
-fn is_same_host(address: &Address) -> bool {
+fn is_same_host(name: &str, address: &Address) -> bool {
     let host = address.uri().host().unwrap_or_default().trim_matches(['[', ']']);
-    // Unix socket addresses have no host.
-    host.is_empty()
+    name.starts_with(SOCKET_PREFIX)
         || host == "localhost"
         || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.to_canonical().is_loopback())
 }

@@ -1,4 +1,6 @@
 use berth_state::Tables;
+use berth_state::testing::{Cluster, submit};
+use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{SpecHandle, StepHandle};
 use berth_types::model::{RootCause, Run, RunCause, RunSummary};
 
@@ -59,10 +61,19 @@ fn ended(reason: EndReason, at: u64) -> RunState {
     RunState::Ended { reason, at: Timestamp(at) }
 }
 
+/// Returns tables that contain [`JOB`] and [`OTHER`], and no runs.
+fn tables_with_jobs() -> Tables {
+    let mut cluster = Cluster::new();
+    for name in ["job", "other"] {
+        cluster.execute(submit(test_job(name, vec![test_task("t", &[])]), None));
+    }
+    cluster.state.tables().clone()
+}
+
 /// Returns a state with six runs whose IDs and creation times are 10, 20 and so on. Two of them are
 /// compacted.
 fn test_state() -> State {
-    let mut tables = Tables::new();
+    let mut tables = tables_with_jobs();
     for run in [
         test_run(20, JOB, 20, ended(EndReason::FailedExit(1), 200)),
         test_run(40, JOB, 40, ended(EndReason::Cancelled("ann".into()), 50)),
@@ -114,7 +125,7 @@ fn order_is_independent_of_page_size() {
 
 #[test]
 fn adopted_run_is_ordered_by_creation_time() {
-    let mut tables = Tables::new();
+    let mut tables = tables_with_jobs();
     for (handle, created) in [(1, 10), (2, 30), (3, 20), (4, 20)] {
         tables.runs.insert(RunHandle(handle), test_run(handle, JOB, created, RunState::Active));
     }
@@ -154,7 +165,7 @@ fn until_filters_by_creation_time() {
 fn runs_compacted_between_pages_are_listed_once() {
     let (scope, statuses) = (&Scope::Everything, Vec::new());
     let filter = RunFilter { scope, job: None, statuses, since: Timestamp(0), until: Timestamp::MAX };
-    let (before, all, mut tables) = (test_state(), [60, 50, 40, 30, 20, 10], Tables::new());
+    let (before, all, mut tables) = (test_state(), [60, 50, 40, 30, 20, 10], tables_with_jobs());
     for at in all {
         tables.summaries.insert(RunId(at.into()), test_summary(JOB, at, at, EndReason::Succeeded));
     }

@@ -66,8 +66,9 @@ async fn watches_are_limited_per_tenant_and_released() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expensive_validations_do_not_stall_other_tenants() {
+    // The exception hides the first 43,200 times, and each of them has to be evaluated.
     const SPEC: &str = "apiVersion: berth/v1\nkind: Job\nname: j\ntenant: evil\ntasks: [{ name: a, fake: {} }]\n\
-        schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R/1970-01-01T00:00:00/PT1S\" }, \
+        schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R86400/1970-01-01T00:00:00/PT1S\" }, \
         timezone: Europe/Berlin }\n";
     let cluster = cluster_with_tenants(|config| config).await;
     let viewer = JobsClient::new(cluster.channel_as(TestCaller { role: "viewer", ..EVIL }));
