@@ -26,6 +26,7 @@ use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::secure_cluster::call;
 use crate::servers::{DEADLINE, Running, leader, standalone_config};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -240,5 +241,30 @@ async fn viewer_cannot_reach_secrets_through_files_or_connections() {
     assert!(listed.contains("region") && !listed.contains("hunter2"), "{listed}");
     let files = TasksClient::new(fixture.connect("eve")).read_files(v1::ReadFilesRequest::default()).await;
     assert_eq!(files.unwrap_err().code(), Code::PermissionDenied);
+    fixture.running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn viewer_cannot_change_work_or_enter_tasks() {
+    let fixture = Fixture::start().await;
+    create(fixture.operator(), "eve", Role::Viewer, None).await.unwrap();
+    let viewer = fixture.connect("eve");
+    for method in [
+        "Jobs/Submit",
+        "Jobs/Stop",
+        "Jobs/Delete",
+        "Runs/Cancel",
+        "Runs/Retry",
+        "Events/Emit",
+        "Secrets/Set",
+        "Secrets/Delete",
+        "Tokens/Create",
+        "Tasks/Exec",
+    ] {
+        let status = call(viewer.clone(), &format!("berth.v1.{method}")).await.unwrap_err();
+        // An empty request names no tenant, so only the message shows that the role was the reason.
+        assert!(status.message().contains("needs the role"), "{method}: {status}");
+        assert_eq!(status.code(), Code::PermissionDenied, "{method}");
+    }
     fixture.running.stop().await;
 }

@@ -60,6 +60,40 @@ async fn join_token_can_only_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_method_rejects_a_missing_or_unknown_token() {
+    let cluster = SecureCluster::one_server().await;
+    for token in [None, Some("berth_unknown")] {
+        let caller = cluster.caller(token, None);
+        for (method, _) in METHODS {
+            assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Token, "{method}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_certificate_gives_no_access_to_the_methods_of_users() {
+    let cluster = SecureCluster::one_server().await;
+    let keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
+    let caller = cluster.caller(None, Some(&keys));
+    let for_nodes = ["berth.agent.v1.Agents/", "berth.v1.Join/JoinNode", "berth.v1.Join/RenewNode"];
+    for (method, _) in METHODS {
+        if !for_nodes.iter().any(|&prefix| method.starts_with(prefix)) {
+            assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Denied, "{method}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_cannot_register_under_another_name() {
+    let cluster = SecureCluster::one_server().await;
+    let keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
+    let mut impostor = FakeAgent::connect(&cluster.channel(&keys), "n2").await;
+    wait_until_closed(&mut impostor.inbound).await;
+    let _agent = cluster.agent(&keys, "n1").await;
+    assert!(cluster.leader().log().latest().state.node_named("n2").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_token_for_the_name_replaces_a_node() {
     let cluster = SecureCluster::one_server().await;
     let token = cluster.join_token().await;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use berth_proto::v1::logs_client::LogsClient;
 use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::operator_client::OperatorClient;
+use berth_proto::v1::tasks_client::TasksClient;
 use berth_proto::v1::tenants_client::TenantsClient;
 use berth_proto::v1::{ErrorCode, TenantSpec};
 use berth_scheduler::auth::AuthError;
@@ -356,6 +357,24 @@ async fn caller_cannot_see_other_tenants() {
         assert_eq!(failure(runs.cancel(cancel).await), result);
     }
     assert_own_run_visible(&cluster, &own).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn caller_cannot_inspect_tasks_of_other_tenants() {
+    let cluster = cluster_with_test_auth().await;
+    for tenant in ["acme", "other"] {
+        cluster.add_tenant(tenant).await;
+    }
+    let run = cluster.start(OPERATOR, "other", 1).await.unwrap();
+    let mut tasks = TasksClient::new(cluster.channel_as(ANN));
+    for (tenant, files_result) in [("", no_such_run()), ("other", denied())] {
+        let task = Some(v1::TaskRef { run: run.clone(), tenant: tenant.into(), ..Default::default() });
+        let files = v1::ReadFilesRequest { task: task.clone(), ..Default::default() };
+        assert_eq!(failure(tasks.read_files(files).await.map(drop)), files_result);
+        let open = v1::ExecOpen { task, command: vec!["true".into()], ..Default::default() };
+        let input = v1::ExecInput { message: Some(v1::exec_input::Message::Open(open)) };
+        assert_eq!(failure(tasks.exec(tokio_stream::iter([input])).await.map(drop)), no_such_run());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -98,6 +98,28 @@ fn rejects_report_batch_with_sequence_gap() {
 }
 
 #[test]
+fn ignores_report_about_an_attempt_on_another_node() {
+    let mut cluster = Cluster::new();
+    let (owner, other) = (cluster.node("n1"), cluster.node("n2"));
+    let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), owner).unwrap();
+    let update = AttemptUpdate::Ended {
+        reason: EndReason::Succeeded,
+        started: None,
+        at: cluster.now,
+        output: vec![],
+        usage: berth_types::model::Usage::default(),
+        failure_source: FailureSource::Task,
+        stopped: false,
+        progress: None,
+    };
+    let forged = vec![AttemptReport { sequence: 1, attempt, update }];
+    assert_eq!(cluster.report_all(other, forged), Reply::Reported { up_to: 1 });
+    assert!(cluster.state.attempt(attempt).is_live());
+    assert_eq!(cluster.result_of(run), None);
+}
+
+#[test]
 fn new_journal_restarts_report_sequence() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
