@@ -1,3 +1,4 @@
+use std::fs;
 use std::path::Path;
 
 use super::*;
@@ -59,4 +60,63 @@ fn escapes_raw_html() {
     let page = Page::render("a.md", "# <i>\n\n<i>\n\n[<i>](a.md)\n```console\n$ <i>  # <i>\n<i>\n```");
     let html = layout::document(&page, &Navigation::new(&[]));
     assert_eq!(html.matches("&lt;i&gt;").count(), 7, "{html}");
+}
+
+/// Returns the rows of each table whose last column is `Test`.
+fn tables_with_tests(markdown: &str) -> Vec<Vec<&str>> {
+    let tables = markdown.split("| Test |\n").skip(1);
+    // The first line is the table's delimiter row.
+    tables.map(|rest| rest.lines().skip(1).take_while(|line| line.starts_with('|')).collect()).collect()
+}
+
+/// Returns whether the last cell of a row of the security model has links, and each one names a test in the file
+/// that it points to.
+fn cites_tests(row: &str) -> bool {
+    let cell = row.trim_end().trim_end_matches('|').rsplit('|').next().unwrap_or_default();
+    let page = Page::render("concepts/security.md", &format!("# Row\n{}", cell.trim()));
+    let links = &page.sections[0].links;
+    !links.is_empty()
+        && links.iter().all(|(name, target)| match target {
+            Target::Repository(path) => fs::read_to_string(Path::new("../..").join(path))
+                .is_ok_and(|source| defines_test(&source, name)),
+            Target::Site(_) | Target::Web(_) => false,
+        })
+}
+
+/// Returns whether Rust or JavaScript source code has a test with this name.
+fn defines_test(source: &str, name: &str) -> bool {
+    let is_test_attribute = |line: &str| line == "#[test]" || line.starts_with("#[tokio::test");
+    let in_rust = source.match_indices(&format!("fn {name}(")).any(|(start, _)| {
+        let above = source[..start].trim_end_matches("async ").trim_end().lines().rev();
+        above.map(str::trim).take_while(|line| line.starts_with("#[")).any(is_test_attribute)
+    });
+    in_rust || source.contains(&format!(" it(\"{name}\","))
+}
+
+#[test]
+fn every_security_guarantee_cites_a_test() {
+    let tables = tables_with_tests(include_str!("../../concepts/security.md"));
+    assert_eq!(tables.len(), 4, "tenants, viewers, compromised nodes and unauthenticated clients");
+    for rows in tables {
+        assert!(!rows.is_empty());
+        for row in rows {
+            assert!(cites_tests(row), "a test is missing or was renamed: {row}");
+        }
+    }
+}
+
+#[test]
+fn detects_guarantees_without_a_test() {
+    let link = |name: &str| format!("[`{name}`](../../lib/tls/src/tests.rs)");
+    let good = link("agents_get_no_private_keys");
+    assert!(cites_tests(&format!("| can | {good} |")));
+    for row in [
+        format!("| {good} | |"),
+        format!("| can | {good}, {} |", link("agents_get")),
+        // This function exists, but is not a test.
+        format!("| can | {} |", link("node_credentials")),
+        format!("| can | {} |", good.replace("tests.rs", "lib.rs")),
+    ] {
+        assert!(!cites_tests(&row), "{row}");
+    }
 }
