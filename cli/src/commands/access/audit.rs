@@ -16,8 +16,8 @@ use crate::session::Session;
 /// Shows who changed what, when and from which address, with a diff of each change.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The servers retain about 20,000 audit events in each of three categories: (1) access, \
-            tenants, nodes and servers; (2) jobs and secrets; (3) runs."
+    after_help = "The servers retain about 20,000 audit events in each of four categories: (1) access, \
+            tenants, nodes and servers; (2) jobs and secrets; (3) runs; (4) rejected requests."
 )]
 pub(crate) struct Audit {
     /// Only show events since this timestamp, or within this duration (e.g. 7d)
