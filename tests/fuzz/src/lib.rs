@@ -83,6 +83,26 @@ pub fn cases(count: u64) -> impl Iterator<Item = Fuzzer> {
     seeds.map(|seed| Fuzzer { seed, state: seed })
 }
 
+/// Counts how many inputs the code under test accepts. A target whose inputs are all rejected tests very little.
+#[derive(Debug, Default)]
+pub struct Acceptance {
+    inputs: u64,
+    accepted: u64,
+}
+
+impl Acceptance {
+    pub fn record(&mut self, accepted: bool) {
+        self.inputs += 1;
+        self.accepted += u64::from(accepted);
+    }
+
+    /// # Panics
+    /// Panics if fewer than one in fifty inputs were accepted. A replay of a single seed always passes.
+    pub fn check(&self) {
+        assert!(self.accepted >= self.inputs / 50, "too few inputs were accepted: {self:?}");
+    }
+}
+
 /// The source of one case's choices.
 #[derive(Debug)]
 pub struct Fuzzer {

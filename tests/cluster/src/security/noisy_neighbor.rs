@@ -37,16 +37,24 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
         let good =
             Client::connect(Config::new([&secure.port]).token(add_tenant(&secure, "good", &[]).await?))?;
-        let idle = Box::pin(work(&good, Duration::from_secs(2))).await.context("before the attacks")?;
+        let monitor = Client::connect(
+            Config::new([&secure.port]).token(secure.token(&["monitor", "--role", "viewer"])?),
+        )?;
+        let idle = Box::pin(work(&good, &monitor, |elapsed| elapsed.as_secs() >= 2)).await;
+        let idle = idle.context("before the attacks")?;
 
-        attacker.start_hostile_tasks().await;
+        Box::pin(attacker.check_hostile_tasks()).await?;
         let mut attacks = JoinSet::new();
         for attack in Attack::ALL {
             for worker in 0..attack.workers() {
                 attacks.spawn(attacker.clone().repeat(attack, worker));
             }
         }
-        let attacked = Box::pin(work(&good, Duration::from_secs(crate::size(15, 600)))).await;
+        let duration = Duration::from_secs(crate::size(15, 600));
+        let is_over = |elapsed| {
+            elapsed >= duration + RUN_TIMEOUT || (elapsed >= duration && attacker.missed().is_empty())
+        };
+        let attacked = Box::pin(work(&good, &monitor, is_over)).await;
         for daemon in [&mut secure.daemon, &mut node.daemon] {
             if attacked.is_err() {
                 daemon.print_log_tail();
@@ -55,7 +63,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         }
         let attacked = attacked.context("during the attacks")?;
         ensure!(attacks.try_join_next().is_none(), "an attack ended early");
-        check_output(&secure.local(&["node", "list"])?, 0, &["ready"])?;
+        ensure!(attacker.missed().is_empty(), "these attacks had no effect: {:?}", attacker.missed());
         report(idle, attacked);
         Ok(())
     });
@@ -70,15 +78,23 @@ async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result
     Ok(token)
 }
 
-/// Runs jobs, reads and writes as the good tenant, and returns the latency of each request.
-async fn work(client: &Client, duration: Duration) -> Result<Vec<Duration>> {
+/// Runs jobs, reads and writes as the good tenant, and returns the latency of each request. Fails if `monitor`
+/// sees that the node is unhealthy or has had to register again.
+async fn work(
+    client: &Client,
+    monitor: &Client,
+    is_over: impl Fn(Duration) -> bool,
+) -> Result<Vec<Duration>> {
     let spec = berth_client::parse_spec("work", GOOD_JOB)?;
     let (began, mut latencies) = (Instant::now(), Vec::new());
-    while began.elapsed() < duration {
+    let epoch = monitor.node("n1").await?.epoch;
+    while !is_over(began.elapsed()) {
         let submitted =
             timed(&mut latencies, Box::pin(client.submit(Submit::spec(spec.clone()).start()))).await?;
         for _ in 0..REQUESTS_PER_RUN {
             timed(&mut latencies, client.jobs(Some("good")).collect()).await?;
+            let node = monitor.node("n1").await?;
+            ensure!(node.unhealthy.is_none() && node.epoch == epoch, "{node:?}");
         }
         timed(&mut latencies, client.validate(&spec)).await?;
         timed(&mut latencies, client.set_secret("good", "new", "battery-staple")).await?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use berth_fuzz::archive::Outside;
-use berth_fuzz::cases;
+use berth_fuzz::{Acceptance, cases};
 use berth_shim::sandbox::image::Image;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ fn blob(layout: &Path, bytes: &[u8]) -> Value {
 
 #[test]
 fn hostile_image_changes_nothing_outside_its_directory() {
+    let mut acceptance = Acceptance::default();
     for mut fuzzer in cases(300) {
         let home = tempfile::tempdir().unwrap();
         let (layout, outside) = (home.path().join("image"), Outside::new(home.path()).unwrap());
@@ -40,5 +41,7 @@ fn hostile_image_changes_nothing_outside_its_directory() {
         let image = Image::open(&layout, &unpacked);
         assert!(image.iter().all(|image| image.root.starts_with(&unpacked)));
         assert!(outside.is_unchanged(), "{image:?}");
+        acceptance.record(image.is_ok());
     }
+    acceptance.check();
 }

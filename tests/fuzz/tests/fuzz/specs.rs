@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use berth_calendar::{CompiledSchedule, time_zone};
-use berth_fuzz::{Fuzzer, SPECS, cases, message};
+use berth_fuzz::{Acceptance, Fuzzer, SPECS, cases, message};
 use berth_proto::convert::job_spec::{from_client, to_proto};
 use berth_proto::v1;
 use berth_spec::{parse, to_yaml};
@@ -56,10 +56,14 @@ fn server_accepts_what_the_parser_accepts() {
 /// Fails if the parser has a rule that is missing from `berth_types::job_spec::rules`.
 #[test]
 fn parser_accepts_what_the_server_accepts() {
+    let mut acceptance = Acceptance::default();
     for mut fuzzer in cases(2_500) {
-        let Some(spec) = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec)) else { continue };
+        let mutant = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec));
+        acceptance.record(mutant.is_some());
+        let Some(spec) = mutant else { continue };
         if let Err(report) = parse(to_yaml(&spec).as_bytes(), "job.yaml") {
             panic!("{}", report.render(false));
         }
     }
+    acceptance.check();
 }

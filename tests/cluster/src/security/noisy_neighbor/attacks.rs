@@ -1,16 +1,19 @@
 //! What the hostile tenant does. Specs are changed after parsing, as a client that calls the API directly can.
 
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use berth_client::api::UploadRequest;
 use berth_client::api::jobs_client::JobsClient;
-use berth_client::{Client, Config, JobSpec, Submit, WatchFilter};
+use berth_client::{Client, Config, Error, JobSpec, Submit, WatchFilter};
 use berth_types::job_spec::TaskSpec;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
 use berth_types::time::Millis;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 const TENANT: &str = "evil";
@@ -20,11 +23,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_secs(5);
 
 /// Something that the tenant does over and over.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Attack {
-    /// Specs that expand, tasks that misbehave, and an upload with a path outside its directory.
+    /// Specs that expand, and tasks that misbehave.
     HostileTasks,
-    /// Validations of a schedule whose times are all excluded.
+    /// Validations of a schedule whose first 43,200 times are excluded.
     ExpensiveSchedule,
     /// Jobs that request thousands of new resource names.
     ResourceNames,
@@ -66,22 +69,31 @@ pub(super) struct Attacker {
     stranger: Client,
     address: String,
     token: String,
+    landed: Arc<Mutex<HashSet<Attack>>>,
 }
 
 impl Attacker {
     pub(super) fn new(address: &str, token: String) -> Result<Attacker> {
         let client = Client::connect(Config::new([address]).token(token.clone()))?;
         let stranger = Client::connect(Config::new([address]).token(berth_client::generate_token().0))?;
-        Ok(Attacker { client, stranger, address: address.to_owned(), token })
+        Ok(Attacker { client, stranger, address: address.to_owned(), token, landed: Arc::default() })
     }
 
     /// Attacks until the future is dropped.
     pub(super) async fn repeat(self, attack: Attack, worker: u32) {
         for round in 0_u64.. {
-            if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_err() {
+            if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_ok() {
+                self.landed.lock().unwrap().insert(attack);
+            } else {
                 tokio::time::sleep(PAUSE).await;
             }
         }
+    }
+
+    /// Returns the attacks that have never reached the part of the server that they aim at.
+    pub(super) fn missed(&self) -> Vec<Attack> {
+        let landed = self.landed.lock().unwrap();
+        Attack::ALL.into_iter().filter(|attack| !landed.contains(attack)).collect()
     }
 
     /// Attacks once. `unique` is a name that no earlier call has used.
@@ -89,7 +101,12 @@ impl Attacker {
         match attack {
             Attack::HostileTasks => {
                 tokio::time::sleep(HOLD).await;
-                self.start_hostile_tasks().await;
+                let mut started = 0;
+                for (spec, _) in hostile_specs() {
+                    // These jobs exist already, so the other attacks cannot leave them without room.
+                    started += u32::from(self.client.submit(Submit::spec(spec).start()).await.is_ok());
+                }
+                ensure!(started > 0, "no run was started");
             }
             Attack::ExpensiveSchedule => drop(self.client.validate(&expensive_schedule()).await?),
             Attack::ResourceNames => {
@@ -110,30 +127,30 @@ impl Attacker {
                 }
                 tokio::time::sleep(HOLD).await;
             }
-            Attack::InvalidTokens => drop(self.stranger.who_am_i().await?),
+            Attack::InvalidTokens => {
+                ensure!(matches!(self.stranger.who_am_i().await, Err(Error::Token(_))));
+                tokio::time::sleep(PAUSE).await;
+            }
         }
         Ok(())
     }
 
-    /// Starts a run of each hostile spec. The cluster may reject any of them.
-    pub(super) async fn start_hostile_tasks(&self) {
-        let mut unstoppable = script("unstoppable", "trap \"\" TERM; sleep 2", "");
-        unstoppable.tasks[0].runtime.stop_grace = Millis::from_secs(100 * 365 * 86_400);
-        let mut greedy = script("greedy", "head -c 2000000000 /dev/zero | tail", "");
-        greedy.tasks[0].memory_max = Some(3 << 30);
-        let fill = "head -c 70000000 /dev/zero > $(dirname $(readlink pw))/x; sleep 2";
-        let specs = [
-            expanding("huge", 70_000),
-            expanding("large", 1_200),
-            JobSpec { upload: self.upload_escaping_path().await.ok(), ..script("escape", "true", "") },
-            script("tmpfs", fill, ", files: { pw: { secret: pw } }"),
-            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: { secret: pw } }"),
-            unstoppable,
-            greedy,
-        ];
-        for spec in specs {
-            let _ = self.client.submit(Submit::spec(spec).start()).await;
+    /// Runs each hostile spec once, and checks how the cluster stops it.
+    pub(super) async fn check_hostile_tasks(&self) -> Result<()> {
+        let escape =
+            JobSpec { upload: Some(self.upload_escaping_path().await?), ..script("escape", "true", "") };
+        for (spec, expected) in hostile_specs().into_iter().chain([(escape, "start_failed")]) {
+            let name = spec.name.clone();
+            let outcome = match self.client.submit(Submit::spec(spec).start()).await {
+                Ok(submitted) => {
+                    let run = submitted.run.context("no run was started")?;
+                    timeout(super::RUN_TIMEOUT, self.client.wait(run.as_str())).await??.reason.to_string()
+                }
+                Err(error) => format!("rejected: {error}"),
+            };
+            println!("OUTCOME {name}: {outcome} / {expected}");
         }
+        Ok(())
     }
 
     async fn upload_escaping_path(&self) -> Result<String> {
@@ -148,6 +165,28 @@ impl Attacker {
         JobsClient::connect(format!("http://{}", self.address)).await?.upload(request).await?;
         Ok(name)
     }
+}
+
+/// Returns the specs of hostile jobs, each with a part of its rejection or of the reason why its run ends.
+fn hostile_specs() -> [(JobSpec, &'static str); 8] {
+    let mut unstoppable = script("unstoppable", "trap \"\" TERM; sleep 2", "");
+    unstoppable.tasks[0].runtime.stop_grace = Millis::from_secs(100 * 365 * 86_400);
+    let mut greedy = script("greedy", "head -c 2000000000 /dev/zero | tail", "");
+    greedy.tasks[0].memory_max = Some(3 << 30);
+    let fill = "head -c 70000000 /dev/zero > $(dirname $(readlink pw))/x";
+    [
+        (expanding("huge", 70_000), "start_failed"),
+        (expanding("large", 1_200), "start_failed"),
+        (script("tmpfs", fill, ", files: { pw: { secret: pw } }"), "failed"),
+        (
+            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: { secret: pw } }"),
+            "postcondition_failed",
+        ),
+        (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "failed"),
+        (script("logs", "yes | head -c 20000000", ""), "succeeded"),
+        (unstoppable, "rejected"),
+        (greedy, "rejected"),
+    ]
 }
 
 fn parse(name: &str, fields: &str) -> JobSpec {
@@ -171,13 +210,13 @@ fn expanding(name: &str, repeats: usize) -> JobSpec {
         name,
         &format!("params: {{ p: {{ default: {} }} }}\n{}", "x".repeat(16_000), tasks("true", "")),
     );
-    let value = Template::parse(&"${params.p}".repeat(repeats)).unwrap_or_else(|_| Template::literal(""));
+    let value = Template::parse(&"${params.p}".repeat(repeats)).expect("the template is valid");
     spec.tasks[0].env.push(("X".to_owned(), value));
     spec
 }
 
 fn expensive_schedule() -> JobSpec {
-    let schedule = "schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R/1970-01-01T00:00:00/PT1S\" }, \
+    let schedule = "schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R86400/1970-01-01T00:00:00/PT1S\" }, \
                     timezone: Europe/Berlin }";
     parse("never", &format!("{schedule}\n{}", tasks("true", "")))
 }
