@@ -5,9 +5,11 @@
 //!                                                      └── on the tenant's threads ──┘
 //! ```
 //! Decoding, the handler and encoding all run on the threads that [`Account::run`] grants, so no method needs
-//! protection of its own. Agents, joining servers and unauthenticated methods bypass this layer.
+//! protection of its own. Public methods take slots too, but stay on the runtime's threads ([`inline`]). Agents and
+//! joining servers bypass this layer.
 
 mod account;
+mod inline;
 mod threads;
 
 use std::convert::Infallible;
@@ -28,7 +30,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 use tracing::Instrument as _;
 
-use crate::auth::{Access, Action, Role};
+use crate::auth::{Access, Action, Caller, PublicCaller, Role};
 use crate::raft_log::views::Views;
 use account::{Account, Accounts, Permit, Slot};
 
@@ -104,7 +106,12 @@ where
         let clone = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, clone);
         Either::Right(Box::pin(async move {
-            Ok(exchange.serve(inner, request).await.unwrap_or_else(Status::into_http))
+            let response = if exchange.is_inline {
+                exchange.serve_inline(inner, request).await
+            } else {
+                exchange.serve(inner, request).await
+            };
+            Ok(response.unwrap_or_else(Status::into_http))
         }))
     }
 }
@@ -115,11 +122,23 @@ struct Exchange {
     tasks: Tasks,
     is_write: bool,
     is_node_stream: bool,
+    /// Whether the request stays on the runtime's threads.
+    is_inline: bool,
 }
 
 impl Exchange {
     /// Returns `None` for a request that bypasses the shares.
     fn of(server: &Server, request: &Request<Body>) -> Option<Exchange> {
+        let account_of = |caller: &Caller| server.accounts.of(&server.views.latest().state, caller);
+        if let Some(PublicCaller(caller)) = request.extensions().get::<PublicCaller>() {
+            return Some(Exchange {
+                account: caller.as_ref().map_or_else(|| server.accounts.anonymous(), account_of),
+                tasks: server.tasks.clone(),
+                is_write: false,
+                is_node_stream: false,
+                is_inline: true,
+            });
+        }
         let (access, path) = (request.extensions().get::<Access>()?, request.uri().path());
         let is_write = match access.action() {
             Action::Serve | Action::JoinNode | Action::JoinServer => return None,
@@ -127,13 +146,17 @@ impl Exchange {
             Action::Read => false,
             Action::Submit | Action::Manage | Action::Operate => true,
         };
-        let account = server.accounts.of(&server.views.latest().state, access.caller());
         Some(Exchange {
-            account,
+            account: account_of(access.caller()),
             tasks: server.tasks.clone(),
             is_write,
             is_node_stream: NODE_STREAMS.contains(&path),
+            is_inline: false,
         })
+    }
+
+    fn take_slot(&self) -> Result<Arc<Permit>, Status> {
+        self.account.take(if self.is_node_stream { Slot::NodeStream } else { Slot::Request }, 1).map(Arc::new)
     }
 
     async fn serve<S>(self, mut inner: S, request: Request<Body>) -> Result<Response<Body>, Status>
@@ -141,8 +164,7 @@ impl Exchange {
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
         S::Future: Send,
     {
-        let slot =
-            self.account.take(if self.is_node_stream { Slot::NodeStream } else { Slot::Request }, 1)?;
+        let slot = self.take_slot()?;
         let (request, message) = receive(request, &self.account).await?;
         let write = if self.is_write { Some(self.account.wait_for(Slot::Write).await) } else { None };
         if self.tasks.token().is_cancelled() {
@@ -152,13 +174,12 @@ impl Exchange {
         let (sender, frames) = mpsc::channel(FRAMES_BUFFERED);
         let (account, tasks, client) = (self.account.clone(), self.tasks.clone(), sender.clone());
         let respond = async move {
-            let _slot = slot;
             let Ok(response) = inner.call(request).await;
             drop((message, write));
             let (parts, body) = response.into_parts();
             let has_body = !body.is_end_stream();
             if head_sender.send((parts, has_body)).is_ok() && has_body {
-                self.forward(body, sender).await;
+                self.forward(body, sender, &slot).await;
             }
         };
         let respond = respond.in_current_span();
@@ -174,12 +195,12 @@ impl Exchange {
     }
 
     /// Sends a response's frames until it ends or the server stops.
-    async fn forward(&self, mut body: Body, frames: mpsc::Sender<Frame<Bytes>>) {
+    async fn forward(&self, mut body: Body, frames: mpsc::Sender<Frame<Bytes>>, slot: &Arc<Permit>) {
         let forward = async {
             for number in 1.. {
                 let Some(frame) = body.frame().await else { return };
                 let frame =
-                    frame.and_then(|frame| self.charge(frame)).unwrap_or_else(|error| trailers(&error));
+                    frame.and_then(|frame| self.charge(frame, slot)).unwrap_or_else(|error| trailers(&error));
                 let is_last = frame.is_trailers();
                 if frames.send(frame).await.is_err() || is_last {
                     return;
@@ -196,20 +217,21 @@ impl Exchange {
         }
     }
 
-    /// Counts a large frame against the share until the connection has sent it.
-    fn charge(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Status> {
+    /// Keeps the request's slot until the connection has sent the frame, and counts a large frame against the share
+    /// for as long.
+    fn charge(&self, frame: Frame<Bytes>, slot: &Arc<Permit>) -> Result<Frame<Bytes>, Status> {
         let size = frame.data_ref().map_or(0, Bytes::len);
-        if size <= SMALL_FRAME_BYTES || self.is_node_stream {
-            return Ok(frame);
-        }
-        let permit = self.account.take(Slot::ResponseKib, size >> 10)?;
-        Ok(frame.map_data(|data| Bytes::from_owner(Charged { data, _permit: permit })))
+        let is_covered = size <= SMALL_FRAME_BYTES || self.is_node_stream;
+        let permit = if is_covered { None } else { Some(self.account.take(Slot::ResponseKib, size >> 10)?) };
+        Ok(frame
+            .map_data(|data| Bytes::from_owner(Charged { data, _slot: Arc::clone(slot), _permit: permit })))
     }
 }
 
 struct Charged {
     data: Bytes,
-    _permit: Permit,
+    _slot: Arc<Permit>,
+    _permit: Option<Permit>,
 }
 
 impl AsRef<[u8]> for Charged {

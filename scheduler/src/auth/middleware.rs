@@ -17,8 +17,8 @@ use tower_service::Service;
 use super::listener::ClientConnection;
 use super::rejections::Rejection;
 use super::{
-    AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Identity, Peer, Rejections, Resource,
-    Source, TokenUse, access_rule, authorize, check_role, relayed,
+    AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Peer, Rejections, Resource, Role, Source,
+    TokenUse, access_rule, authorize, check_role, relayed,
 };
 
 /// Maximum message size of a service that has a method without authentication. The decoder allocates the size that
@@ -89,6 +89,11 @@ impl Access {
         authorize(&self.caller, self.action, resource)
     }
 }
+
+/// Marks a request to a public method that no listener limits, so that it must count against a share. It has no
+/// caller if only an earlier request on its connection was authenticated.
+#[derive(Debug, Clone)]
+pub(crate) struct PublicCaller(pub(crate) Option<Caller>);
 
 /// A service behind an [`AccessLayer`].
 #[derive(Debug, Clone)]
@@ -167,8 +172,17 @@ impl Guard {
             self.token_use.record(*token);
         }
         let verdict = connection
-            .map_or(Ok(()), |connection| account(&connection, caller.as_ref().ok(), rule))
+            .as_ref()
+            .map_or(Ok(()), |connection| account(connection, caller.as_ref().ok(), rule))
             .and_then(|()| check(parts, rule, &caller));
+        if rule == Some(AccessRule::Public) {
+            // The web gateway's own listener limits the requests that it relays.
+            let is_unlimited =
+                connection.as_ref().is_some_and(Connection::is_authenticated) && !relayed::may_relay(&peer);
+            if caller.is_ok() || is_unlimited {
+                parts.extensions.insert(PublicCaller(caller.as_ref().ok().cloned()));
+            }
+        }
         parts.extensions.insert(peer);
         parts.extensions.insert(Source { from: from.clone(), security });
         Admission { from, caller: caller.ok(), verdict }
@@ -188,8 +202,8 @@ impl Guard {
 /// Authenticates the connection if the request is authenticated, and otherwise charges the request to it.
 fn account(connection: &Connection, caller: Option<&Caller>, rule: Option<AccessRule>) -> Result<(), Status> {
     if let Some(caller) = caller {
-        let node = matches!(caller.certificate, Some(Identity::Node(_))).then_some(caller.subject.as_str());
-        connection.authenticate(caller.scope.top().or(node));
+        let subject = (caller.role != Role::Operator).then_some(caller.subject.as_str());
+        connection.authenticate(caller.scope.top().or(subject));
         return Ok(());
     }
     let bytes = if rule == Some(AccessRule::Public) { PUBLIC_REQUEST_BYTES } else { REJECTED_REQUEST_BYTES };
@@ -227,7 +241,6 @@ mod tests {
 
     use super::*;
     use crate::auth::AllowAll;
-    use crate::auth::Role;
 
     /// A service that echoes the request's `Access` extension.
     #[derive(Debug, Clone)]

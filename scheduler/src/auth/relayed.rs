@@ -31,7 +31,7 @@ pub(super) fn strip_untrusted_header(headers: &mut HeaderMap, peer: &Peer) {
     }
 }
 
-fn may_relay(peer: &Peer) -> bool {
+pub(super) fn may_relay(peer: &Peer) -> bool {
     match peer {
         Peer::Local { user } => *user == nix::unistd::geteuid().as_raw(),
         Peer::Remote(remote) => matches!(remote.identity(), Some(Identity::Server(_))),

@@ -53,6 +53,10 @@ pub(super) type ApiRouter = Router<
 /// Maximum size of a message to the `Tasks` service, in bytes. A server buffers several for each `exec` stream.
 const TASKS_MESSAGE_BYTES_MAX: usize = 256 << 10;
 
+/// Maximum number of streams on one connection. It is several times a tenant's share of requests, because a gateway
+/// carries those of all tenants on one connection.
+const STREAMS_PER_CONNECTION_MAX: u32 = 8_192;
+
 pub(super) fn routes(
     subsystems: Subsystems,
     health: &Health,
@@ -72,6 +76,7 @@ pub(super) fn routes(
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .layer(RequestSpanLayer)
         .layer(epoch)
         .layer(access)

@@ -94,6 +94,8 @@ pub(super) struct Accounts {
     tenants: Mutex<BTreeMap<(TenantHandle, usize), Arc<Pool>>>,
     /// For the cluster-wide tokens that are not operators'.
     cluster_wide: Arc<Pool>,
+    /// For requests without credentials on authenticated connections.
+    anonymous: Arc<Pool>,
     operators: Arc<Pool>,
     /// The threads of all callers except operators. Each tenant has few waiters here, so they take turns.
     threads: Arc<Semaphore>,
@@ -107,9 +109,14 @@ impl Accounts {
         Accounts {
             tenants: Mutex::default(),
             cluster_wide: Pool::at_depth(0),
+            anonymous: Pool::at_depth(0),
             operators: Pool::new(operators),
             threads: Arc::new(Semaphore::new(cores + EXTRA_THREADS)),
         }
+    }
+
+    pub(super) fn anonymous(&self) -> Account {
+        Account { pools: [Arc::clone(&self.anonymous)].into(), threads: Some(Arc::clone(&self.threads)) }
     }
 
     pub(super) fn of(&self, state: &State, caller: &Caller) -> Account {

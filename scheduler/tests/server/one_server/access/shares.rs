@@ -65,6 +65,29 @@ async fn watches_are_limited_per_tenant_and_released() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn public_methods_count_against_the_share_of_their_caller() {
+    use tonic_health::pb::HealthCheckRequest;
+    use tonic_health::pb::health_client::HealthClient;
+
+    let cluster = cluster_with_tenants(|config| config).await;
+    let watch = async |caller| {
+        HealthClient::new(cluster.channel_as(caller)).watch(HealthCheckRequest::default()).await
+    };
+    let endpoint = Channel::from_shared(format!("http://{}", cluster.server.address())).unwrap();
+    let mut watches = Vec::new();
+    for _ in 0..16 {
+        let mut health = HealthClient::with_interceptor(endpoint.connect().await.unwrap(), EVIL);
+        for _ in 0..64 {
+            watches.push(health.watch(HealthCheckRequest::default()).await.unwrap());
+        }
+    }
+    assert_eq!(watch(EVIL).await.err().map(|status| status.code()), Some(Code::ResourceExhausted));
+    watch(GOOD).await.unwrap();
+    drop(watches);
+    tokio::time::timeout(DEADLINE, async { while watch(EVIL).await.is_err() {} }).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expensive_validations_do_not_stall_other_tenants() {
     // The exception hides the first 43,200 times, and each of them has to be evaluated.
     const SPEC: &str = "apiVersion: berth/v1\nkind: Job\nname: j\ntenant: evil\ntasks: [{ name: a, fake: {} }]\n\
