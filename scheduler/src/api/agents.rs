@@ -3,6 +3,7 @@
 pub(super) mod masking;
 
 use std::pin::pin;
+use std::time::Duration;
 
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
@@ -30,6 +31,8 @@ use masking::{Masks, ReportMasker};
 
 /// Maximum number of exec input messages queued for the node.
 const INPUT_QUEUE_MAX: usize = 16;
+/// A session is closed if it has not sent its `Hello` within this time.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An agent with a certificate may act only for the node that the certificate names.
 fn may_act_for(subject: Option<&Identity>, node: &str) -> bool {
@@ -75,16 +78,18 @@ impl Agents for Api {
         let sender = connection.sender();
         let stop = tasks.child_token();
         let mut revoked = admitted.revoked();
-        let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone());
+        let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone(), subject.clone());
         // Use a root span, because a session outlives the request that opens it.
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
         let mut pending_span = Some(span.clone());
         let receive = async move {
             let (mut _known, mut stopped) = (None, pin!(stop.cancelled()));
+            let mut hello_timeout = pin!(tokio::time::sleep(HELLO_TIMEOUT));
             loop {
                 tokio::select! {
                     () = &mut stopped => break,
                     () = &mut revoked => break,
+                    () = &mut hello_timeout, if pending_span.is_some() => break,
                     masked = masker.next() => {
                         let Some(message) = masked else { break };
                         if !sender.send(message).await {

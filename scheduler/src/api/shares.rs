@@ -5,8 +5,8 @@
 //!                                                      └── on the tenant's threads ──┘
 //! ```
 //! Decoding, the handler and encoding all run on the threads that [`Account::run`] grants, so no method needs
-//! protection of its own. Public methods take slots too, but stay on the runtime's threads ([`inline`]). Agents and
-//! joining servers bypass this layer.
+//! protection of its own. Public methods, agents and joining machines take slots too, but stay on the runtime's
+//! threads ([`inline`]).
 
 mod account;
 mod inline;
@@ -40,6 +40,8 @@ const SUBMIT: &str = "/berth.v1.Jobs/Submit";
 const EXEC: &str = "/berth.v1.Tasks/Exec";
 /// Methods that relay a stream from a node. Flow control bounds their buffers.
 const NODE_STREAMS: [&str; 3] = [EXEC, "/berth.v1.Logs/Read", "/berth.v1.Tasks/ReadFiles"];
+/// The streams that an agent keeps open.
+const AGENT_STREAMS: [&str; 2] = ["/berth.agent.v1.Agents/Session", "/berth.agent.v1.Agents/Logs"];
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 const PREFIX_BYTES: usize = 5;
@@ -140,18 +142,20 @@ impl Exchange {
             });
         }
         let (access, path) = (request.extensions().get::<Access>()?, request.uri().path());
+        let is_inline = matches!(access.action(), Action::Serve | Action::JoinNode | Action::JoinServer);
+        if access.caller().role == Role::Operator && (is_inline || path == SUBMIT) {
+            return None;
+        }
         let is_write = match access.action() {
-            Action::Serve | Action::JoinNode | Action::JoinServer => return None,
-            Action::Submit if path == SUBMIT && access.caller().role == Role::Operator => return None,
-            Action::Read => false,
+            Action::Read | Action::Serve | Action::JoinNode | Action::JoinServer => false,
             Action::Submit | Action::Manage | Action::Operate => true,
         };
         Some(Exchange {
             account: account_of(access.caller()),
             tasks: server.tasks.clone(),
             is_write,
-            is_node_stream: NODE_STREAMS.contains(&path),
-            is_inline: false,
+            is_node_stream: NODE_STREAMS.contains(&path) || AGENT_STREAMS.contains(&path),
+            is_inline,
         })
     }
 

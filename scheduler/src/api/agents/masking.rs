@@ -16,6 +16,8 @@ use berth_types::model::Labels;
 use berth_types::reason::EndReason;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::may_act_for;
+use crate::auth::Identity;
 use crate::auth::vault::{Mask, Vault};
 use crate::raft_log::Log;
 
@@ -24,14 +26,16 @@ use crate::raft_log::Log;
 pub(super) struct ReportMasker {
     log: Log,
     vault: Option<Arc<Vault>>,
+    /// The subject of the session's certificate.
+    subject: Option<Identity>,
     /// The batch that is being masked. Further batches are dropped meanwhile: an agent has one batch in flight,
     /// and resends it until it is acknowledged.
     running: Option<JoinHandle<agent::FromAgent>>,
 }
 
 impl ReportMasker {
-    pub(super) fn new(log: Log, vault: Option<Arc<Vault>>) -> ReportMasker {
-        ReportMasker { log, vault, running: None }
+    pub(super) fn new(log: Log, vault: Option<Arc<Vault>>, subject: Option<Identity>) -> ReportMasker {
+        ReportMasker { log, vault, subject, running: None }
     }
 
     /// Returns the message if it has no text from a task. Otherwise, [`ReportMasker::next`] returns it later.
@@ -43,11 +47,14 @@ impl ReportMasker {
             return Some(message);
         }
         if self.running.is_none() {
-            let (view, vault) = (self.log.latest(), Arc::clone(vault));
+            let (view, vault, subject) = (self.log.latest(), Arc::clone(vault), self.subject.clone());
             self.running = Some(spawn_blocking(move || {
                 if let Some(from_agent::Message::Reports(batch)) = &mut message.message {
                     let mut masks = Masks::new(&view.state, &vault);
-                    batch.reports.iter_mut().for_each(|report| masks.mask_report(report));
+                    for report in &mut batch.reports {
+                        drop_foreign_text(&view.state, subject.as_ref(), report);
+                        masks.mask_report(report);
+                    }
                 }
                 message
             }));
@@ -61,6 +68,23 @@ impl ReportMasker {
         let message = running.await.ok();
         self.running = None;
         message
+    }
+}
+
+/// Removes the text from a report on another node's attempt, so that a node cannot make the server build the masks of
+/// tenants that it does not run.
+fn drop_foreign_text(state: &State, subject: Option<&Identity>, report: &mut agent::AttemptReport) {
+    let tables = state.tables();
+    let attempt = tables.attempts.get(AttemptHandle(report.attempt));
+    let node = attempt.and_then(|attempt| tables.nodes.get(attempt.node));
+    if node.is_some_and(|node| !may_act_for(subject, &node.name))
+        && let Some(attempt_report::Update::Ended(ended)) = &mut report.update
+    {
+        ended.output.clear();
+        ended.progress = None;
+        if let Some(reason) = &mut ended.reason {
+            reason.text.clear();
+        }
     }
 }
 

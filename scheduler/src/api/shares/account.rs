@@ -28,7 +28,7 @@ const EXTRA_OPERATOR_THREADS: usize = 2;
 pub(super) enum Slot {
     /// A request or watch in progress.
     Request,
-    /// A stream of logs, files or `exec` output from a node.
+    /// A stream of logs, files or `exec` output from a node. For a node itself, a session or log stream.
     NodeStream,
     /// A write in progress, and so a place in the queues for forwarding and for proposals.
     Write,
@@ -52,6 +52,16 @@ impl Slot {
             Slot::RequestKib => 8 << 10,
             Slot::ResponseKib => 32 << 10,
             Slot::Thread => 2,
+        }
+    }
+
+    /// Returns the number of these slots that a node or a join token has.
+    fn machine_share(self) -> usize {
+        match self {
+            // An agent needs two. Those of its broken connections stay open until the keepalive fails.
+            Slot::NodeStream => 16,
+            Slot::RequestKib | Slot::ResponseKib => 64 << 10,
+            Slot::Request | Slot::Write | Slot::Thread => self.share(),
         }
     }
 
@@ -85,6 +95,11 @@ impl Pool {
     fn at_depth(depth: usize) -> Arc<Pool> {
         Pool::new(|slot| (0..depth).fold(slot.share(), |size, _| size * 3 / 4).max(1))
     }
+
+    /// Returns whether any of its slots is taken.
+    fn is_used(&self) -> bool {
+        self.slots.iter().zip(self.sizes).any(|(slots, size)| slots.available_permits() < size)
+    }
 }
 
 /// The pools of all callers.
@@ -92,6 +107,8 @@ impl Pool {
 pub(super) struct Accounts {
     /// By tenant and number of ancestors. Entries are never removed, but only operators can add tenants.
     tenants: Mutex<BTreeMap<(TenantHandle, usize), Arc<Pool>>>,
+    /// For nodes and join tokens, by subject. Idle entries are removed as the map grows.
+    machines: Mutex<BTreeMap<String, Arc<Pool>>>,
     /// For the cluster-wide tokens that are not operators'.
     cluster_wide: Arc<Pool>,
     /// For requests without credentials on authenticated connections.
@@ -108,6 +125,7 @@ impl Accounts {
             |slot| if slot == Slot::Thread { cores + EXTRA_OPERATOR_THREADS } else { Semaphore::MAX_PERMITS };
         Accounts {
             tenants: Mutex::default(),
+            machines: Mutex::default(),
             cluster_wide: Pool::at_depth(0),
             anonymous: Pool::at_depth(0),
             operators: Pool::new(operators),
@@ -124,6 +142,9 @@ impl Accounts {
             return Account { pools: [Arc::clone(&self.operators)].into(), threads: None };
         }
         let threads = Some(Arc::clone(&self.threads));
+        if matches!(caller.role, Role::Node | Role::Server) {
+            return Account { pools: [self.of_machine(&caller.subject)].into(), threads };
+        }
         let Some(tenant) = caller.scope.top().and_then(|name| state.tenant_named(name)) else {
             return Account { pools: [Arc::clone(&self.cluster_wide)].into(), threads };
         };
@@ -134,6 +155,19 @@ impl Accounts {
             Arc::clone(tenants.entry((tenant, depth)).or_insert_with(|| Pool::at_depth(depth)))
         });
         Account { pools: pools.collect(), threads }
+    }
+
+    fn of_machine(&self, subject: &str) -> Arc<Pool> {
+        let mut machines = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pool) = machines.get(subject) {
+            return Arc::clone(pool);
+        }
+        if machines.len().is_power_of_two() {
+            machines.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.is_used());
+        }
+        let pool = Pool::new(Slot::machine_share);
+        machines.insert(subject.to_owned(), Arc::clone(&pool));
+        pool
     }
 }
 
@@ -163,8 +197,10 @@ impl Account {
             Arc::clone(&pool.slots[slot as usize]).try_acquire_many_owned(count)
         });
         let full = |_| {
-            let message =
-                format!("cannot serve the request: its tenant has too many {}; retry later", slot.describe());
+            let message = format!(
+                "cannot serve the request: its tenant or node has too many {}; retry later",
+                slot.describe()
+            );
             to_status(&ErrorDetail {
                 retry_after_ms: Some(RETRY_AFTER_MS),
                 ..detail(ErrorCode::Overloaded, message)
@@ -227,5 +263,19 @@ pub(super) mod tests {
             drop(taken);
             assert!(evil.take(slot, share).is_ok(), "{slot:?}");
         }
+    }
+
+    #[test]
+    fn each_node_has_its_own_slots() {
+        let (state, accounts) = (State::new(), Accounts::new());
+        let open = |node: &str| {
+            let caller = Caller::new(node.into(), Scope::Everything, Role::Node);
+            accounts.of(&state, &caller).take(Slot::NodeStream, 1).ok()
+        };
+        let held: Vec<_> = std::iter::from_fn(|| open("evil")).take(1_000).collect();
+        assert_eq!(held.len(), Slot::NodeStream.machine_share());
+        assert!((0..100).all(|number| open(&format!("n{number}")).is_some()));
+        assert!(open("evil").is_none());
+        assert!(accounts.machines.lock().unwrap().len() <= 2);
     }
 }
