@@ -36,7 +36,7 @@ use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::RequestId;
 use berth_types::model::Token;
 use berth_types::time::{Millis, Timestamp};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tracing::Instrument as _;
 use tracing::field::{Empty, display};
@@ -55,9 +55,6 @@ const DISK_FULL_RETRY_MS: u64 = 1_000;
 
 /// Retry delay for a command of the leader or an agent that repeats a skipped entry.
 const HELD_RETRY_MS: u64 = 5_000;
-
-/// Maximum number of requests waiting for a leader. Further requests fail immediately.
-const WAITING_MAX: usize = 256;
 
 /// Retry delay while this server's clock has not yet been compared with a peer's.
 const UNMEASURED_RETRY_MS: u64 = 50;
@@ -140,8 +137,6 @@ pub struct Log {
     disk_space: watch::Receiver<DiskSpace>,
     /// Per-tenant rate limits for writes. Used only on the leader.
     rate_limiter: Arc<RateLimiter>,
-    /// Limits the number of requests waiting for a leader.
-    waiting: Arc<Semaphore>,
 }
 
 impl Log {
@@ -154,14 +149,7 @@ impl Log {
         disk_space: watch::Receiver<DiskSpace>,
         rate_limit: RateLimit,
     ) -> Log {
-        Log {
-            node,
-            views,
-            clocks,
-            disk_space,
-            rate_limiter: Arc::new(RateLimiter::new(rate_limit)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-        }
+        Log { node, views, clocks, disk_space, rate_limiter: Arc::new(RateLimiter::new(rate_limit)) }
     }
 
     /// Returns the wall-clock time and any suspected clock skew. To compare the present with a timestamp in the
@@ -261,10 +249,9 @@ impl Log {
         }
     }
 
-    /// Waits for a leadership change after a failed attempt. Returns `false` if the deadline passes or too
-    /// many requests are waiting.
+    /// Waits for a leadership change after a failed attempt. Returns `false` if the deadline passes. The
+    /// callers' shares bound the number of requests that wait.
     async fn wait_for_retry(&self, before: Leadership, deadlines: Deadlines) -> bool {
-        let Ok(_permit) = self.waiting.try_acquire() else { return false };
         before.wait_for_change(self.node.status(), deadlines.leader).await
     }
 
@@ -456,9 +443,6 @@ impl Log {
         let settled = |now: &Status| now.role != Role::Leader || now.leader_ready_term.is_some();
         let waits = !settled(&status.borrow());
         if waits {
-            let full =
-                |_| detail(ErrorCode::NoLeader, "too many requests are waiting for the newly elected leader");
-            let _permit = self.waiting.try_acquire().map_err(full)?;
             // A timeout is handled below, where the term is still `None`.
             let _ = timeout_at(deadlines.leader, status.wait_for(settled)).await;
         }
