@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Counter, Registry};
+use berth_proto::v1::ErrorCode;
 use berth_types::command::{Command, Origin};
 use berth_types::model::{AuditEvent, AuditEventKind};
 use berth_types::name::pluralize;
@@ -68,9 +69,14 @@ impl Rejections {
             reports.iter().for_each(Report::log);
             for report in reports {
                 if let Err(error) = log.write(Deadlines::from_now(), report.into_request()).await {
-                    // The remaining writes would fail too, and their log lines already exist.
                     tracing::debug!(error = error.message, "cannot audit rejected requests");
-                    break;
+                    // Without a leader, the remaining writes would fail too. Their log lines already exist.
+                    if matches!(
+                        error.error(),
+                        ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::OutcomeUnknown
+                    ) {
+                        break;
+                    }
                 }
             }
         }

@@ -8,7 +8,7 @@ use berth_state::State;
 use berth_types::command::{Command, Submit};
 use berth_types::encoding::stored;
 use berth_types::id::TenantHandle;
-use berth_types::model::SpecRecord;
+use berth_types::model::{AuditEventKind, SpecRecord};
 
 /// The limit on the size of a top-level tenant's commands in KiB, as estimated once they are decoded. Every member
 /// spends time on a command in proportion to it.
@@ -36,6 +36,8 @@ impl Default for RateLimit {
 enum Meter {
     Writes(Option<TenantHandle>),
     Kibibytes(Option<TenantHandle>),
+    /// Separate from the other writes, so that a stolen token cannot keep itself from being revoked.
+    Revocations(Option<TenantHandle>),
 }
 
 /// What one write adds to one meter.
@@ -72,6 +74,15 @@ impl RateLimiter {
         command: &Command,
         now: Instant,
     ) -> Result<(), Duration> {
+        // The servers bound the rate of these records themselves, and their subject must not be able to suppress them.
+        if matches!(command, Command::RecordAudit(event) if event.kind == AuditEventKind::Rejection) {
+            return Ok(());
+        }
+        let kib = u32::try_from(size_of_command(command) >> 10).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
+        if matches!(command, Command::RevokeToken { .. }) {
+            let charge = Charge { meter: Meter::Revocations(payer), limit: self.default, units: kib.max(1) };
+            return self.count([charge], now);
+        }
         let quotas = &state.index().quotas;
         let top = payer.map(|tenant| quotas.top(tenant));
         let ancestors = payer.into_iter().flat_map(|tenant| quotas.path(tenant).skip(1));
@@ -82,7 +93,6 @@ impl RateLimiter {
             let limit = own.or((owner == payer || owner == top).then_some(self.default))?;
             Some(Charge { meter: Meter::Writes(owner), limit, units: 1 })
         });
-        let kib = u32::try_from(size_of_command(command) >> 10).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
         self.count(writes.chain([Charge { meter: Meter::Kibibytes(top), limit: KIB_LIMIT, units: kib }]), now)
     }
 
@@ -112,6 +122,7 @@ fn size_of_command(command: &Command) -> u64 {
 mod tests {
     use berth_state::forecast::simulate;
     use berth_types::command::TenantInTree;
+    use berth_types::model::AuditEvent;
     use berth_types::time::Timestamp;
 
     use super::*;
@@ -166,5 +177,19 @@ mod tests {
         let later = now + Duration::from_secs(3600);
         let accepted = (0..100).filter(|_| limiter.count([write(ONE, &limiter)], later).is_ok()).count();
         assert_eq!(accepted, 3);
+    }
+
+    #[test]
+    fn flood_blocks_neither_revocations_nor_records_of_rejections() {
+        let (state, now) = (State::new(), Instant::now());
+        let limiter = RateLimiter::new(RateLimit { per_second: 1, burst: 1 });
+        let admits = |command: &Command| limiter.admit(&state, Some(TenantHandle(0)), command, now).is_ok();
+        let record = |kind| Command::RecordAudit(AuditEvent { kind, ..AuditEvent::default() });
+        let (work, rejection) = (record(AuditEventKind::Work), record(AuditEventKind::Rejection));
+        let revoke = Command::RevokeToken { tenant: "a".into(), name: "a".into(), keep_created: false };
+        assert_eq!(
+            [&work, &work, &rejection, &revoke, &revoke].map(admits),
+            [true, false, true, true, false]
+        );
     }
 }
