@@ -1,9 +1,13 @@
 //! Single sign-on: an [`IdentityProvider`] vouches for a user and their groups, and [`GroupRule`]s turn the groups into
 //! a tenant and a role. The result is an ordinary token with a short lifetime.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
+use berth_listener::Source;
 use berth_types::model::Role;
 use berth_types::name::NameKind;
 use berth_types::time::Millis;
@@ -14,7 +18,11 @@ const SUBJECT_PREFIX: &str = "sso:";
 const NAME_BYTES_MAX: usize = 256;
 /// Maximum number of concurrent calls to the provider. Unauthenticated clients cause them, and each blocks a thread.
 const CALLS_MAX: usize = 32;
-const CALLS_PER_ADDRESS_MAX: usize = 4;
+/// Like [`CALLS_MAX`], for one IPv4 address or IPv6 /64.
+const CALLS_PER_NETWORK_MAX: usize = 4;
+/// One network may start a call this often on average, and [`CALL_BURST`] at once.
+const CALL_INTERVAL: Duration = Duration::from_millis(100);
+const CALL_BURST: u32 = 200;
 
 /// An external service that authenticates users. Its methods block, and their arguments are untrusted.
 pub trait IdentityProvider: fmt::Debug + Send + Sync {
@@ -155,7 +163,7 @@ impl Sso {
         from: &str,
         work: impl FnOnce(&dyn IdentityProvider) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = self.calls.try_acquire(from).ok_or(Error::Busy)?;
+        let permit = self.calls.try_acquire(from, Instant::now()).ok_or(Error::Busy)?;
         let provider = Arc::clone(&self.config.provider);
         let done = spawn_blocking(move || {
             // The call continues if the client disconnects, and must count until it ends.
@@ -188,27 +196,46 @@ fn grant(rules: &[GroupRule], user: &User, tenant: &str) -> Result<SignIn, Error
     Ok(SignIn { subject: format!("{SUBJECT_PREFIX}{name}"), tenant: tenant.to_owned(), role, tenants })
 }
 
-/// The client address of each call to the provider that is in progress.
+/// The calls to the provider, by the client's network.
 #[derive(Debug, Clone, Default)]
-struct Calls(Arc<Mutex<Vec<String>>>);
+struct Calls(Arc<Mutex<Networks>>);
 
-/// One entry of [`Calls`], removed on drop.
+#[derive(Debug, Default)]
+struct Networks {
+    /// One entry for each call in progress.
+    running: Vec<String>,
+    /// The time up to which each network has used its rate. Past times are removed.
+    paid_until: BTreeMap<String, Instant>,
+}
+
+/// One call in progress, which ends on drop.
 struct Permit {
     calls: Calls,
-    from: String,
+    network: String,
 }
 
 impl Calls {
-    fn try_acquire(&self, from: &str) -> Option<Permit> {
+    fn try_acquire(&self, from: &str, now: Instant) -> Option<Permit> {
+        let network = match from.parse::<IpAddr>() {
+            Ok(address) => Source::from(address).network().to_string(),
+            Err(_) => from.to_owned(),
+        };
         let mut calls = self.lock();
-        let own = calls.iter().filter(|address| *address == from).count();
-        (calls.len() < CALLS_MAX && own < CALLS_PER_ADDRESS_MAX).then(|| {
-            calls.push(from.to_owned());
-            Permit { calls: self.clone(), from: from.to_owned() }
-        })
+        let own = calls.running.iter().filter(|other| **other == network).count();
+        let paid_until = calls.paid_until.get(&network).map_or(now, |at| now.max(*at)) + CALL_INTERVAL;
+        if calls.running.len() >= CALLS_MAX
+            || own >= CALLS_PER_NETWORK_MAX
+            || paid_until > now + CALL_INTERVAL * CALL_BURST
+        {
+            return None;
+        }
+        calls.paid_until.retain(|_, at| *at > now);
+        calls.paid_until.insert(network.clone(), paid_until);
+        calls.running.push(network.clone());
+        Some(Permit { calls: self.clone(), network })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<String>> {
+    fn lock(&self) -> MutexGuard<'_, Networks> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -216,8 +243,8 @@ impl Calls {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut calls = self.calls.lock();
-        if let Some(position) = calls.iter().position(|address| *address == self.from) {
-            calls.swap_remove(position);
+        if let Some(position) = calls.running.iter().position(|network| *network == self.network) {
+            calls.running.swap_remove(position);
         }
     }
 }
@@ -275,11 +302,23 @@ mod tests {
 
     #[test]
     fn one_address_cannot_use_up_the_calls_to_the_provider() {
-        let calls = Calls::default();
-        let mut held: Vec<_> = (0..CALLS_MAX).filter_map(|_| calls.try_acquire("10.0.0.1")).collect();
-        assert_eq!(held.len(), CALLS_PER_ADDRESS_MAX);
-        assert!(calls.try_acquire("10.0.0.2").is_some());
+        let (calls, now) = (Calls::default(), Instant::now());
+        let mut held: Vec<_> = (0..CALLS_MAX).filter_map(|_| calls.try_acquire("10.0.0.1", now)).collect();
+        assert_eq!(held.len(), CALLS_PER_NETWORK_MAX);
+        assert!(calls.try_acquire("10.0.0.2", now).is_some());
         held.pop();
-        assert!(calls.try_acquire("10.0.0.1").is_some());
+        assert!(calls.try_acquire("10.0.0.1", now).is_some());
+    }
+
+    #[test]
+    fn addresses_of_one_ipv6_network_share_their_limits() {
+        let (calls, now) = (Calls::default(), Instant::now());
+        let call = |host: u32| calls.try_acquire(&format!("2001:db8::{host:x}"), now);
+        let held: Vec<_> = (0..100).filter_map(call).collect();
+        assert_eq!(held.len(), CALLS_PER_NETWORK_MAX);
+        drop(held);
+        assert_eq!((0..1_000).filter_map(call).count(), CALL_BURST as usize - CALLS_PER_NETWORK_MAX);
+        assert!(calls.try_acquire("2001:db8:0:1::1", now).is_some());
+        assert!(calls.try_acquire("2001:db8::1", now + CALL_INTERVAL).is_some());
     }
 }
