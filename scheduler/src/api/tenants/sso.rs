@@ -6,6 +6,7 @@ use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::{Command, TokenSpec};
 use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::JoinTerms;
+use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 
 use super::tokens::ca_fingerprint;
@@ -46,8 +47,7 @@ impl Sso for Api {
             user: Some(subject),
             join: JoinTerms::default(),
         };
-        // The hash is random, so it can serve as the idempotency key if the leader changes.
-        admitted.write(Some(RequestId(hash.0)), Command::CreateToken(spec)).await?;
+        admitted.write(Some(request_key(hash)), Command::CreateToken(spec)).await?;
         let ca_fingerprint = ca_fingerprint(&admitted);
         Ok(Response::new(v1::FinishSsoReply { ca_fingerprint, lifetime_ms: lifetime.0, tenants }))
     }
@@ -62,6 +62,13 @@ fn private_source<T>(request: &Request<T>) -> Result<String, Status> {
     })
 }
 
+/// Derives the idempotency key for creating a token. The client chooses `hash`, and must not be able to choose a key
+/// in the operators' key space with it.
+fn request_key(hash: TokenHash) -> RequestId {
+    let key = digest(&SHA256, &[b"sso:".as_slice(), hash.0.to_be_bytes().as_slice()].concat());
+    RequestId(u128::from_be_bytes(*key.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+}
+
 /// Derives a token's name from the low 40 bits of its hash.
 fn token_name(hash: TokenHash) -> String {
     format!("sso-{:010x}", hash.0 & 0xff_ffff_ffff)
@@ -71,4 +78,15 @@ fn token_name(hash: TokenHash) -> String {
 fn to_status(error: Error) -> Status {
     let code = if matches!(error, Error::Busy) { ErrorCode::Overloaded } else { ErrorCode::Token };
     error_status(code, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_cannot_choose_the_idempotency_key() {
+        let [first, again, other] = [1, 1, 2].map(|hash| request_key(TokenHash(hash)).0);
+        assert!(first == again && first != other && first != 1);
+    }
 }
