@@ -170,8 +170,16 @@ impl Notifier {
             };
             let excerpt = notification.event.run().and_then(|run| find(state, run));
             let run = notification.event.run().and_then(|run| state.run_with_id(run));
-            let mask = run.map(|run| Mask::of(state, run, self.vault.as_deref()));
-            (excerpt, mask.unwrap_or_default(), state.tables().header.cluster_epoch)
+            let mask = run.map_or_else(
+                || Some(Mask::default()),
+                |run| Mask::for_stream(state, run, self.vault.as_deref()),
+            );
+            // Without a mask, the notification is sent without an excerpt.
+            (
+                excerpt.filter(|_| mask.is_some()),
+                mask.unwrap_or_default(),
+                state.tables().header.cluster_epoch,
+            )
         };
         if let Some(excerpt) = &mut excerpt {
             excerpt.read_output(&self.hub, &mask).await;

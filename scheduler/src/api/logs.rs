@@ -8,6 +8,7 @@ mod stored;
 use std::time::Duration;
 
 use berth_proto::agent::{self, log_error, log_frame, log_open};
+use berth_proto::convert::status::{detail, to_status};
 use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
@@ -30,6 +31,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// When following a log, how long to wait for an initial error from the node, such as that the log was
 /// deleted.
 const FOLLOW_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
+/// Retry delay when a tenant has no memory left for masking secrets.
+const MASK_RETRY_MS: u64 = 1_000;
 
 #[tonic::async_trait]
 impl Logs for Api {
@@ -55,7 +58,8 @@ impl Logs for Api {
             attempt: request.attempt,
         };
         let location = find_attempt(&view.state, &task, admitted.scope())?;
-        let mask = Mask::of(&view.state, location.run, vault.as_deref());
+        let mask =
+            Mask::for_stream(&view.state, location.run, vault.as_deref()).ok_or_else(too_many_secrets)?;
         let stored = StoredLog::new(&view.state, location.run, location.attempt, location.locator.clone());
         drop(view);
         let node = location.node.clone().unwrap_or_default();
@@ -65,6 +69,13 @@ impl Logs for Api {
         };
         Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))))
     }
+}
+
+fn too_many_secrets() -> Status {
+    let message =
+        "cannot read the log: the tenant's open log streams have too many secrets to mask; close some";
+    let error = detail(ErrorCode::Overloaded, message);
+    to_status(&v1::ErrorDetail { retry_after_ms: Some(MASK_RETRY_MS), ..error })
 }
 
 /// Reads a log from the attempt's node, which has the most recent output.

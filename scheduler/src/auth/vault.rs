@@ -1,11 +1,12 @@
 //! Encrypts tenants' secrets (ChaCha20-Poly1305) before they enter the Raft log, and decrypts them for the nodes that
 //! run their tasks.
 
+mod matchers;
 mod values;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{fmt, iter};
 
 use berth_logstore::text;
@@ -19,10 +20,14 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hmac;
 
 use crate::raft_log::audit;
+use matchers::{Matchers, TENANT_BYTES_MAX};
 use values::SecretMatcher;
 
 /// Uses the keys that encrypt tenants' secrets. All servers in the cluster share them.
-pub struct Vault(LiveKeys);
+pub struct Vault {
+    keys: LiveKeys,
+    matchers: Matchers,
+}
 
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -33,13 +38,13 @@ impl fmt::Debug for Vault {
 impl Vault {
     /// Creates a vault from the server's credentials. Returns `None` if they include no encryption key.
     pub fn new(keys: &Credentials) -> Option<Vault> {
-        keys.keyring().secrets_key().map(|_| Vault(keys.live()))
+        keys.keyring().secrets_key().map(|_| Vault { keys: keys.live(), matchers: Matchers::default() })
     }
 
     /// Encrypts a value. The nonce is derived from the inputs, including the idempotency key `request`, so
     /// that a retry on another server produces the same ciphertext and is recognized as a duplicate.
     pub(crate) fn encrypt(&self, tenant: &str, name: &str, value: &str, request: &[u8]) -> Bytes {
-        let keyring = self.0.keyring();
+        let keyring = self.keys.keyring();
         let key = keyring.secrets_key().expect("a server's keyring always has a secrets key");
         let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in [tenant.as_bytes(), name.as_bytes(), value.as_bytes(), request] {
@@ -57,12 +62,12 @@ impl Vault {
     }
 
     fn decrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
-        self.0.keyring().secrets_keys().find_map(|key| open(key, tenant, name, sealed))
+        self.keys.keyring().secrets_keys().find_map(|key| open(key, tenant, name, sealed))
     }
 
     /// Encrypts a value with the current key. Returns `None` if it already is, or if no key decrypts it.
     pub(crate) fn reencrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<Bytes> {
-        if open(self.0.keyring().secrets_key()?, tenant, name, sealed).is_some() {
+        if open(self.keys.keyring().secrets_key()?, tenant, name, sealed).is_some() {
             return None;
         }
         Some(self.encrypt(tenant, name, &self.decrypt(tenant, name, sealed)?, &sealed.0))
@@ -150,7 +155,8 @@ fn associated_data(tenant: &str, name: &str) -> Vec<u8> {
 /// Masks secret values in task output. Each byte becomes an asterisk, so log offsets are preserved.
 #[derive(Clone, Default)]
 pub(crate) struct Mask {
-    values: Arc<SecretMatcher>,
+    /// Empty only in the default mask.
+    values: Arc<OnceLock<SecretMatcher>>,
     /// The most recently emitted bytes, unmasked.
     emitted: Vec<u8>,
     /// Buffered bytes that may be the start of a secret.
@@ -166,8 +172,26 @@ impl Mask {
             .unwrap_or_default()
     }
 
-    /// Creates a mask for the secrets of `owner` that a spec references.
+    /// Like [`Mask::of`], for a mask that is kept while waiting for a client or a node. Returns `None` if the tenant's
+    /// masks already use its share of memory.
+    pub(crate) fn for_stream(state: &State, run: RunHandle, vault: Option<&Vault>) -> Option<Mask> {
+        let Some(vault) = vault else { return Some(Mask::default()) };
+        let run = state.run(run);
+        Mask::within(state, state.job(run.job).tenant, run.spec, vault, TENANT_BYTES_MAX)
+    }
+
+    /// Creates a mask for the secrets of `owner` that a spec references. It can be large, so keep only one at a time.
     pub(crate) fn of_spec(state: &State, owner: TenantHandle, spec: SpecHandle, vault: &Vault) -> Mask {
+        Mask::within(state, owner, spec, vault, usize::MAX).expect("no total exceeds this limit")
+    }
+
+    fn within(
+        state: &State,
+        owner: TenantHandle,
+        spec: SpecHandle,
+        vault: &Vault,
+        bytes_max: usize,
+    ) -> Option<Mask> {
         let tenant = &state.tenant(owner).name;
         // Secrets that have since been deleted cannot be masked.
         let known = secrets_of(state, spec).into_iter().filter_map(|name| {
@@ -177,7 +201,9 @@ impl Mask {
         let sealed = known.flat_map(|(name, secret)| {
             iter::once(&secret.ciphertext).chain(&secret.previous).map(move |sealed| (name.clone(), sealed))
         });
-        Mask::new(sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed)))
+        let values = sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed));
+        let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
+        Some(Mask { values, ..Mask::default() })
     }
 
     /// Returns `true` if every value that the run's secrets have had since `since` can still be masked. The
@@ -197,8 +223,13 @@ impl Mask {
         })
     }
 
+    #[cfg(test)]
     pub(crate) fn new(values: impl Iterator<Item = String>) -> Mask {
-        Mask { values: Arc::new(SecretMatcher::new(values)), ..Mask::default() }
+        Mask { values: Arc::new(OnceLock::from(SecretMatcher::new(values))), ..Mask::default() }
+    }
+
+    fn matcher(&self) -> &SecretMatcher {
+        self.values.get_or_init(SecretMatcher::default)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -208,8 +239,8 @@ impl Mask {
     /// Masks all secrets in `bytes`. Returns an offset at which the stream can safely be split, because it is
     /// not inside a secret or what could be the start of one.
     pub(crate) fn apply(&self, bytes: &mut [u8]) -> usize {
-        let mut cut = bytes.len() - self.values.partial_suffix_len(bytes);
-        for found in self.values.find(bytes) {
+        let mut cut = bytes.len() - self.matcher().partial_suffix_len(bytes);
+        for found in self.matcher().find(bytes) {
             if found.contains(&cut) {
                 cut = found.start;
             }
@@ -220,7 +251,7 @@ impl Mask {
         if !self.is_empty() && bytes.contains(&0x1b) {
             let offsets: Vec<usize> = text::visible(bytes).flatten().collect();
             let plain: Vec<u8> = offsets.iter().map(|at| bytes[*at]).collect();
-            self.values.find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
+            self.matcher().find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
         }
         cut
     }
@@ -234,7 +265,7 @@ impl Mask {
 
     /// Returns the number of preceding bytes needed to tell whether a byte is part of a secret.
     pub(crate) fn lookbehind(&self) -> usize {
-        self.values.lookbehind()
+        self.matcher().lookbehind()
     }
 
     /// Masks the next bytes of a stream. Returns the number of bytes that were buffered by earlier calls, and
@@ -243,7 +274,7 @@ impl Mask {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
         let before = self.buffered.len();
         self.buffered.extend_from_slice(bytes);
-        let retained = self.values.partial_suffix_len(&self.buffered);
+        let retained = self.matcher().partial_suffix_len(&self.buffered);
         (before, self.emit(self.buffered.len() - retained))
     }
 

@@ -14,7 +14,7 @@ use berth_proto::agent::{LogBatch, LogBatchReceipt, LogPart, LogParts, PartRecei
 use berth_proto::codec;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_state::State;
-use berth_types::id::TenantHandle;
+use berth_types::id::{RunHandle, TenantHandle};
 use berth_types::time::Timestamp;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, Semaphore};
@@ -120,7 +120,7 @@ impl Intake {
         let LogParts { parts } = codec::decode(encoded.into()).ok()?;
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let (mut shares, mut masks, mut throttled_tenants) =
-            (BTreeMap::<String, TenantParts>::new(), BTreeMap::new(), BTreeSet::new());
+            (BTreeMap::<String, TenantParts>::new(), BTreeMap::<RunHandle, Mask>::new(), BTreeSet::new());
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
             let can_mask =
@@ -139,6 +139,8 @@ impl Intake {
                 throttled_tenants.insert(tenant);
                 continue;
             }
+            // A mask can be large, so only the latest is kept.
+            masks.retain(|other, _| *other == run);
             let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
             let mut text = part.data.to_vec();
             let cut = mask.apply(&mut text);

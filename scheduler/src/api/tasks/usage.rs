@@ -14,7 +14,6 @@ use berth_types::job_spec::Count;
 use berth_types::model::Attempt;
 use berth_types::resources::{CPU, MEMORY};
 use futures_util::future::join_all;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -66,25 +65,19 @@ pub(super) async fn collect(
     // Omit tasks that have not started, unless they report progress while being prepared.
     tasks.retain(|_, task| task.started_ms > 0 || task.progress.is_some());
     if let Some(vault) = vault.filter(|_| tasks.values().any(|task| task.progress.is_some())) {
-        tasks = mask_progress(state.clone(), vault, tasks).await?;
+        mask_progress(state, &vault, &mut tasks);
     }
     Ok(v1::UsageReply { tasks: tasks.into_values().collect(), disconnected_nodes, truncated })
 }
 
 /// Masks the secrets of each task's run. Its node knows only those of the task itself.
-async fn mask_progress(
-    state: State,
-    vault: Arc<Vault>,
-    mut tasks: BTreeMap<AttemptHandle, v1::TaskUsage>,
-) -> Result<BTreeMap<AttemptHandle, v1::TaskUsage>, Status> {
-    let masked = spawn_blocking(move || {
-        let mut masks = Masks::new(&state, &vault);
-        for (attempt, task) in &mut tasks {
-            task.progress.iter_mut().for_each(|progress| masks.mask_progress(*attempt, progress));
-        }
-        tasks
-    });
-    masked.await.map_err(|_| Status::unavailable("the server is stopping"))
+///
+/// This runs on the caller's own threads, which bounds the number of masks that it has at a time.
+fn mask_progress(state: &State, vault: &Vault, tasks: &mut BTreeMap<AttemptHandle, v1::TaskUsage>) {
+    let mut masks = Masks::new(state, vault);
+    for (attempt, task) in tasks {
+        task.progress.iter_mut().for_each(|progress| masks.mask_progress(*attempt, progress));
+    }
 }
 
 /// Returns the matching running tasks in the scope, and whether the list was truncated.

@@ -11,7 +11,7 @@ use aho_corasick::nfa::noncontiguous::NFA;
 /// Minimum length of a masked value. Shorter values would match harmless text everywhere.
 const MASKED_BYTES_MIN: usize = 4;
 /// Maximum total size of the values in an automaton, which takes dozens of times as much memory.
-const VALUES_BYTES_MAX: usize = 2 << 20;
+pub(super) const VALUES_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct SecretMatcher {

@@ -1,0 +1,96 @@
+//! The matchers that are in use. Masks for the same values share one, and each top-level tenant's are counted.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use berth_types::id::TenantHandle;
+use ring::digest::{Context, Digest, SHA256};
+
+use super::values::{SecretMatcher, VALUES_BYTES_MAX};
+
+/// The total size of the values in a top-level tenant's matchers above which its streams get no new one.
+pub(super) const TENANT_BYTES_MAX: usize = VALUES_BYTES_MAX;
+
+/// By top-level tenant.
+#[derive(Default)]
+pub(super) struct Matchers(Mutex<BTreeMap<TenantHandle, Vec<Entry>>>);
+
+struct Entry {
+    digest: Digest,
+    bytes: usize,
+    matcher: Weak<OnceLock<SecretMatcher>>,
+}
+
+impl Matchers {
+    /// Returns the initialized matcher for `values`, or `None` if it is new and would take the tenant's total above
+    /// `bytes_max`.
+    pub(super) fn get(
+        &self,
+        tenant: TenantHandle,
+        values: impl Iterator<Item = String>,
+        bytes_max: usize,
+    ) -> Option<Arc<OnceLock<SecretMatcher>>> {
+        let (mut kept, mut bytes, mut hash) = (Vec::new(), 0, Context::new(&SHA256));
+        for value in values {
+            let length = value.len();
+            hash.update(&length.to_le_bytes());
+            hash.update(value.as_bytes());
+            kept.push(value);
+            bytes += length;
+            if bytes > VALUES_BYTES_MAX {
+                // Such a matcher masks everything, and keeps only this value.
+                bytes = length;
+                break;
+            }
+        }
+        let matcher = if kept.is_empty() {
+            Arc::default()
+        } else {
+            self.find_or_add(tenant, hash.finish(), bytes, bytes_max)?
+        };
+        // Building is slow, so it happens outside the lock that all tenants share.
+        matcher.get_or_init(|| SecretMatcher::new(kept.into_iter()));
+        Some(matcher)
+    }
+
+    fn find_or_add(
+        &self,
+        tenant: TenantHandle,
+        digest: Digest,
+        bytes: usize,
+        bytes_max: usize,
+    ) -> Option<Arc<OnceLock<SecretMatcher>>> {
+        let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = tenants.entry(tenant).or_default();
+        entries.retain(|entry| entry.matcher.strong_count() > 0);
+        let known = entries.iter().find(|entry| entry.digest.as_ref() == digest.as_ref());
+        if let Some(matcher) = known.and_then(|entry| entry.matcher.upgrade()) {
+            return Some(matcher);
+        }
+        if entries.iter().map(|entry| entry.bytes).sum::<usize>() + bytes > bytes_max {
+            return None;
+        }
+        let matcher = Arc::new(OnceLock::new());
+        entries.push(Entry { digest, bytes, matcher: Arc::downgrade(&matcher) });
+        Some(matcher)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_values_share_a_matcher_and_others_count_against_their_tenant() {
+        let matchers = Matchers::default();
+        let get =
+            |tenant, value: &str| matchers.get(TenantHandle(tenant), std::iter::once(value.to_owned()), 10);
+        let (first, second) = (get(1, "geheim").unwrap(), get(1, "geheim").unwrap());
+        assert!(Arc::ptr_eq(&first, &second));
+        assert_eq!(first.get().unwrap().find(b"a geheim").pop(), Some(2..8));
+        assert!(get(1, "secret").is_none());
+        assert!(get(2, "secret").is_some());
+        drop((first, second));
+        assert!(get(1, "secret").is_some());
+    }
+}
