@@ -262,9 +262,6 @@ fn rewind_retained(tables: &mut Tables, shift: Shift) {
         shift.move_event(&mut summary.ended);
     });
     rewrite(&mut tables.requests, |request| shift.move_event(&mut request.at));
-    rewrite(&mut tables.skipped_entries, |skipped| {
-        skipped.confirmed = skipped.confirmed.map(|at| shift.event(at))
-    });
     rewrite(&mut tables.uploads, |upload| shift.move_event(&mut upload.used));
     rewrite(&mut tables.tokens, |token| {
         token.expires = token.expires.map(|due| shift.counted_from(token.created, due));
