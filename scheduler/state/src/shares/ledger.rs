@@ -10,7 +10,7 @@ use berth_types::model::{AuditEventKind, Job, NotificationState, Run};
 use berth_types::time::Timestamp;
 use imbl::OrdMap;
 
-use super::{FairCache, Holder, Memory, Tally};
+use super::{FairCache, Holder, Memory, Tally, store_memory};
 use crate::state::RunEnd;
 use crate::{Details, Index, QuotaTree, Tables};
 
@@ -193,7 +193,7 @@ impl Index {
         let records = (tables.outcomes.iter().map(|((job, _), outcome)| (of_job(*job), outcome.memory())))
             .chain(tables.trigger_events.iter().map(|((job, _), event)| (of_job(*job), event.memory())))
             .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
-            .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store.memory())))
+            .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store_memory(store))))
             .chain(tables.datasets.iter().map(|(_, dataset)| (dataset.tenant, dataset.memory())))
             .chain(
                 tables

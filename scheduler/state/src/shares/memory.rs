@@ -59,11 +59,9 @@ impl Memory for DatasetRevision {
     }
 }
 
-/// The address of a connection's store.
-impl Memory for String {
-    fn memory(&self) -> u64 {
-        256 + self.len() as u64
-    }
+/// Returns the size of the record that holds the address of a connection's store.
+pub(crate) fn store_memory(address: &str) -> u64 {
+    256 + address.len() as u64
 }
 
 impl Memory for Upload {

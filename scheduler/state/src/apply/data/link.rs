@@ -19,7 +19,7 @@ use berth_types::time::window::format::to_template;
 use crate::apply::Change;
 use crate::apply::run::ALL_DATES;
 use crate::lineage::address::{EDGES_OF_WINDOW_MAX, datasets_at, datasets_near};
-use crate::shares::{Memory, SharedResource};
+use crate::shares::{Memory, SharedResource, store_memory};
 
 /// Maximum number of datasets per tenant. Datasets are never deleted.
 const DATASETS_MAX: usize = 10_000;
@@ -87,9 +87,9 @@ impl Change<'_> {
         if before.as_ref() == Some(&store) {
             return Ok(());
         }
-        self.state.check_share(tenant, SharedResource::Memory, store.memory())?;
-        self.state.index.refund(tenant, before.as_ref().map_or(0, String::memory));
-        self.state.index.charge(tenant, store.memory());
+        self.state.check_share(tenant, SharedResource::Memory, store_memory(&store))?;
+        self.state.index.refund(tenant, before.as_deref().map_or(0, store_memory));
+        self.state.index.charge(tenant, store_memory(&store));
         let uses_connection = |dataset: &DatasetHandle| {
             let spec = self.state.dataset(*dataset).job.map(|job| self.state.spec(self.state.job(job).spec));
             spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| {
