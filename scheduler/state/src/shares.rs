@@ -139,13 +139,8 @@ impl State {
             SharedResource::Classes => &ledger.classes,
             SharedResource::Secrets => &ledger.secrets,
             SharedResource::Uploads => &ledger.uploads,
-            // These two are counted on demand, because they change rarely.
-            SharedResource::Tokens => {
-                &Tally::count(quotas, self.tables.tokens.iter().filter_map(|(_, token)| token.tenant))
-            }
-            SharedResource::Volumes => {
-                &Tally::count(quotas, self.tables.volumes.iter().map(|((tenant, _), _)| *tenant))
-            }
+            SharedResource::Tokens => &ledger.tokens,
+            SharedResource::Volumes => &ledger.volumes,
         };
         tally.share(quotas, tenant, self.capacity_of(resource))
     }

@@ -12,6 +12,7 @@ mod pools;
 mod restored;
 mod shares;
 mod tables;
+mod tokens;
 mod affinity;
 
 pub mod snapshot;
@@ -324,9 +325,8 @@ impl State {
 
     /// Looks up a token by name. A `tenant` of `None` selects cluster-wide tokens.
     pub fn token_named(&self, tenant: Option<TenantHandle>, name: &str) -> Option<(TokenHash, &Token)> {
-        let mut tokens = self.tables.tokens.iter();
-        let found = tokens.find(|(_, token)| token.tenant == tenant && token.name == name);
-        found.map(|(hash, token)| (*hash, token))
+        let hash = self.index.tokens.named(tenant, name)?;
+        Some((hash, self.tables.tokens.get(&hash)?))
     }
 
     /// Like [`State::token_named`], for the tenant with this name, or for the cluster if the name is empty.
@@ -337,13 +337,11 @@ impl State {
 
     /// Returns the tokens that were created with `root`, directly or through other tokens.
     pub fn token_descendants(&self, root: TokenHash) -> Vec<TokenHash> {
-        let mut children = std::collections::BTreeMap::<_, Vec<_>>::new();
-        for (hash, token) in self.tables.tokens.iter() {
-            children.entry(token.parent).or_default().push(*hash);
-        }
         let (mut descendants, mut parents) = (Vec::new(), vec![root]);
         while let Some(parent) = parents.pop() {
-            let found = children.remove(&Some(parent)).unwrap_or_default();
+            let mut found = self.index.tokens.children_of(parent);
+            // A token has one parent, so any cycle that the search can reach passes through the root.
+            found.retain(|child| *child != root);
             descendants.extend(&found);
             parents.extend(found);
         }

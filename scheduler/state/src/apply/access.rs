@@ -21,7 +21,7 @@ use crate::shares::{Holder, Memory, SharedResource};
 /// Actor name recorded for requests from root on a server's host.
 const ROOT: &str = "root";
 /// Maximum number of cluster-wide tokens. Tenants' tokens do not count toward it.
-const CLUSTER_TOKENS_MAX: usize = 10_000;
+const CLUSTER_TOKENS_MAX: u64 = 10_000;
 /// Maximum number of single sign-on tokens per user. A further sign-in revokes the oldest one.
 const TOKENS_PER_USER_MAX: usize = 16;
 
@@ -53,8 +53,7 @@ impl Change<'_> {
             )));
         }
         self.check_room_for_token(tenant)?;
-        let tokens = &mut self.state.tables.tokens;
-        if tokens.get(&spec.hash).is_some() {
+        if self.state.tables.tokens.get(&spec.hash).is_some() {
             return Err(Rejection::Invalid("another token already has the same secret value".into()));
         }
         let token = Token {
@@ -69,7 +68,7 @@ impl Change<'_> {
             last_used: None,
             user: spec.user.clone(),
         };
-        tokens.insert(spec.hash, token);
+        self.state.insert_token(spec.hash, token);
         if let Some(user) = &spec.user {
             self.revoke_oldest_sign_in(user, spec.hash);
         }
@@ -80,12 +79,9 @@ impl Change<'_> {
         if let Some(tenant) = tenant {
             return self.state.check_share(tenant, SharedResource::Tokens, 1);
         }
-        let cluster_wide = self.state.tables.tokens.iter().filter(|(_, token)| token.tenant.is_none());
-        if cluster_wide.count() >= CLUSTER_TOKENS_MAX {
-            return Err(Rejection::Full {
-                what: "cluster-wide tokens".into(),
-                limit: CLUSTER_TOKENS_MAX as u64,
-            });
+        let all = self.state.tables.tokens.len() as u64;
+        if all.saturating_sub(self.state.index.ledger.tokens.total()) >= CLUSTER_TOKENS_MAX {
+            return Err(Rejection::Full { what: "cluster-wide tokens".into(), limit: CLUSTER_TOKENS_MAX });
         }
         Ok(())
     }
@@ -113,13 +109,10 @@ impl Change<'_> {
 
     /// Keeps a user who has just received the token `new` within [`TOKENS_PER_USER_MAX`].
     fn revoke_oldest_sign_in(&mut self, user: &str, new: TokenHash) {
-        let tokens = self.state.tables.tokens.iter();
-        let others = tokens.filter(|(hash, token)| **hash != new && token.user.as_deref() == Some(user));
-        let others: Vec<_> = others.map(|(hash, token)| (token.created, *hash)).collect();
-        if others.len() >= TOKENS_PER_USER_MAX
-            && let Some((_, oldest)) = others.into_iter().min()
-        {
-            self.remove_token_tree(oldest);
+        let mut others = self.state.index.tokens.sign_ins_of(user);
+        others.retain(|hash| *hash != new);
+        if others.len() >= TOKENS_PER_USER_MAX {
+            self.remove_token_tree(others[0]);
         }
     }
 
@@ -132,12 +125,11 @@ impl Change<'_> {
     /// Revokes one token. Its children pass to its parent, so they can still be revoked with that.
     pub(super) fn revoke_token_only(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
         let hash = self.resolve_token(tenant, name)?;
-        let tokens = &mut self.state.tables.tokens;
-        let parent = tokens.remove(&hash).and_then(|token| token.parent);
-        let children: Vec<_> =
-            tokens.iter().filter(|(_, token)| token.parent == Some(hash)).map(|(child, _)| *child).collect();
-        for child in children {
-            tokens.update(&child, |token| token.parent = parent);
+        let parent = self.state.remove_token(hash).and_then(|token| token.parent);
+        for child in self.state.index.tokens.children_of(hash) {
+            if let Some(token) = self.state.remove_token(child) {
+                self.state.insert_token(child, Token { parent, ..token });
+            }
         }
         Ok(Reply::Done)
     }
@@ -156,7 +148,7 @@ impl Change<'_> {
 
     fn remove_token_tree(&mut self, root: TokenHash) {
         for hash in self.state.token_descendants(root).into_iter().chain([root]) {
-            self.state.tables.tokens.remove(&hash);
+            self.state.remove_token(hash);
         }
     }
 
@@ -172,12 +164,8 @@ impl Change<'_> {
 
     fn remove_expired_tokens(&mut self) {
         let now = self.state.retention_time(self.now);
-        let tokens = &mut self.state.tables.tokens;
-        let is_expired = |token: &Token| token.expires.is_some_and(|at| at <= now);
-        let expired: Vec<_> =
-            tokens.iter().filter(|(_, token)| is_expired(token)).map(|(hash, _)| *hash).collect();
-        for hash in expired {
-            tokens.remove(&hash);
+        for hash in self.state.index.tokens.expired_at(now) {
+            self.state.remove_token(hash);
         }
     }
 }

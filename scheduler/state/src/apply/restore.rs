@@ -122,7 +122,7 @@ impl Change<'_> {
         let is_free = known.is_none_or(|known| known < number && restore.is_frozen());
         (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
             let volume = Volume { files: FileLocation::Node(node), number, created: self.now, used: true };
-            if let Some(replaced) = self.state.tables.volumes.insert((tenant, name.to_owned()), volume)
+            if let Some(replaced) = self.state.insert_volume(tenant, name.to_owned(), volume)
                 && let FileLocation::Node(home) = replaced.files
                 && self.state.tables.nodes.get(home).is_some()
             {

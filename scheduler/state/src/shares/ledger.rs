@@ -6,13 +6,13 @@ use berth_types::id::{
     ClassHandle, DatasetHandle, JobHandle, NotificationHandle, RequestId, RunHandle, RunId, SpecHandle,
     TenantHandle,
 };
-use berth_types::model::{AuditEventKind, Job, NotificationState, Run};
+use berth_types::model::{AuditEventKind, Job, NotificationState, Run, Volume};
 use berth_types::time::Timestamp;
 use imbl::OrdMap;
 
 use super::{FairCache, Holder, Memory, Tally, store_memory};
 use crate::state::RunEnd;
-use crate::{Details, Index, QuotaTree, Tables};
+use crate::{Details, Index, QuotaTree, State, Tables};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
@@ -20,6 +20,9 @@ pub(crate) struct Ledger {
     pub(super) classes: Tally,
     pub(crate) secrets: Tally,
     pub(crate) uploads: Tally,
+    /// Excludes cluster-wide tokens.
+    pub(crate) tokens: Tally,
+    pub(super) volumes: Tally,
     /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
     pub(crate) finished: FairCache<(bool, Timestamp, RunHandle)>,
     pub(crate) summaries: FairCache<(Timestamp, RunId)>,
@@ -66,7 +69,14 @@ impl Ledger {
 
     /// Adds up the subtrees again, after tenants have moved in the tree.
     pub(crate) fn regroup(&mut self, quotas: &QuotaTree) {
-        for tally in [&mut self.memory, &mut self.classes, &mut self.secrets, &mut self.uploads] {
+        for tally in [
+            &mut self.memory,
+            &mut self.classes,
+            &mut self.secrets,
+            &mut self.uploads,
+            &mut self.tokens,
+            &mut self.volumes,
+        ] {
             tally.regroup(quotas);
         }
         self.finished.regroup(quotas);
@@ -205,6 +215,7 @@ impl Index {
 
         let (ledger, quotas) = (&mut self.ledger, &self.quotas);
         ledger.secrets = Tally::count(quotas, tables.secrets.iter().map(|((tenant, _), _)| *tenant));
+        ledger.volumes = Tally::count(quotas, tables.volumes.iter().map(|((tenant, _), _)| *tenant));
         for (name, upload) in tables.uploads.iter() {
             ledger.uploads.add(quotas, ledger.holder_of_upload(name), upload.memory());
         }
@@ -226,6 +237,28 @@ impl Index {
         }
         for (key, page) in tables.materializations.iter() {
             ledger.pages.insert(quotas, Some(of_dataset(&key.0)), *key, page.memory());
+        }
+    }
+}
+
+impl State {
+    /// Adds or replaces a volume, and returns the previous one.
+    pub(crate) fn insert_volume(
+        &mut self,
+        tenant: TenantHandle,
+        name: String,
+        volume: Volume,
+    ) -> Option<Volume> {
+        let replaced = self.tables.volumes.insert((tenant, name), volume);
+        if replaced.is_none() {
+            self.index.ledger.volumes.add(&self.index.quotas, Some(tenant), 1);
+        }
+        replaced
+    }
+
+    pub(crate) fn remove_volume(&mut self, key: &(TenantHandle, String)) {
+        if self.tables.volumes.remove(key).is_some() {
+            self.index.ledger.volumes.sub(&self.index.quotas, Some(key.0), 1);
         }
     }
 }

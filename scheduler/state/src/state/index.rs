@@ -14,6 +14,7 @@ use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
+use super::tokens::TokenIndex;
 use crate::shares::Ledger;
 use crate::state::{Links, RunEnd};
 use crate::table::HandleSet;
@@ -45,6 +46,7 @@ pub struct Index {
     pub(crate) class_users: OrdMap<ClassHandle, u64>,
     /// What each tenant holds of the state.
     pub(crate) ledger: Ledger,
+    pub(crate) tokens: TokenIndex,
     /// Runs that have not been compacted.
     pub runs: OrdMap<RunId, RunHandle>,
     /// The same runs as in `runs`, ordered by job and creation time. Handle order is not creation order,
@@ -188,6 +190,9 @@ impl Index {
         }
         index.count_interned_users(tables);
         index.charge_all(tables);
+        for (hash, token) in tables.tokens.iter() {
+            index.add_token(*hash, token);
+        }
         for (handle, notification) in tables.notifications.iter() {
             index.add_notification(*handle, notification);
         }

@@ -25,7 +25,7 @@ impl Change<'_> {
         for name in names {
             let volume =
                 Volume { files: FileLocation::Node(node), number: attempt.0, created: self.now, used: false };
-            self.state.tables.volumes.insert((tenant, name), volume);
+            self.state.insert_volume(tenant, name, volume);
         }
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Change<'_> {
             let is_here =
                 self.state.tables.volumes.get(&key).is_some_and(|v| v.files == FileLocation::Node(node));
             if is_here && self.run_using_volume(key.0, &key.1, node).is_none() {
-                self.state.tables.volumes.remove(&key);
+                self.state.remove_volume(&key);
                 self.emit(StateEvent::VolumeRemoved(node));
             }
         }
@@ -99,7 +99,7 @@ impl Change<'_> {
                  cancel {run}`"
             )));
         }
-        self.state.tables.volumes.remove(&(handle, name.to_owned()));
+        self.state.remove_volume(&(handle, name.to_owned()));
         self.emit(StateEvent::VolumeRemoved(node));
         Ok(Reply::Done)
     }

@@ -6,6 +6,7 @@ use berth_types::id::TokenHash;
 use berth_types::model::Role;
 use berth_types::time::Millis;
 
+use crate::shares::SharedResource;
 use crate::testing::Cluster;
 
 fn token_spec(tenant: &str, name: &str, role: Role, hash: u128) -> TokenSpec {
@@ -136,4 +137,19 @@ fn repeated_sign_ins_replace_only_the_same_users_tokens() {
         cluster.sleep(Millis(1));
     }
     assert_eq!(cluster.token_hashes(), [1].into_iter().chain(5..=20).collect::<Vec<_>>());
+}
+
+#[test]
+fn share_of_tokens_follows_creation_expiry_and_revocation() {
+    let mut cluster = cluster_with_acme();
+    let acme = cluster.state.tenant_named("acme").unwrap();
+    let held = |cluster: &Cluster| cluster.state.share(acme, SharedResource::Tokens).held;
+    cluster.add_token(TokenSpec { lifetime: Some(Millis(10)), ..token_spec("acme", "a", Role::Viewer, 1) });
+    cluster.add_token(token_spec("acme", "b", Role::Viewer, 2));
+    assert_eq!(held(&cluster), 2);
+    cluster.sleep(Millis(10));
+    cluster.add_token(token_spec("", "c", Role::Viewer, 3));
+    assert_eq!(held(&cluster), 1);
+    cluster.execute(Command::RevokeToken { tenant: "acme".into(), name: "b".into(), keep_created: false });
+    assert_eq!(held(&cluster), 0);
 }
