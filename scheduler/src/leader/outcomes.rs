@@ -62,7 +62,10 @@ impl Leader {
                     Action::Nothing
                 }
             }
-            Reply::Rejected(Rejection::Full { .. }) => Action::reject(Code::Full, "too many nodes"),
+            Reply::Rejected(Rejection::Full { .. }) => Action::reject(
+                Code::Full,
+                "too many nodes; remove some, or raise `berth operator state-memory`",
+            ),
             Reply::Rejected(rejection @ Rejection::NodeRemoved(_)) => Action::removed(&rejection.to_string()),
             other => Action::reject(Code::Invalid, &format!("the registration was rejected: {other:?}")),
         };

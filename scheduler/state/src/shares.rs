@@ -27,6 +27,8 @@ use crate::State;
 const STATE_MEMORY_DEFAULT: u64 = 512 << 20;
 /// The smallest accepted value of [`State::state_memory`].
 pub(crate) const STATE_MEMORY_MIN: u64 = 1 << 20;
+/// The smallest capacity for what nodes report, in bytes, so that a low `state-memory` does not lock them out.
+const NODE_CAPACITY_MIN: u64 = 4 << 20;
 /// The volume capacity is fixed, because each node receives the names of all its volumes in one message.
 const VOLUMES_MAX: u64 = 50_000;
 
@@ -129,6 +131,15 @@ impl State {
     /// Returns the capacity for materialization records, in bytes.
     pub(crate) fn materialization_capacity(&self) -> u64 {
         self.state_memory() / 4
+    }
+
+    /// Checks that the node records may grow by `bytes`.
+    pub(crate) fn check_room_for_nodes(&self, bytes: u64) -> Result<(), Rejection> {
+        let limit = (self.state_memory() / 4).max(NODE_CAPACITY_MIN);
+        if bytes <= limit.saturating_sub(self.index.ledger.nodes) {
+            return Ok(());
+        }
+        Err(Rejection::Full { what: "bytes of node records".into(), limit })
     }
 
     /// Returns a tenant's share of a resource.

@@ -16,6 +16,7 @@ use berth_types::reason::EndReason;
 use berth_types::resources::Resources;
 
 use super::Change;
+use crate::shares::Memory;
 
 const NODES_MAX: u64 = 50_000;
 
@@ -43,6 +44,8 @@ impl Change<'_> {
         if reused.is_none() && state.tables.nodes.len() as u64 >= NODES_MAX {
             return Err(Rejection::Full { what: "nodes per cluster".into(), limit: NODES_MAX });
         }
+        let charged = reused.map_or(0, |node| state.node(node).facts.memory());
+        state.check_room_for_nodes(registration.facts.memory().saturating_sub(charged))?;
         let capacity = self.state.intern_resources(&registration.facts.capacity);
         let epoch = NodeEpoch(self.entry.index);
         if let Some(before) = replaced {
@@ -68,6 +71,8 @@ impl Change<'_> {
         let recovery = self.initial_recovery_state();
         let previous = self.state.node(handle).capacity.clone();
         self.state.release_resources(&previous);
+        let others = self.state.index.ledger.nodes.saturating_sub(self.state.node(handle).facts.memory());
+        self.state.index.ledger.nodes = others + registration.facts.memory();
         let changed = self.state.tables.nodes.update(handle, |node| {
             let node = Arc::make_mut(node);
             if node.journal != registration.journal {

@@ -23,6 +23,8 @@ pub(crate) struct Ledger {
     /// Excludes cluster-wide tokens.
     pub(crate) tokens: Tally,
     pub(super) volumes: Tally,
+    /// The size of all node records, in bytes.
+    pub(crate) nodes: u64,
     /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
     pub(crate) finished: FairCache<(bool, Timestamp, RunHandle)>,
     pub(crate) summaries: FairCache<(Timestamp, RunId)>,

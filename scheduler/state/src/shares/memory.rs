@@ -4,8 +4,8 @@
 
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
-    AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, Outcome, Secret, TriggerEvent,
-    Upload,
+    AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, NodeFacts, Outcome, Secret,
+    TriggerEvent, Upload,
 };
 
 /// A record that counts toward a share by its size.
@@ -81,5 +81,12 @@ impl Memory for AuditRecord {
 impl Memory for [Materialization] {
     fn memory(&self) -> u64 {
         256 + 64 * self.len() as u64
+    }
+}
+
+/// A node with these facts. The minimum lets ordinary facts change even while the capacity for nodes is used up.
+impl Memory for NodeFacts {
+    fn memory(&self) -> u64 {
+        (1024 + footprint(self)).max(8 << 10)
     }
 }

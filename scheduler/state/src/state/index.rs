@@ -15,7 +15,7 @@ use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
 use super::tokens::TokenIndex;
-use crate::shares::Ledger;
+use crate::shares::{Ledger, Memory};
 use crate::state::{Links, RunEnd};
 use crate::table::HandleSet;
 use crate::{History, QuotaTree, Tables};
@@ -201,6 +201,7 @@ impl Index {
 
     /// Adds a node to the indexes by name and state.
     pub(crate) fn insert_node(&mut self, handle: NodeHandle, node: &Node) {
+        self.ledger.nodes += node.facts.memory();
         if node.owns_name() {
             self.nodes.insert(node.name.clone(), handle);
         }
@@ -214,6 +215,7 @@ impl Index {
 
     /// Removes a node from the indexes. Call this before the node is modified or deleted.
     pub(crate) fn remove_node(&mut self, handle: NodeHandle, node: &Node) {
+        self.ledger.nodes = self.ledger.nodes.saturating_sub(node.facts.memory());
         if node.owns_name() {
             self.nodes.remove(&node.name);
         }

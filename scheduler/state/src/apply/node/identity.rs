@@ -12,6 +12,9 @@ use super::NODES_MAX;
 use crate::CertificateStatus;
 use crate::apply::Change;
 
+/// The number of records that a full table of identities loses at once, so that few joins have to scan it.
+const EVICTED_AT_ONCE: usize = 5_000;
+
 impl Change<'_> {
     pub(in crate::apply) fn change_identity(
         &mut self,
@@ -156,30 +159,44 @@ impl Change<'_> {
 
     /// Deletes the record of a revoked name that will never be used again.
     pub(super) fn forget_identity(&mut self, name: &str) {
-        let certificate = self.state.identity(name).and_then(|identity| identity.certificate);
-        // Only the record keeps the certificate of a lost join from being accepted.
-        if self.state.node_named(name).is_none()
-            && !certificate.is_some_and(|certificate| self.state.is_lost_join(certificate.serial))
-        {
+        if self.state.identity(name).is_some_and(|identity| self.may_forget(name, identity)) {
             self.state.tables.identities.remove(&name.to_owned());
         }
     }
 
-    /// Modifies the record of a name, creating it if necessary. If the table is full, this evicts the oldest
-    /// record that has no node, preferring a revoked one.
+    /// Modifies the record of a name, creating it if necessary.
     fn update_identity(&mut self, name: &str, change: impl FnOnce(&mut NodeIdentity)) {
-        let mut identity = self.state.tables.identities.remove(&name.to_owned()).unwrap_or_default();
-        change(&mut identity);
-        let state = &*self.state;
-        if state.tables.identities.len() as u64 >= NODES_MAX + state.limits.removed as u64 {
-            let unused = state.tables.identities.iter().filter(|(name, _)| state.node_named(name).is_none());
-            let oldest = unused.min_by_key(|(_, identity)| {
-                (!identity.revoked, identity.certificate.map(|certificate| certificate.serial))
-            });
-            if let Some(name) = oldest.map(|(name, _)| name.clone()) {
-                self.state.tables.identities.remove(&name);
-            }
+        let existing = self.state.tables.identities.remove(&name.to_owned());
+        let limit = NODES_MAX + self.state.limits.removed as u64;
+        if existing.is_none() && self.state.tables.identities.len() as u64 >= limit {
+            self.evict_identities();
         }
+        let mut identity = existing.unwrap_or_default();
+        change(&mut identity);
         self.state.tables.identities.insert(name.to_owned(), identity);
+    }
+
+    /// Evicts the oldest records that can be forgotten, preferring revoked ones.
+    fn evict_identities(&mut self) {
+        let state = &*self.state;
+        let mut unused: Vec<_> = state
+            .tables
+            .identities
+            .iter()
+            .filter(|(name, identity)| self.may_forget(name, identity))
+            .map(|(name, identity)| (!identity.revoked, identity.certificate.map(|own| own.serial), name))
+            .collect();
+        unused.sort_unstable();
+        let names: Vec<String> =
+            unused.into_iter().take(EVICTED_AT_ONCE).map(|(_, _, name)| name.clone()).collect();
+        for name in names {
+            self.state.tables.identities.remove(&name);
+        }
+    }
+
+    fn may_forget(&self, name: &str, identity: &NodeIdentity) -> bool {
+        // Only the record keeps the certificate of a lost join from being accepted.
+        self.state.node_named(name).is_none()
+            && !identity.certificate.is_some_and(|certificate| self.state.is_lost_join(certificate.serial))
     }
 }

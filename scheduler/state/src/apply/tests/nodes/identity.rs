@@ -5,7 +5,7 @@ use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, Tena
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::job_spec::JobSpec;
-use berth_types::model::{CertificateSerial, NodeBinding, NodeCertificate};
+use berth_types::model::{CertificateSerial, NodeBinding, NodeCertificate, NodeIdentity};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
@@ -140,4 +140,41 @@ fn node_cannot_claim_attempts_of_other_tenants_after_a_restore() {
     assert!(original.restore(&[0, 1]).resumed().state.attempt(attempt).is_live());
     original.journals.get_mut(&attempt).unwrap().0 = NodeHandle(1);
     assert!(original.restore(&[0, 1]).resumed().state.tables().attempts.get(attempt).is_none());
+}
+
+#[test]
+fn large_facts_exhaust_the_capacity_for_nodes_but_not_for_registered_ones() {
+    let mut cluster = Cluster::new();
+    cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
+    cluster.node("honest");
+    let is_rejected = |number: &u32| {
+        let mut registration = test_node(&format!("n{number}"));
+        registration.facts.run_dirs = "x".repeat(60 << 10);
+        matches!(
+            cluster.execute(Command::RegisterNode(registration)),
+            Reply::Rejected(Rejection::Full { .. })
+        )
+    };
+    assert!((0..100).find(is_rejected).is_some_and(|number| number > 50));
+    let mut registration = test_node("honest");
+    registration.facts.unhealthy = Some("the disk is full".into());
+    assert!(matches!(cluster.execute(Command::RegisterNode(registration)), Reply::Registered { .. }));
+}
+
+#[test]
+fn flood_of_joins_does_not_reinstate_the_certificate_of_a_lost_join() {
+    let mut original = OriginalCluster::new();
+    original.save();
+    let serial = original.cluster.join("late", None);
+    let mut restored = original.restore(&[0, 1]).resumed();
+    let certificate = NodeCertificate { serial, expires: Timestamp(9), authority: 7 };
+    restored.change_identity("late", IdentityChange::Confirm { certificate, binding: None });
+    restored.change_identity("late", IdentityChange::Revoke);
+    restored.state.limits.removed = 0;
+    for number in 0..50_000 {
+        restored.state.tables.identities.insert(format!("flood-{number}"), NodeIdentity::default());
+    }
+    restored.join("one-more", None);
+    assert!(restored.state.tables.identities.len() < 49_000, "the next joins need no eviction");
+    assert_eq!(restored.state.certificate_status("late", serial), Revoked);
 }
