@@ -1,6 +1,7 @@
 //! Changes to node identities, and the re-encryption of secrets.
 
 use crate::encoding::canonical::canonical;
+use crate::id::TokenHash;
 use crate::job_spec::upload::Bytes;
 use crate::model::{NodeBinding, NodeCertificate};
 use crate::time::Timestamp;
@@ -39,9 +40,11 @@ pub struct NodeJoin {
     pub may_replace: bool,
     /// With `may_replace`, `None` keeps the name's binding.
     pub binding: Option<NodeBinding>,
+    /// The token that the host has presented, if any.
+    pub token: Option<TokenHash>,
 }
 
-canonical!(NodeJoin { 1: expires, 2: authority, 3: may_replace, 4: binding });
+canonical!(NodeJoin { 1: expires, 2: authority, 3: may_replace, 4: binding, 5: token });
 
 /// One current or previous value of a secret, encrypted with a newer key.
 #[derive(Debug, Clone, PartialEq, Eq)]

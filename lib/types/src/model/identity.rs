@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoding::canonical::canonical;
+use crate::id::TokenHash;
 use crate::model::{NodeFacts, POOL_ATTRIBUTE};
 use crate::time::Timestamp;
 
@@ -23,9 +24,11 @@ pub struct NodeIdentity {
     pub revoked: bool,
     /// `None` lets the agent choose its pool and attributes, and run the tasks of all tenants.
     pub binding: Option<NodeBinding>,
+    /// The token of the latest join. Until the node registers, that token may repeat the join.
+    pub token: Option<TokenHash>,
 }
 
-canonical!(NodeIdentity { 1: certificate, 2: renewing, 3: revoked, 4: binding });
+canonical!(NodeIdentity { 1: certificate, 2: renewing, 3: revoked, 4: binding, 5: token });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeCertificate {

@@ -61,7 +61,7 @@ impl Join for Api {
                     (None, None) => (may_enable_tls(admitted.server, state, &request.node), terms.binding),
                 };
                 let (expires, authority) = (timestamp(issuer.expiry()), issuer.keyring.fingerprint().0);
-                let join = NodeJoin { expires, authority, may_replace, binding };
+                let join = NodeJoin { expires, authority, may_replace, binding, token: admitted.token() };
                 Some(add_node(&admitted, &issuer, request.node, join).await?)
             }
         };

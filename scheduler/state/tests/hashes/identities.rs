@@ -2,6 +2,7 @@
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, IdentityChange, NodeJoin, ReencryptedValue};
+use berth_types::id::TokenHash;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity,
@@ -22,13 +23,20 @@ pub(crate) fn add(hashes: &mut Hashes) {
             renewing: true,
             revoked: true,
             binding: binding.clone(),
+            token: Some(TokenHash(5)),
         },
     );
     hashes.add("certificate-claims", &CertificateClaims { serial, binding: binding.clone() });
     hashes.add("join-terms", &JoinTerms { node: Some("n".into()), binding: binding.clone() });
     hashes.add("bound-facts", &NodeFacts { tenants: ["acme".into()].into(), ..NodeFacts::default() });
     hashes.add("joined", &Reply::Joined { serial });
-    let join = NodeJoin { expires: Timestamp(1), authority: 2, may_replace: true, binding: binding.clone() };
+    let join = NodeJoin {
+        expires: Timestamp(1),
+        authority: 2,
+        may_replace: true,
+        binding: binding.clone(),
+        token: Some(TokenHash(3)),
+    };
     let changes = [
         IdentityChange::Join(join),
         IdentityChange::Renew,

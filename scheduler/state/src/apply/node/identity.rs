@@ -41,13 +41,18 @@ impl Change<'_> {
     }
 
     fn join_node(&mut self, name: &str, join: NodeJoin) -> Result<Reply, Rejection> {
-        if self.state.node_named(name).is_some() && !join.may_replace {
+        // A host holds its name from the moment that it joins. Its token may retry, because the reply can be lost.
+        let holder = self.state.identity(name).filter(|held| held.certificate.is_some() && !held.revoked);
+        let is_retry = holder.is_some_and(|held| held.token == join.token);
+        let is_taken = self.state.node_named(name).is_some() || (holder.is_some() && !is_retry);
+        if is_taken && !join.may_replace {
             return Err(Rejection::InUse(format!(
                 "cannot join as `{name}`: a node has this name; choose another with --name, or replace that \
                  node's certificate with a token from `berth operator join-token agent --node {name}`"
             )));
         }
-        if join.binding.is_some() || !join.may_replace {
+        let sets_binding = if join.may_replace { join.binding.is_some() } else { !is_retry };
+        if sets_binding {
             self.bind(name, join.binding)?;
         }
         if join.may_replace {
@@ -56,8 +61,12 @@ impl Change<'_> {
         let serial = CertificateSerial { join: self.allocate_attempt_handle().0, renewals: 0 };
         let certificate = Some(NodeCertificate { serial, expires: join.expires, authority: join.authority });
         self.update_identity(name, |identity| {
-            *identity =
-                NodeIdentity { certificate, binding: identity.binding.take(), ..NodeIdentity::default() };
+            *identity = NodeIdentity {
+                certificate,
+                binding: identity.binding.take(),
+                token: join.token,
+                ..NodeIdentity::default()
+            };
         });
         Ok(Reply::Joined { serial })
     }

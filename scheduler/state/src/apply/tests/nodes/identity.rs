@@ -3,7 +3,7 @@
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, TenantSpec};
 use berth_types::fixtures::{test_job, test_node, test_task};
-use berth_types::id::{NodeHandle, RunHandle};
+use berth_types::id::{NodeHandle, RunHandle, TokenHash};
 use berth_types::job_spec::JobSpec;
 use berth_types::model::{CertificateSerial, NodeBinding, NodeCertificate, NodeIdentity};
 use berth_types::reason::EndReason;
@@ -28,7 +28,7 @@ impl Cluster {
     }
 
     fn try_join(&mut self, node: &str, may_replace: bool, binding: Option<NodeBinding>) -> Reply {
-        let join = NodeJoin { expires: Timestamp(9), authority: 7, may_replace, binding };
+        let join = NodeJoin { expires: Timestamp(9), authority: 7, may_replace, binding, token: None };
         self.change_identity(node, IdentityChange::Join(join))
     }
 
@@ -177,4 +177,24 @@ fn flood_of_joins_does_not_reinstate_the_certificate_of_a_lost_join() {
     restored.join("one-more", None);
     assert!(restored.state.tables.identities.len() < 49_000, "the next joins need no eviction");
     assert_eq!(restored.state.certificate_status("late", serial), Revoked);
+}
+
+#[test]
+fn only_the_same_token_can_repeat_the_join_of_an_unregistered_host() {
+    let mut cluster = Cluster::new();
+    let join = |token| {
+        let token = Some(TokenHash(token));
+        IdentityChange::Join(NodeJoin {
+            expires: Timestamp(9),
+            authority: 7,
+            may_replace: false,
+            binding: None,
+            token,
+        })
+    };
+    assert!(matches!(cluster.change_identity("n1", join(1)), Reply::Joined { .. }));
+    cluster.change_identity("n1", IdentityChange::Bind { binding: Some(bound_to("default")) });
+    assert!(matches!(cluster.change_identity("n1", join(2)), Reply::Rejected(Rejection::InUse(_))));
+    assert!(matches!(cluster.change_identity("n1", join(1)), Reply::Joined { .. }));
+    assert_eq!(cluster.state.binding("n1"), Some(&bound_to("default")));
 }
