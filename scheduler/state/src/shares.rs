@@ -9,6 +9,7 @@
 mod cache;
 mod ledger;
 mod memory;
+mod recovery;
 mod tally;
 
 use berth_types::command::reply::Rejection;
@@ -30,7 +31,7 @@ pub(crate) const STATE_MEMORY_MIN: u64 = 1 << 20;
 /// The smallest capacity for what nodes report, in bytes, so that a low `state-memory` does not lock them out.
 const NODE_CAPACITY_MIN: u64 = 4 << 20;
 /// The volume capacity is fixed, because each node receives the names of all its volumes in one message.
-const VOLUMES_MAX: u64 = 50_000;
+pub(crate) const VOLUMES_MAX: u64 = 50_000;
 
 /// A part of the state that a tenant holds until it deletes something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

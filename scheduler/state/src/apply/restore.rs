@@ -8,6 +8,7 @@
 
 mod adopt;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::command::event::StateEvent;
@@ -17,13 +18,12 @@ use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
 use berth_types::job_spec::JoinPolicy;
 use berth_types::model::{FileLocation, RecoveryState, Restore, RestorePhase, RunCause, Timer, Volume};
+use berth_types::name::NameKind;
 use berth_types::time::Timestamp;
 
 use super::Change;
 use crate::Tables;
-
-/// Maximum number of attempts that nodes can report after a restore.
-const RECOVERED_MAX: u64 = 10_000_000;
+use crate::shares::{SharedResource, VOLUMES_MAX};
 
 /// Maximum number of nodes listed in the error message.
 const LISTED_NODES_MAX: usize = 10;
@@ -70,11 +70,12 @@ impl Change<'_> {
             }
             self.adopt(&restore, first);
         }
-        self.state.tables.latest_recovered = Tables::new().latest_recovered;
-        self.state.tables.previous_specs = Tables::new().previous_specs;
         let nodes =
             self.state.tables.nodes.iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
         for node in nodes.map(|(handle, _)| handle).collect::<Vec<_>>() {
+            if self.state.tables.unknown_volumes.get(&node).is_some() && !self.has_budget() {
+                return Reply::Done;
+            }
             self.adopt_volumes(&restore, node);
             self.state
                 .tables
@@ -82,6 +83,8 @@ impl Change<'_> {
                 .update(node, |node| Arc::make_mut(node).recovery = RecoveryState::Adopted);
             self.emit(StateEvent::NodeHealthChanged(node));
         }
+        self.state.tables.latest_recovered = Tables::new().latest_recovered;
+        self.state.tables.previous_specs = Tables::new().previous_specs;
         self.enter_phase(RestorePhase::Resumed);
         Reply::Done
     }
@@ -91,24 +94,28 @@ impl Change<'_> {
     }
 
     fn adopt_volumes(&mut self, restore: &Restore, node: NodeHandle) {
-        for dir in self.state.tables.unknown_volumes.remove(&node).unwrap_or_default().iter() {
-            if self.adopt_volume(restore, node, dir).is_none() {
-                self.record_unknown_volume(node, dir.clone());
+        let dirs = self.state.take_unknown_volumes(node);
+        self.spend_saturating(dirs.len());
+        let mut unknown = BTreeMap::new();
+        for dir in dirs {
+            if self.adopt_volume(restore, node, &dir, &mut unknown).is_none() {
+                unknown.entry(node).or_default().push(dir);
             }
         }
-    }
-
-    fn record_unknown_volume(&mut self, node: NodeHandle, dir: String) {
-        let mut dirs = self.state.tables.unknown_volumes.remove(&node).unwrap_or_default();
-        if !dirs.contains(&dir) {
-            Arc::make_mut(&mut dirs).push(dir);
+        for (home, dirs) in unknown {
+            self.state.add_unknown_volumes(home, dirs);
         }
-        self.state.tables.unknown_volumes.insert(node, dirs);
     }
 
-    /// Adds a volume that was created after the backup to the state. Returns `None` if its tenant is unknown
-    /// or its name now refers to another volume.
-    fn adopt_volume(&mut self, restore: &Restore, node: NodeHandle, dir: &str) -> Option<()> {
+    /// Adds a volume that was created after the backup to the state, and any that it replaces to `unknown`.
+    /// Returns `None` if its tenant is unknown or has no room, or its name now refers to another volume.
+    fn adopt_volume(
+        &mut self,
+        restore: &Restore,
+        node: NodeHandle,
+        dir: &str,
+        unknown: &mut BTreeMap<NodeHandle, Vec<String>>,
+    ) -> Option<()> {
         let (tenant, name, number) = Volume::parse_dir_name(dir)?;
         let tenant = self
             .state
@@ -118,6 +125,7 @@ impl Change<'_> {
         if known == Some(number) {
             return Some(());
         }
+        self.state.check_share(tenant, SharedResource::Volumes, u64::from(known.is_none())).ok()?;
         // Never replace a volume that tasks may have used since the cluster resumed.
         let is_free = known.is_none_or(|known| known < number && restore.is_frozen());
         (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
@@ -126,10 +134,18 @@ impl Change<'_> {
                 && let FileLocation::Node(home) = replaced.files
                 && self.state.tables.nodes.get(home).is_some()
             {
-                self.record_unknown_volume(home, replaced.dir_name(&self.state.tenant(tenant).name, name));
+                unknown
+                    .entry(home)
+                    .or_default()
+                    .push(replaced.dir_name(&self.state.tenant(tenant).name, name));
             }
         })
     }
+}
+
+fn is_volume_dir(dir: &str) -> bool {
+    Volume::parse_dir_name(dir)
+        .is_some_and(|(tenant, name, _)| NameKind::Object.is_valid(tenant) && NameKind::Object.is_valid(name))
 }
 
 /// Returns the key of a task (or of its whole step, if `index` is `None`) in the `latest_recovered` table.
@@ -161,15 +177,17 @@ impl Change<'_> {
         let record = self.state.tables.nodes.get(node).filter(|record| record.epoch == epoch);
         let are_missing = record.ok_or(Rejection::StaleEpoch)?.recovery == RecoveryState::Missing;
         let Some(restore) = self.state.restore().filter(|_| are_missing) else { return Ok(Reply::Done) };
-        let limit = RECOVERED_MAX;
-        if self.state.tables.recovered.len() as u64 >= limit {
-            return Err(Rejection::Full { what: "recovered attempts".into(), limit });
+        self.state.check_room_for_recovery(node)?;
+        if volumes.as_ref().is_some_and(|volumes| volumes.len() as u64 > VOLUMES_MAX) {
+            return Err(Rejection::Full { what: "volumes per node".into(), limit: VOLUMES_MAX });
         }
         for recovered in attempts {
             self.store_recovered_attempt(&restore, node, recovered);
         }
-        if let Some(volumes) = volumes {
-            self.state.tables.unknown_volumes.insert(node, Arc::new(volumes));
+        if let Some(mut volumes) = volumes {
+            volumes.retain(|dir| is_volume_dir(dir));
+            self.state.take_unknown_volumes(node);
+            self.state.add_unknown_volumes(node, volumes);
             self.state
                 .tables
                 .nodes
@@ -195,7 +213,7 @@ impl Change<'_> {
         }
         match self.record_latest(task_key(&recovered, &labels.task, Some(labels.index)), handle) {
             Some(later) if later > handle => return,
-            Some(earlier) => drop(self.state.tables.recovered.remove(&earlier)),
+            Some(earlier) => drop(self.state.remove_recovered(earlier)),
             None => {}
         }
         self.record_latest(task_key(&recovered, &labels.task, None), handle);
@@ -212,7 +230,7 @@ impl Change<'_> {
             );
             self.record_latest(downstream_key(&labels.tenant, &labels.job, None), handle);
         }
-        self.state.tables.recovered.insert(handle, (node, Arc::new(recovered)));
+        self.state.insert_recovered(node, Arc::new(recovered));
     }
 
     /// Returns whether an attempt could have been placed on the node that reports it. Otherwise, a node could
@@ -242,14 +260,20 @@ impl Change<'_> {
     }
 
     /// Applies an agent's report to the recovered attempt that it refers to. Returns false if there is no
-    /// such attempt.
+    /// such attempt. If the node has used up its share, the attempt is dropped as if it had not been reported.
     pub(super) fn update_recovered(&mut self, node: NodeHandle, report: &AttemptReport) -> bool {
-        let found = self.state.tables.recovered.update(&report.attempt, |(own, recovered)| {
-            if *own == node && recovered.is_live() {
-                Arc::make_mut(recovered).update = Some(report.update.clone());
+        let Some((own, recovered)) = self.state.tables.recovered.get(&report.attempt) else { return false };
+        if *own == node && recovered.is_live() {
+            let updated = RecoveredAttempt {
+                update: Some(report.update.clone()),
+                ..RecoveredAttempt::clone(recovered)
+            };
+            self.state.remove_recovered(report.attempt);
+            if self.state.check_room_for_recovery(node).is_ok() {
+                self.state.insert_recovered(node, Arc::new(updated));
             }
-        });
-        found.is_some()
+        }
+        true
     }
 
     /// Returns true if this run of a downstream job had already started before the restore. The run must then

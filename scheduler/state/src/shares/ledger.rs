@@ -10,6 +10,7 @@ use berth_types::model::{AuditEventKind, Job, NotificationState, Run, Volume};
 use berth_types::time::Timestamp;
 use imbl::OrdMap;
 
+use super::recovery::RecoveryTally;
 use super::{FairCache, Holder, Memory, Tally, store_memory};
 use crate::state::RunEnd;
 use crate::{Details, Index, QuotaTree, State, Tables};
@@ -25,6 +26,7 @@ pub(crate) struct Ledger {
     pub(super) volumes: Tally,
     /// The size of all node records, in bytes.
     pub(crate) nodes: u64,
+    pub(super) recovery: RecoveryTally,
     /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
     pub(crate) finished: FairCache<(bool, Timestamp, RunHandle)>,
     pub(crate) summaries: FairCache<(Timestamp, RunId)>,
@@ -218,6 +220,7 @@ impl Index {
         let (ledger, quotas) = (&mut self.ledger, &self.quotas);
         ledger.secrets = Tally::count(quotas, tables.secrets.iter().map(|((tenant, _), _)| *tenant));
         ledger.volumes = Tally::count(quotas, tables.volumes.iter().map(|((tenant, _), _)| *tenant));
+        ledger.recovery = RecoveryTally::of(tables);
         for (name, upload) in tables.uploads.iter() {
             ledger.uploads.add(quotas, ledger.holder_of_upload(name), upload.memory());
         }

@@ -2,6 +2,7 @@
 //!
 //! The constants must never change, because members that run different releases must agree on what fits.
 
+use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, NodeFacts, Outcome, Secret,
@@ -89,4 +90,15 @@ impl Memory for NodeFacts {
     fn memory(&self) -> u64 {
         (1024 + footprint(self)).max(8 << 10)
     }
+}
+
+impl Memory for RecoveredAttempt {
+    fn memory(&self) -> u64 {
+        256 + footprint(self)
+    }
+}
+
+/// Returns the size of a node's list of volume directories that the state does not know.
+pub(super) fn unknown_volumes_memory(dirs: &[String]) -> u64 {
+    dirs.iter().map(|dir| 48 + dir.len() as u64).sum()
 }

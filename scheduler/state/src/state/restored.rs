@@ -53,7 +53,7 @@ impl State {
                 (node.reported, node.recovery) = (0, RecoveryState::Missing);
             });
         }
-        State { tables, ..self }
+        State { limits: self.limits, ..State::from_tables(tables) }
     }
 
     /// Returns the most recent restore, if any.

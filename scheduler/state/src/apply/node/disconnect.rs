@@ -162,7 +162,7 @@ impl Change<'_> {
         self.state.index.remove_node(handle, &node);
         self.state.tables.nodes.remove(handle);
         self.state.release_resources(&node.capacity);
-        self.state.tables.unknown_volumes.remove(&handle);
+        self.state.take_unknown_volumes(handle);
         self.emit(StateEvent::NodeRemoved(handle));
     }
 

@@ -22,7 +22,7 @@ impl Change<'_> {
     /// Takes one step toward adopting a recovered attempt. Task records must be created in index order, so
     /// this call may handle a lower index of the same array instead.
     pub(in crate::apply) fn adopt(&mut self, restore: &Restore, attempt: AttemptHandle) {
-        let Some((node, recovered)) = self.state.tables.recovered.remove(&attempt) else { return };
+        let Some((node, recovered)) = self.state.remove_recovered(attempt) else { return };
         if !self.may_have_run(node, &recovered) {
             return;
         }
@@ -66,7 +66,7 @@ impl Change<'_> {
                 Some(lower) => self.adopt(restore, lower),
                 None => self.lose_next_index(handle, node),
             }
-            self.state.tables.recovered.insert(recovered.attempt, (node, recovered));
+            self.state.insert_recovered(node, recovered);
             return;
         }
         let task = step.task(index);

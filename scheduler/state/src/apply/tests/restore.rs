@@ -5,7 +5,7 @@ pub(super) mod original;
 use std::collections::BTreeMap;
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, MarkTask, RetryRun};
+use berth_types::command::{Command, MarkTask, RecoveredAttempts, RetryRun};
 use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{NodeHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
@@ -351,4 +351,38 @@ proptest! {
             prop_assert!(!(succeeded && again.contains_key(&task)), "{trace:?}");
         }
     }
+}
+
+#[test]
+fn adopting_many_unknown_volumes_updates_their_list_once() {
+    let mut original = OriginalCluster::new();
+    original.volumes = (0..2_000).map(|number| format!("gone.data.{number}")).collect();
+    original.volumes.extend(["gone.data.0".to_owned(), "../x.data.1".to_owned(), "junk".to_owned()]);
+    let restored = original.restore(&[0]);
+    let before = crate::table::ACCESSES.get();
+    let restored = restored.resumed();
+    assert!(crate::table::ACCESSES.get() - before < 2_000);
+    assert_eq!(restored.state.tables().unknown_volumes.get(&NodeHandle(0)).unwrap().len(), 2_000);
+}
+
+#[test]
+fn one_node_cannot_fill_the_state_with_recovered_attempts() {
+    let mut original = OriginalCluster::new();
+    original.cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
+    original.save();
+    let run = original.cluster.run(single("j"));
+    let attempt = original.start(run, 0, 0, 0);
+    let mut restored = original.restore(&[]);
+    let mut report = |node: u32, number: u32| {
+        let mut recovered = original.journals[&attempt].1.clone();
+        recovered.attempt.0 += u64::from(number);
+        recovered.labels.index = number;
+        recovered.labels.job = "x".repeat(512 << 10);
+        let node = NodeHandle(node);
+        let epoch = restored.state.node(node).epoch;
+        let batch = RecoveredAttempts { node, epoch, attempts: vec![recovered], volumes: None };
+        restored.execute(Command::RecordRecoveredAttempts(batch)) == Reply::Done
+    };
+    assert_eq!((0..8).filter(|number| report(0, *number)).count(), 4);
+    assert!(report(1, 8), "other nodes still have room");
 }
