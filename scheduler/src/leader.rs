@@ -13,6 +13,7 @@ mod assignments;
 mod calendar;
 mod delayed_reports;
 mod lease;
+mod node_load;
 mod outcomes;
 mod pass_size;
 mod protocol;
@@ -39,6 +40,7 @@ use prost::bytes::Bytes;
 
 use crate::raft_log::views::{RecordedEvent, View};
 use delayed_reports::DelayedReports;
+use node_load::NodeLoad;
 use session::{Action, Presence, Session};
 use tasks::{LeaderTask, LeaderTasks};
 
@@ -122,6 +124,7 @@ pub struct Leader {
     /// Node registrations that have been applied but are not yet visible in the leader's view.
     pending_welcomes: Vec<(EntryId, ConnectionId)>,
     proposed: BTreeMap<ProposalId, Purpose>,
+    load: NodeLoad,
     /// Reports waiting for a retry because the log was busy.
     delayed: DelayedReports,
     /// The client addresses of all servers.
@@ -153,6 +156,7 @@ impl Leader {
             processes: BTreeMap::new(),
             pending_welcomes: Vec::new(),
             proposed: BTreeMap::new(),
+            load: NodeLoad::default(),
             delayed: DelayedReports::default(),
             servers: Vec::new(),
             needs_addresses: BTreeSet::new(),
@@ -189,6 +193,7 @@ impl Leader {
             Input::Tick => {
                 self.tasks.leases.check_expiry(now.monotonic);
                 self.tasks.disconnections.tick();
+                self.load.forget_idle(now.monotonic);
                 for (connection, report) in self.delayed.due(now.monotonic) {
                     self.propose_reports(connection, Box::new(report));
                 }
@@ -219,6 +224,9 @@ impl Leader {
         self.tickets += 1;
         let ticket = ProposalId(self.tickets);
         self.proposed.insert(ticket, purpose);
+        if let Proposer::Agent(node) = &proposer {
+            self.load.on_proposed(ticket, node);
+        }
         self.outputs.push(Output::Propose(ticket, Box::new(command), proposer));
     }
 
@@ -328,6 +336,10 @@ impl Leader {
         if let Some((node, epoch)) = session.served() {
             self.tasks.leases.renew(node, epoch, now.monotonic);
         }
+        let action = match session.name() {
+            Some(node) => self.load.limit(node, action, now.monotonic),
+            None => action,
+        };
         self.perform(connection, action);
     }
 

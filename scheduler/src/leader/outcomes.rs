@@ -19,6 +19,7 @@ impl Leader {
         outcome: Result<(EntryId, Arc<Applied>), NotApplied>,
         now: Now,
     ) {
+        self.load.on_outcome(ticket);
         let Some(purpose) = self.proposed.remove(&ticket) else { return };
         match (purpose, outcome) {
             (Purpose::LeaderTask(task), outcome) => {

@@ -163,6 +163,16 @@ impl Session {
         }
     }
 
+    /// Returns the name of the session's node, or `None` if the agent has not sent it yet.
+    pub(super) fn name(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::Registering(registration) | Phase::Serving { registration, .. } => {
+                Some(&registration.name)
+            }
+            Phase::AwaitingHello => None,
+        }
+    }
+
     /// Returns `true` if the session is still valid after the leader has missed some events. `ready` is the
     /// node's current epoch, or `None` if the node is not ready.
     pub(super) fn survives(&self, ready: Option<NodeEpoch>) -> bool {
@@ -339,6 +349,7 @@ impl Session {
     fn on_facts(&mut self, changed: agent::FactsChanged) -> Action {
         let Phase::Serving { registration, renewal, .. } = &mut self.phase else { return Action::Nothing };
         match facts::from_proto(changed.facts.unwrap_or_default()) {
+            Ok(facts) if facts == registration.facts => Action::Nothing,
             Ok(facts) => {
                 *renewal = Renewal::Proposed;
                 registration.facts = facts;

@@ -781,3 +781,36 @@ fn agents_receive_server_addresses_on_change() {
         .collect();
     assert_eq!(address_counts, [1, 2, 0]);
 }
+
+#[test]
+fn node_has_few_reports_in_flight_even_across_sessions() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    let report = |cluster: &mut Cluster| report_proposed(&cluster.leader.handle(report_input(), cluster.now));
+    let tickets: Vec<_> = (0..100).filter_map(|_| report(&mut cluster)).collect();
+    assert_eq!(tickets.len(), node_load::REPORTS_MAX);
+    cluster.handle(Input::Closed(ConnectionId(1)));
+    cluster.hello(1, |hello| hello.epoch = 1);
+    assert!(report(&mut cluster).is_none());
+    cluster.handle(Input::Outcome(tickets[0], Err(BUSY)));
+    cluster.skip(100);
+    assert!(report_proposed(&cluster.leader.handle(Input::Tick, cluster.now)).is_some());
+}
+
+#[test]
+fn unchanged_facts_are_not_proposed() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    (0..10).for_each(|_| cluster.send(1, changed_facts()));
+    assert_eq!((cluster.index, cluster.rejection(1)), (2, None));
+}
+
+#[test]
+fn node_that_registers_too_often_has_to_wait() {
+    let mut cluster = Cluster::new();
+    (1..=100).for_each(|connection| cluster.hello(connection, |_| {}));
+    assert_eq!((cluster.index, cluster.rejection(100)), (node_load::START_BURST, Some(Code::Closed)));
+    cluster.advance(500);
+    cluster.hello(101, |_| {});
+    assert_eq!(cluster.rejection(101), None);
+}
