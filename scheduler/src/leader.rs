@@ -50,6 +50,10 @@ pub use protocol::{ConnectionId, Input, NotApplied, Output, ProposalId, Proposer
 /// this number.
 const STALL_DIVISOR: u64 = 4;
 
+/// The shortest time between two rounds of telling agents about removed volumes. That takes a node's full desired
+/// state, which is expensive to build, and tenants can remove volumes at will.
+const VOLUME_SYNC_INTERVAL: Millis = Millis::from_secs(5);
+
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
@@ -133,6 +137,10 @@ pub struct Leader {
     needs_addresses: BTreeSet<ConnectionId>,
     /// The names of the uploaded directories that were already sent on each connection.
     sent_uploads: BTreeMap<ConnectionId, BTreeSet<String>>,
+    /// Connections whose agents have not yet been told that a volume was removed.
+    needs_volumes: BTreeSet<ConnectionId>,
+    /// The monotonic time from which they may be told.
+    next_volume_sync: Millis,
     /// Monotonic time of the last input.
     last_input: Millis,
     /// Cluster time of the last input.
@@ -161,6 +169,8 @@ impl Leader {
             servers: Vec::new(),
             needs_addresses: BTreeSet::new(),
             sent_uploads: BTreeMap::new(),
+            needs_volumes: BTreeSet::new(),
+            next_volume_sync: now.monotonic,
             last_input: now.monotonic,
             time: now.time + now.lead,
             tickets: 0,
@@ -199,6 +209,7 @@ impl Leader {
                 }
             }
         }
+        self.sync_volumes(now.monotonic);
         for (task, command) in self.tasks.due(&self.view, now) {
             self.propose(Purpose::LeaderTask(task), command, Proposer::Leader);
         }
@@ -286,13 +297,12 @@ impl Leader {
 
     fn notify_sessions(&mut self, view: &View, events: &[RecordedEvent]) {
         let mut changed: BTreeMap<ConnectionId, Vec<RecordedEvent>> = BTreeMap::new();
-        let mut volume_removed: BTreeSet<ConnectionId> = BTreeSet::new();
         for recorded in events {
             if let StateEvent::NodeLost(node) | StateEvent::NodeRemoved(node) = recorded.event {
                 self.processes.remove(&node);
             }
             if let StateEvent::VolumeRemoved(node) = recorded.event {
-                volume_removed.extend(self.serving.get(&node));
+                self.needs_volumes.extend(self.serving.get(&node));
             }
             let node = session::node_of(&recorded.event);
             if let Some(connection) = node.and_then(|node| self.serving.get(&node)) {
@@ -309,8 +319,15 @@ impl Leader {
                 self.sessions.get(&connection).map(|session| session.on_events(view, self.term, &events));
             self.perform(connection, action.unwrap_or_default());
         }
-        // Send the full desired state, because it tells the agent which volumes to retain.
-        for connection in volume_removed {
+    }
+
+    /// Sends the full desired state to nodes that have lost a volume, because it lists the volumes to retain.
+    fn sync_volumes(&mut self, now: Millis) {
+        if self.needs_volumes.is_empty() || now < self.next_volume_sync {
+            return;
+        }
+        self.next_volume_sync = now + VOLUME_SYNC_INTERVAL;
+        for connection in std::mem::take(&mut self.needs_volumes) {
             self.send_full_state(connection);
         }
     }
@@ -493,6 +510,7 @@ impl Leader {
     fn close(&mut self, connection: ConnectionId) {
         self.delayed.remove(connection);
         self.needs_addresses.remove(&connection);
+        self.needs_volumes.remove(&connection);
         self.sent_uploads.remove(&connection);
         let served = self.sessions.remove(&connection).and_then(|session| session.served());
         if let Some((node, _)) = served.filter(|(node, _)| self.serving.get(node) == Some(&connection)) {

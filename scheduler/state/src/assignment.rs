@@ -54,7 +54,7 @@ pub enum Error {
     )]
     TooLarge { max: usize },
     #[error(
-        "the task's variables take too long to substitute; use fewer, or pass the values in `${{run.dir}}`"
+        "the task's variables take too long to substitute; use fewer, request more memory, or pass the values in `${{run.dir}}`"
     )]
     TooMuchWork,
 }

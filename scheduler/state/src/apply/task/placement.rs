@@ -19,22 +19,16 @@ use crate::apply::Change;
 use crate::quota::Quota;
 use crate::{QuotaTree, assignment, metering};
 
-/// The work that one log entry spends on the launch specs of one tenant, in the units of
+/// The work that one log entry spends on the launch specs of one top-level tenant, in the units of
 /// [`assignment::Trial::work`]. Its other placements are left to later passes.
 const LAUNCH_WORK_PER_TENANT: usize = 8 << 20;
-
-/// What the placements of one log entry have given to a tenant.
-#[derive(Debug, Default)]
-struct Granted {
-    tasks: u64,
-    work: usize,
-}
 
 impl Change<'_> {
     /// Applies placements in order. A rejected placement affects only the other members of its gang.
     pub(in crate::apply) fn place_all(&mut self, placements: &[Placement]) -> Reply {
         let mut rejected = Vec::new();
-        let mut grants: BTreeMap<TenantHandle, Granted> = BTreeMap::new();
+        let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+        let mut launch_work: BTreeMap<TenantHandle, usize> = BTreeMap::new();
         let mut rest = placements;
         let mut at = 0;
         while let Some(first) = rest.first() {
@@ -47,11 +41,13 @@ impl Change<'_> {
                 (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
             let (together, later) = rest.split_at(count as usize);
             let tenant = step.map(|step| self.state.job(self.state.run(step.run).job).tenant);
-            let placed = match tenant.map(|tenant| grants.entry(tenant).or_default()) {
-                Some(granted) if granted.work < LAUNCH_WORK_PER_TENANT => {
+            let spent =
+                tenant.map(|tenant| launch_work.entry(self.state.index.quotas.top(tenant)).or_default());
+            let placed = match tenant.zip(spent) {
+                Some((tenant, spent)) if *spent < LAUNCH_WORK_PER_TENANT => {
                     self.place_together(together, size).map(|work| {
-                        granted.tasks += u64::from(count);
-                        granted.work += work;
+                        *grants.entry(tenant).or_default() += u64::from(count);
+                        *spent += work;
                     })
                 }
                 Some(_) | None => Err(Rejection::NotReady),
@@ -62,8 +58,8 @@ impl Change<'_> {
             (rest, at) = (later, at + count);
         }
         // Update each tenant once, because the record is large and there may be thousands of placements.
-        for (tenant, granted) in grants.into_iter().filter(|(_, granted)| granted.tasks > 0) {
-            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += granted.tasks);
+        for (tenant, tasks) in grants {
+            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += tasks);
         }
         Reply::Placed { rejected }
     }
