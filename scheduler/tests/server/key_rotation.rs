@@ -71,3 +71,11 @@ async fn rotation_changes_nothing_while_a_server_is_down() {
     assert!(rejected.message().contains("is not responding; start it or remove it"), "{rejected}");
     assert!(cluster.server_keys(cluster.leader).keyring() == before);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_members_get_the_keys() {
+    let cluster = SecureCluster::three_servers().await;
+    let forged = cluster.forged_server(99);
+    let rejected = call(cluster.caller(None, Some(&forged)), "berth.v1.Join/ServerKeys").await;
+    assert_eq!(error_code(rejected), ErrorCode::Denied);
+}

@@ -165,6 +165,12 @@ impl SecureCluster {
         issue(&self.new_host_dir(), &keyring, &certificate.identity, &certificate.claims, time)
     }
 
+    /// Returns credentials for a server with any ID, as someone with the CA's key can create them.
+    pub(crate) fn forged_server(&self, id: u64) -> Credentials {
+        let keyring = self.server_keys(0).keyring();
+        issue(&self.new_host_dir(), &keyring, &Identity::Server(id), &[], SystemTime::now())
+    }
+
     /// Sets the secret `db` of a tenant to the tenant's name, and starts a task that uses it.
     pub(crate) async fn run_with_secret(&self, tenant: &str, key: u8) {
         let (name, value) = ("db".to_owned(), tenant.to_owned());

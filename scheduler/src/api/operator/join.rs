@@ -137,6 +137,12 @@ impl Join for Api {
             let message = "only a server with a certificate can fetch the cluster's private keys";
             return Err(error_status(ErrorCode::Denied, message));
         };
+        // The member may have been added a moment ago, through another server.
+        admitted.read(false).await?;
+        if admitted.server.log.node().status().borrow().membership.get(*member).is_none() {
+            let message = format!("cannot send the cluster's private keys: server {member} is not a member");
+            return Err(error_status(ErrorCode::Denied, message));
+        }
         admitted.audit(audit_event("", "send keys to server", &member.to_string(), [])).await?;
         let keyring = admitted.server.credentials()?.keyring().encode().into();
         Ok(Response::new(v1::ServerKeysReply { keyring }))
