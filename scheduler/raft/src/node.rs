@@ -244,6 +244,7 @@ impl Node {
 fn guard_against_poison<M: StateMachine>(opened: &mut Opened<M>, directory: &Path) -> Result<(), StartError> {
     let guard = PoisonGuard::open(directory).map_err(skip_list_error(directory))?;
     if let Some(suspect) = guard.suspect()
+        && !guard.skips(suspect.index)
         && let Some(command) = opened.describe_entry(suspect.index)
     {
         suspect.report(&command);

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use berth_daemon::datadir::{self, DataDir};
 use berth_raft::node::{self, INITIALIZED_MARKER, offline};
+use berth_types::command::Envelope;
+use berth_types::encoding::canonical::VariantName as _;
 
 use crate::raft_log::state_machine::ClusterStateMachine;
 
@@ -12,7 +14,7 @@ use crate::raft_log::state_machine::ClusterStateMachine;
 pub enum Evidence {
     /// This server has crashed at the entry.
     Crashed,
-    /// The operator knows that other servers have. This one was down, or was able to apply the entry.
+    /// The operator knows that other servers have. This one has stored the entry without crashing at it.
     Forced,
 }
 
@@ -29,7 +31,7 @@ impl Plan {
     /// Plans to skip the entry at `index`.
     ///
     /// # Errors
-    /// Fails if the server is running, did not crash at the entry, or can no longer undo it.
+    /// Fails if the server is running, did not crash at the entry, does not have it, or can no longer undo it.
     pub fn new(data_dir: &Path, index: u64, evidence: Evidence) -> Result<Plan, Error> {
         if !data_dir.join(INITIALIZED_MARKER).exists() {
             return Err(Error::NoState(data_dir.to_owned()));
@@ -42,7 +44,10 @@ impl Plan {
         if evidence == Evidence::Crashed && !entry.has_crashed && !entry.is_skipped {
             return Err(Error::NoCrash(index));
         }
-        Ok(Plan { dir, index, command: entry.command })
+        if entry.data.is_none() && !entry.is_skipped {
+            return Err(Error::BeyondLog(index));
+        }
+        Ok(Plan { dir, index, command: entry.data.as_deref().map(describe) })
     }
 
     /// Records the skip durably. Idempotent.
@@ -51,6 +56,16 @@ impl Plan {
     /// Fails if the data directory is not writable.
     pub fn execute(self) -> Result<(), Error> {
         Ok(offline::skip(self.dir.path(), self.index)?)
+    }
+}
+
+/// Describes an entry without reading the state, which could crash for the same reason as applying it.
+fn describe(data: &[u8]) -> String {
+    match Envelope::decode(data) {
+        Ok(envelope) => {
+            berth_spec::escape(&format!("{} from {}", envelope.command.variant_name(), envelope.actor))
+        }
+        Err(_) => "not a known command".to_owned(),
     }
 }
 
@@ -68,6 +83,11 @@ pub enum Error {
          of the servers did"
     )]
     NoCrash(u64),
+    #[error(
+        "cannot skip log entry {0}: this server's log ends before it; check the index, or start this server after the \
+         others and repeat the command if it crashes"
+    )]
+    BeyondLog(u64),
     #[error(
         "cannot skip log entry {0}: this server's snapshot already includes it; if the other servers skip it, leave \
          this one stopped, run `berth operator remove` for it once they are up, and rejoin with an empty data directory"

@@ -196,6 +196,7 @@ async fn server_names_and_skips_the_entry_after_any_kind_of_crash() {
         let [member] = Member::cluster(dir.path(), [Some(crash)]);
         let index = poison(std::slice::from_ref(&member)).await;
         assert!(matches!(member.skip(index + 1, Evidence::Crashed), Err(Error::NoCrash(_))), "{crash:?}");
+        assert!(matches!(member.skip(index + 1_000_000, Evidence::Forced), Err(Error::BeyondLog(_))));
         member.skip(index, Evidence::Crashed).unwrap();
         let _process = member.start();
         member.wait_for_rejection(2).await;

@@ -128,8 +128,8 @@ impl<M: StateMachine> Applier<M> {
     fn apply_or_skip(&mut self, id: EntryId, data: &[u8]) -> Result<Option<M::Outcome>, TooOldError> {
         self.guard.begin(id.index);
         if self.guard.skips(id.index) {
-            let command = self.machine.describe(data);
-            tracing::warn!("skipping log entry {} ({command}), as an operator has requested", id.index);
+            // The entry is not described, because that reads the state and could crash for the same reason.
+            tracing::warn!("skipping log entry {}, as an operator has requested", id.index);
             // Once a snapshot covers the entry, a new member never has to apply it.
             self.requested = true;
             return Ok(self.machine.skip(id, data));

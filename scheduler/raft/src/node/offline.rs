@@ -38,8 +38,8 @@ pub fn read<M: StateMachine>(directory: &Path, initial: M) -> Result<(Identity, 
 /// What a stopped member knows about one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryStatus {
-    /// Describes the entry, if it is in the log and no snapshot covers it.
-    pub command: Option<String>,
+    /// The entry's content, if it is in the log and no snapshot covers it.
+    pub data: Option<Vec<u8>>,
     /// True if the member's last process ended while it was applying the entry.
     pub has_crashed: bool,
     /// True if the member will not apply the entry again, because its snapshot covers it.
@@ -54,15 +54,16 @@ pub struct EntryStatus {
 /// Fails if the directory is uninitialized or corrupt.
 pub fn inspect<M: StateMachine>(directory: &Path, initial: M, index: u64) -> Result<EntryStatus, StartError> {
     let opened = open(directory, &StartMode::Existing, initial)?;
+    let entry = opened.start.tail.after(opened.start.applied.index).find(|entry| entry.index == index);
     Ok(EntryStatus {
-        command: opened.describe_entry(index),
+        data: entry.map(|entry| entry.data.to_vec()),
         has_crashed: Suspect::read(directory).is_some_and(|suspect| suspect.index == index),
         is_in_snapshot: index <= opened.start.applied.index,
         is_skipped: poison::read_skip_list(directory).map_err(skip_list_error(directory))?.contains(&index),
     })
 }
 
-/// Makes the member skip the entry at `index`, which need not be in its log yet. Only committed entries are applied,
+/// Makes the member skip the entry at `index`. Only committed entries are applied,
 /// so the index identifies the same entry on every member.
 ///
 /// # Errors
