@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use berth_shim::{OUTPUT_FILE, SOCKET_IN_SANDBOX};
+use berth_types::assignment::FileSource;
 use berth_types::job_spec::{TaskFile, VolumeMount};
 use berth_types::name::NameKind;
 use bollard::models::{
@@ -119,7 +120,10 @@ pub(super) fn body(
     mounts.push(Mount { read_only: Some(true), ..mount(&writable.progress_dir(), socket_dir)? });
     if let Some(dir) = &command.work_dir {
         for file in &launch.params.files {
-            mounts.push(mount(&writable.work().join(&file.path), &dir.join(&file.path))?);
+            // A file with secrets is in the tmpfs that all tenants share.
+            let read_only = Some(matches!(file.source, FileSource::SecretText(_)));
+            let bind = mount(&writable.work().join(&file.path), &dir.join(&file.path))?;
+            mounts.push(Mount { read_only, ..bind });
         }
     }
     let mut env: Vec<String> =

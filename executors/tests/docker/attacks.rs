@@ -4,13 +4,15 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use berth_executors::docker::Config;
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::{Policy, PortRange};
+use berth_executors::secrets::Secrets;
 use berth_shim::log::Stream;
-use berth_types::assignment::{FileSource, LaunchFile, Volume};
+use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::job_spec::Port;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
@@ -19,6 +21,7 @@ use nix::unistd::Uid;
 use crate::attack_scripts;
 use crate::faults::stdout;
 use crate::fixture::{Agent, DockerFixture, connect, wait_for};
+use crate::images::Logins;
 
 /// The UID of the first of two test runs.
 const A: u32 = 1_900_000_021;
@@ -290,4 +293,20 @@ fn dead_engine_is_neither_node_nor_task_failure() {
     let launch = script(&fixture, A, "true");
     agent.executor.start(launch.clone());
     assert_eq!(agent.wait_ended(&launch).fault, FailureSource::Restart);
+}
+
+#[test]
+fn secret_file_in_working_directory_is_read_only() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let dir = fixture.path().join("secrets");
+    fs::create_dir(&dir).unwrap();
+    let secrets = Secrets::new(dir.clone(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { secrets, ..fixture.config() });
+    let mut launch = script(&fixture, A, "chmod u+w pw; echo more | tee -a pw > /dev/null; cat pw; echo");
+    launch.params.container.work_dir = Some("/app".to_owned());
+    let source = FileSource::SecretText(vec![Part::Secret("right".into())]);
+    launch.params.files = vec![LaunchFile { path: "pw".to_owned(), executable: false, source }];
+    let output = run(&fixture, &mut agent, &launch);
+    on_host(&fixture, &format!("umount --lazy {} || true", dir.display()));
+    assert!(!output.trim().is_empty() && !output.contains("more"), "{output}");
 }

@@ -84,7 +84,7 @@ fn grant(address: &str, tenants: &[&str]) -> RegistryGrant {
 }
 
 #[derive(Debug)]
-struct Logins;
+pub(crate) struct Logins;
 
 impl SecretSource for Logins {
     fn fetch(&self, _: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
