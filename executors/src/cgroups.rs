@@ -20,6 +20,7 @@ use mounts::REQUIRED_CONTROLLERS;
 use pool::CgroupPool;
 use tenants::TenantGroups;
 
+pub(crate) mod containers;
 mod controllers;
 mod mounts;
 mod pool;

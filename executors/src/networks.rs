@@ -311,7 +311,7 @@ fn ip(arguments: &[&str], lines: &str) -> Result<(), String> {
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command with `input` on stdin and returns its stdout. The error is a user-facing message.
-fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
     let missing = |error| format!("cannot run `{program}`: {error}; install iproute2 and iptables");

@@ -44,9 +44,8 @@ struct Member {
 impl TenantGroups {
     /// Limits the processes under `parent`, the cgroup of all tasks.
     pub(super) fn new(parent: PathBuf, is_v2: bool) -> Result<TenantGroups, Error> {
-        let kernel = ["pid_max", "threads-max"].map(|file| read_limit(Path::new("/proc/sys/kernel"), file));
         let inherited = parent.ancestors().skip(1).map(|group| read_limit(group, "pids.max"));
-        let pids = kernel.into_iter().chain(inherited).flatten().min().unwrap_or(DEFAULT_PID_MAX);
+        let pids = inherited.flatten().fold(host_pids(), u64::min);
         controllers::limit_pids(&parent, pids / 4 * 3)?;
         let groups = TenantGroups { parent, is_v2, pids_max: pids / 2, members: Mutex::default() };
         groups.discover(&mut groups.members());
@@ -125,6 +124,12 @@ impl TenantGroups {
     fn members(&self) -> MutexGuard<'_, HashMap<String, Member>> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns how many processes and threads the kernel allows.
+pub(super) fn host_pids() -> u64 {
+    let limits = ["pid_max", "threads-max"].map(|file| read_limit(Path::new("/proc/sys/kernel"), file));
+    limits.into_iter().flatten().min().unwrap_or(DEFAULT_PID_MAX)
 }
 
 fn subdirs(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {

@@ -17,6 +17,7 @@ use bollard::models::{
 
 use super::Config;
 use super::attempt::record::ContainerRecord;
+use crate::cgroups;
 use crate::executor::{Launch, Program};
 use permissions::{User, Writable};
 use program::Command;
@@ -198,7 +199,7 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
         tmpfs: Some(tmpfs.collect()),
         shm_size: launch.params.container.shared_memory.map(saturating_i64),
         init: Some(false),
-        pids_limit: Some(saturating_i64(launch.params.limits.pids)),
+        pids_limit: Some(saturating_i64(launch.params.limits.pids.min(cgroups::containers::pids_max()))),
         cpu_shares: Some(saturating_i64(shares.clamp(SHARES_RANGE.0, SHARES_RANGE.1))),
         memory,
         // Setting the memory-plus-swap limit to the memory limit disables swap.

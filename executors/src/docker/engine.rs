@@ -12,7 +12,7 @@ use bollard::errors::Error as ClientError;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary,
-    ExecInspectResponse, ImageInspect, NetworkCreateRequest,
+    ExecInspectResponse, ImageInspect, NetworkCreateRequest, SystemInfoCgroupDriverEnum as CgroupDriver,
 };
 use bollard::query_parameters::{
     ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use super::images::reference::Reference;
 use super::socket_path;
+use crate::cgroups::containers;
 use crate::executor::{Health, Isolation};
 use crate::networks;
 
@@ -90,6 +91,16 @@ impl Error {
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
     client: watch::Receiver<Option<Docker>>,
+    parent: watch::Receiver<CgroupParent>,
+}
+
+/// The cgroup that limits the processes of all containers.
+#[derive(Debug, Default)]
+struct CgroupParent {
+    /// The driver for which it was set up.
+    driver: Option<CgroupDriver>,
+    /// `None` if it cannot be set up.
+    name: Option<String>,
 }
 
 /// The connection to the Docker engine. The monitor thread owns it and uses it for periodic health checks.
@@ -97,6 +108,7 @@ pub(super) struct Engine {
 pub(super) struct Connection {
     socket: Result<PathBuf, String>,
     client: watch::Sender<Option<Docker>>,
+    parent: watch::Sender<CgroupParent>,
     /// True if the firewall rules have been installed since the engine last became reachable.
     firewall_installed: AtomicBool,
     /// True if the node's policy gives tasks the same network access as the node.
@@ -108,7 +120,8 @@ impl Connection {
     /// may have been started, stopped or replaced.
     pub(super) async fn probe(&self) -> Health {
         match self.connect().await {
-            Ok((client, detail)) => {
+            Ok((client, detail, driver)) => {
+                self.limit_processes(driver).await;
                 self.client.send_replace(Some(client));
                 health(detail, self.install_firewall().await, self.host_network)
             }
@@ -118,6 +131,28 @@ impl Connection {
                 Health::Unavailable { reason }
             }
         }
+    }
+
+    /// Sets up the containers' parent cgroup, unless that was already tried for this driver.
+    async fn limit_processes(&self, driver: Option<CgroupDriver>) {
+        if self.parent.borrow().driver == driver || !Uid::effective().is_root() {
+            return;
+        }
+        let limiting = spawn_blocking(move || match driver {
+            Some(CgroupDriver::CGROUPFS) => containers::limit_cgroup().map_err(|error| error.to_string()),
+            Some(CgroupDriver::SYSTEMD) => containers::limit_slice().map_err(|error| error.to_string()),
+            Some(CgroupDriver::EMPTY | CgroupDriver::NONE) | None => {
+                Err("the engine uses no cgroups".to_owned())
+            }
+        });
+        let name = match timeout(WRITE_TIMEOUT, limiting).await {
+            Ok(result) => result.expect("the blocking task does not panic"),
+            Err(elapsed) => Err(elapsed.to_string()),
+        };
+        if let Err(error) = &name {
+            tracing::warn!(%error, "cannot limit the processes of all containers; each has only its own limit");
+        }
+        self.parent.send_replace(CgroupParent { driver, name: name.ok() });
     }
 
     /// Installs the container firewall rules if necessary. This requires root; unprivileged agents leave it
@@ -139,7 +174,7 @@ impl Connection {
         FirewallStatus::Installed
     }
 
-    async fn connect(&self) -> Result<(Docker, String), String> {
+    async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), String> {
         let socket = self.socket.clone()?;
         let socket_name = socket.display();
         if !socket.exists() {
@@ -169,7 +204,7 @@ impl Connection {
                 Some(false) | None => ", containers stop if the engine restarts",
             };
             let detail = format!("engine {name}, API {api}{restart_note}");
-            Ok::<_, ClientError>((client, detail))
+            Ok::<_, ClientError>((client, detail, info.cgroup_driver))
         };
         match timeout(PROBE_TIMEOUT, handshake).await {
             Ok(Ok(ready)) => Ok(ready),
@@ -213,15 +248,22 @@ impl Engine {
     /// health check.
     pub(super) fn new(host: &str, host_network: bool) -> (Engine, Connection) {
         let (sender, client) = watch::channel(None);
+        let (parent_sender, parent) = watch::channel(CgroupParent::default());
         (
-            Engine { client },
+            Engine { client, parent },
             Connection {
                 socket: socket_path(host),
                 client: sender,
+                parent: parent_sender,
                 firewall_installed: AtomicBool::new(false),
                 host_network,
             },
         )
+    }
+
+    /// Returns the parent cgroup for containers, or `None` to use the engine's default.
+    pub(super) fn cgroup_parent(&self) -> Option<String> {
+        self.parent.borrow().name.clone()
     }
 
     /// Pings the engine.

@@ -310,3 +310,20 @@ fn secret_file_in_working_directory_is_read_only() {
     on_host(&fixture, &format!("umount --lazy {} || true", dir.display()));
     assert!(!output.trim().is_empty() && !output.contains("more"), "{output}");
 }
+
+#[test]
+fn containers_cannot_take_all_pids_of_the_host() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let (mut agent, mut launch) = (fixture.start(), script(&fixture, A, "exec sleep 300"));
+    launch.params.limits.pids = u64::from(u32::MAX);
+    agent.executor.start(launch.clone());
+    agent.wait_started(&launch);
+    // The container's cgroup has a limit, and so does its parent.
+    let check = r#"
+        dir=/sys/fs/cgroup/pids$(sed -n 's/^[0-9]*:pids://p' /proc/$pid/cgroup)
+        test -d /sys/fs/cgroup/pids || dir=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/$pid/cgroup)
+        test $(cat $dir/pids.max) -lt $(cat $dir/../pids.max)
+        test $(cat $dir/../pids.max) -lt $(($(cat /proc/sys/kernel/pid_max) / 2))"#;
+    let pid = format!("pid=$(docker inspect --format '{{{{.State.Pid}}}}' {})", fixture.container(&launch));
+    on_host(&fixture, &format!("{pid}{check}"));
+}

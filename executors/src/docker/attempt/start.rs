@@ -182,6 +182,7 @@ impl Attempt {
             return Err(Error::Unfit("cannot publish `ports` for a container without a network".to_owned()));
         }
         host.network_mode = Some(network.to_owned());
+        host.cgroup_parent = engine.cgroup_parent();
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(volume_mounts.mounts.iter().cloned());
         if self.launch.params.security.user.is_none() {
