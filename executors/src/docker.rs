@@ -57,6 +57,7 @@ pub use container::volumes::VolumeConfig;
 pub use disconnect::DisconnectConfig;
 pub use images::gc::ImageConfig;
 pub use images::reference::Registry;
+pub use storage::{ENGINE_DIRS_FILE, engine_dirs};
 
 mod attempt;
 mod container;
@@ -68,6 +69,7 @@ mod monitor;
 mod orphans;
 mod output_log;
 mod recovery;
+mod storage;
 
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// Capacity of the monitor's request queue. Senders block when it is full.

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use berth_executors::docker::engine_dirs;
 use berth_shim::{TASK_DIR, TMP_DIR};
 use berth_types::id::AttemptHandle;
 
@@ -23,8 +24,9 @@ pub(crate) fn attempt_usage(
 ) -> BTreeMap<AttemptHandle, u64> {
     let deleted = deleted_and_open(attempts);
     let measure = |(attempt, dir): &(AttemptHandle, PathBuf)| {
-        let open = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
-        (*attempt, charged_bytes(&dir.join(TASK_DIR), per_file, stop).saturating_add(open))
+        let open: u64 = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
+        let dirs = engine_dirs(dir).into_iter().chain([dir.join(TASK_DIR)]);
+        (*attempt, dirs.map(|dir| charged_bytes(&dir, per_file, stop)).fold(open, u64::saturating_add))
     };
     attempts.iter().map(measure).collect()
 }
@@ -158,5 +160,17 @@ mod tests {
             let expected = if is_measured { 1 << 20..=2 << 20 } else { u64::MAX..=u64::MAX };
             assert!(expected.contains(&bytes), "{levels} levels: {bytes}");
         }
+    }
+
+    #[test]
+    fn files_that_the_engine_stores_are_charged_to_the_attempt() {
+        let (attempt, engine) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(engine.path().join("data"), vec![1; 2 << 20]).unwrap();
+        let usage = |list: String| {
+            fs::write(attempt.path().join(berth_executors::docker::ENGINE_DIRS_FILE), list).unwrap();
+            attempt_usage(&[(AttemptHandle(1), attempt.path().to_owned())], 0, &|| false)[&AttemptHandle(1)]
+        };
+        assert!(usage(format!("{}\n", engine.path().display())) >= 2 << 20);
+        assert_eq!(usage(engine.path().display().to_string()), 0, "the line is incomplete");
     }
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::container::init::{Ending, STOP_REQUEST};
 use super::engine::phase::{Exit, Phase, parse_phase};
 use super::output_log::OutputLog;
-use super::{Shared, engine};
+use super::{Shared, engine, storage};
 use crate::executor::{AttemptResult, Event, Kind, Launch, PublishedPort, Registration, exit};
 use record::ContainerRecord;
 use usage::Usage;
@@ -153,13 +153,13 @@ impl Attempt {
                     SignalOutcome::Unconfirmed => {}
                 }
             }
-            let Attempt { shared, container, stop_request, missed_engine, .. } = self;
+            let Attempt { shared, launch, container, stop_request, missed_engine, .. } = self;
             let engine = &shared.engine;
             if kill_at.is_some_and(|at| at <= Instant::now()) {
                 let killed = signal(engine, container, "SIGKILL").await != SignalOutcome::Unconfirmed;
                 kill_at = Some(Instant::now() + if killed { KILL_INTERVAL } else { RETRY_DELAY });
             }
-            match engine.inspect(container).await {
+            match engine.inspect(container).await.inspect(|response| storage::record(launch, response)) {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { .. } => *missed_engine = false,
                     exited => return Some(self.recheck_oom(exited).await),

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use berth_executors::docker::Config;
+use berth_executors::docker::{Config, engine_dirs};
 use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::{Policy, PortRange};
 use berth_executors::secrets::Secrets;
@@ -326,4 +326,16 @@ fn containers_cannot_take_all_pids_of_the_host() {
         test $(cat $dir/../pids.max) -lt $(($(cat /proc/sys/kernel/pid_max) / 2))"#;
     let pid = format!("pid=$(docker inspect --format '{{{{.State.Pid}}}}' {})", fixture.container(&launch));
     on_host(&fixture, &format!("{pid}{check}"));
+}
+
+#[test]
+fn writable_layer_and_image_volumes_are_recorded_for_the_disk_quota() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let image = Image::new(&fixture, "mkdir -m 777 data open", "VOLUME /data");
+    let mut launch = image.script("echo > /data/in-volume; echo > /open/in-layer");
+    launch.params.container.writable = true;
+    run(&fixture, &mut fixture.start(), &launch);
+    let dirs = engine_dirs(&launch.dir);
+    assert_eq!(dirs.len(), 2, "{dirs:?}");
+    assert!(dirs[0].join("in-volume").exists() && dirs[1].join("open/in-layer").exists(), "{dirs:?}");
 }
