@@ -213,13 +213,18 @@ impl TenantUsage {
         }
         let Owner::Tenant(tenant) = owner else { return Actions::default() };
         let stop = evict_largest(&self.attempts, limit.saturating_sub(self.persistent()));
-        let stop = stop.filter(|(bytes, _)| *bytes >= LARGE).map(|(_, attempt)| attempt).collect();
+        let stop: Vec<_> = stop.filter(|(bytes, _)| *bytes >= LARGE).collect();
+        // Tasks that still run keep leaving files behind. Retries may need run directories, and a few small logs
+        // are worth more than the space.
+        let capacity = limit.saturating_sub(self.in_use().saturating_sub(sum(&stop))).max(LARGE);
+        let mut leftovers = self.finished.clone();
+        leftovers.retain(|(_, leftover)| !matches!(leftover, Leftover::RunDir(_)));
         // Omit the current usage from the message, because the node re-registers whenever the message
         // changes.
         let why = || (tenant.to_owned(), format!("tenant {tenant} {problem}; {}", self.remedy(tenant)));
         Actions {
-            delete: Vec::new(),
-            stop,
+            delete: evict_largest(&leftovers, capacity).map(|(_, leftover)| leftover).collect(),
+            stop: stop.into_iter().map(|(_, attempt)| attempt).collect(),
             blocked: (self.persistent() > limit).then(why).into_iter().collect(),
         }
     }

@@ -153,3 +153,22 @@ fn keeps_unknown_run_dirs_unless_they_fill_the_disk() {
         [Leftover::RunDir("80".into())]
     );
 }
+
+#[test]
+fn leftovers_stay_limited_while_data_in_use_exceeds_the_quota() {
+    let (work, logs) = (Leftover::WorkFiles(AttemptHandle(1)), Leftover::Logs(AttemptHandle(2)));
+    let mut finished = run_dirs(&[5]);
+    finished.extend([
+        (100, Leftover::Logs(AttemptHandle(1))),
+        (2 << 20, work.clone()),
+        (3 << 20, logs.clone()),
+    ]);
+    assert_eq!(
+        enforce_fixed([TenantUsage { finished: finished.clone(), ..volume(200) }]).delete,
+        [work, logs]
+    );
+    // Stopping the task makes enough room.
+    assert!(
+        enforce_fixed([TenantUsage { finished, attempts: attempts(&[200]), ..volume(20) }]).delete.is_empty()
+    );
+}
