@@ -125,7 +125,7 @@ impl Images {
                     .pulled(&name)
                     .is_some_and(|pulled| pulled.is_public && Some(pulled.id) == image.id)
         };
-        match local_image(engine, reference).await? {
+        let local = match local_image(engine, reference).await? {
             Some(image) if access == ImageAccess::Offered || is_public(&image) => {
                 config.images.touch(&name);
                 return Ok(image);
@@ -134,17 +134,24 @@ impl Images {
             Some(_) if access == ImageAccess::Reserved && config.images.pulled(&name).is_none() => {
                 return Err(Error::Reserved(name));
             }
-            Some(_) | None => {}
-        }
+            local => local,
+        };
         let credentials = credentials(config, launch, &reference.registry, grant).await?;
         let pull = Pull { reference, tenant, grant, credentials };
+        let fingerprint = pull.fingerprint(&self.hasher);
+        let is_verified = |image: &ImageInspect| {
+            lock(&self.verified).get(&fingerprint).is_some_and(|id| image.id.as_ref() == Some(id))
+        };
+        // Check before waiting for the lock, which another tenant's failing pulls can hold for minutes.
+        if let Some(image) = local.filter(is_verified) {
+            config.images.touch(&name);
+            return Ok(image);
+        }
         // The lock also keeps other pulls from moving the tag before the result has been inspected.
         let pull_lock = self.pull_lock(&name);
         let _guard = pull_lock.lock().await;
-        let fingerprint = pull.fingerprint(&self.hasher);
-        let verified = lock(&self.verified).get(&fingerprint).cloned();
         let previous = match local_image(engine, reference).await? {
-            Some(image) if (verified.is_some() && image.id == verified) || is_public(&image) => {
+            Some(image) if is_verified(&image) || is_public(&image) => {
                 config.images.touch(&name);
                 return Ok(image);
             }

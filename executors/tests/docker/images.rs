@@ -154,6 +154,29 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
 }
 
 #[test]
+fn verified_image_starts_while_another_tenant_pulls_it() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let (registry, address) = Registry::start(fixture.path());
+    let name = push(&fixture, &address);
+    let policy = Policy { registries: vec![grant(&address, &["good", "evil"])], ..Policy::default() };
+    let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+    let [first, second] = [(); 2].map(|()| {
+        let mut launch = launch(&fixture, "good", &name);
+        launch.params.container.pull_secret = Some("right".to_owned());
+        launch
+    });
+    assert_eq!(agent.run_to_completion(&first).reason, EndReason::Succeeded);
+    // From here on, the registry never answers.
+    drop(registry);
+    let silent = TcpListener::bind(&address).unwrap();
+    agent.executor.start(launch(&fixture, "evil", &name));
+    let _pull = silent.accept().unwrap();
+    assert_eq!(agent.run_to_completion(&second).reason, EndReason::Succeeded);
+    let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
+}
+
+#[test]
 fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
     let Some(fixture) = DockerFixture::new() else { return };
     let images = vec![ImageGrant { name: "*".to_owned(), tenants: Some(vec!["good".to_owned()]) }];
