@@ -55,8 +55,9 @@ pub(super) fn install(dir: &Path) -> io::Result<()> {
 
 /// Ensures, without the engine's help, that the container of the attempt in `dir` can no longer start its
 /// task. Returns `false` if the init is running, because the kernel then refuses to truncate it (`ETXTBSY`).
+/// Also returns `false` if the init has already run, because the attempt then has a result.
 pub(crate) fn revoke(dir: &Path) -> bool {
-    File::create(progress_dir(dir).join(FILE_NAME)).is_ok()
+    File::create(progress_dir(dir).join(FILE_NAME)).is_ok() && Ending::of(dir) == Ending::Unknown
 }
 
 /// Returns the entrypoint that starts the container's command in `work_dir`, under the init.
@@ -134,5 +135,15 @@ mod tests {
         child.wait().unwrap();
         assert!(revoke(home.path()));
         assert_eq!(fs::metadata(init).unwrap().len(), 0);
+    }
+
+    #[test]
+    fn cannot_be_revoked_after_it_has_run() {
+        for marker in [STOPPED_MARKER, EXITED_MARKER] {
+            let home = tempfile::tempdir().unwrap();
+            installed(home.path());
+            fs::create_dir_all(home.path().join(TASK_DIR).join(marker)).unwrap();
+            assert!(!revoke(home.path()), "{marker}");
+        }
     }
 }
