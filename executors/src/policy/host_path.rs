@@ -112,6 +112,11 @@ impl Policy {
             if entry.pattern().iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
                 return Some(format!("{path} would give a tenant named `etc` or `root` that directory; add a parent"));
             }
+            let exposes = |outer: &&HostPath| entry.is_per_tenant() && !outer.is_per_tenant() && entry.can_be_below(outer);
+            if let Some(outer) = self.host_paths.iter().find(exposes) {
+                let outer = outer.pattern().display();
+                return Some(format!("{path} is inside the host path {outer}, which all tenants can read; move one of them"));
+            }
             let is_outer = |outer: &&HostPath| {
                 (entry.is_per_tenant() || outer.is_per_tenant()) && entry.can_be_below(outer)
             };
@@ -157,6 +162,19 @@ mod tests {
                 (Some(error), Some(expected)) => assert!(error.contains(expected), "{error}"),
                 (error, expected) => assert_eq!(error.as_deref(), expected, "{json}"),
             }
+        }
+    }
+
+    #[test]
+    fn rejects_tenant_path_inside_a_path_that_all_tenants_read() {
+        for (json, is_valid) in [
+            (r#"["/srv", {"path": "/srv/ledger", "tenants": ["finance"]}]"#, false),
+            (r#"["/data", "/data/${tenant}"]"#, false),
+            (r#"["/srv", "/srv/tools", "/data/shared", "/data/${tenant}"]"#, true),
+            (r#"["/data/${tenant}", "/data/${tenant}/in"]"#, true),
+        ] {
+            let policy = Policy { host_paths: entries(json), ..Policy::default() };
+            assert_eq!(policy.host_path_error(&policy.host_paths).is_none(), is_valid, "{json}");
         }
     }
 }
