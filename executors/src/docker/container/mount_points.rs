@@ -15,6 +15,8 @@ use crate::executor::Launch;
 
 /// What the engine mounts in every container.
 const ENGINE_MOUNTS: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
+/// What Podman mounts in addition. Tasks do not control the contents.
+const PODMAN_MOUNTS: [&str; 4] = ["/run", "/run/.containerenv", "/run/secrets", "/var/tmp"];
 const IMAGE_VOLUMES_MAX: usize = 64;
 
 /// Reasons to reject a container. The messages are shown to users.
@@ -87,6 +89,9 @@ pub(crate) async fn check(
         is_from_task: false,
         is_opaque: true,
     }));
+    let podman =
+        PODMAN_MOUNTS.map(|path| MountPoint { path: path.into(), is_from_task: false, is_opaque: false });
+    points.extend(podman.clone());
     let mut mounts = Vec::with_capacity(points.len());
     for point in points {
         // The engine removes `..` before it follows symlinks.
@@ -101,6 +106,8 @@ pub(crate) async fn check(
             return Err(Error::Inside { path: inner.point.path.clone(), mount: outer.point.path.clone() });
         }
     }
+    // Other engines show the image at these paths.
+    mounts.retain(|mount| !podman.contains(&mount.point));
     Ok(mounts.into_iter().map(|mount| mount.resolved.path).collect())
 }
 
@@ -170,6 +177,9 @@ mod tests {
             ("/etc/group", "/volume/fifo"),
             ("/etc/group", "/dev/ptmx"),
             ("/etc/hosts", "/share/new"),
+            ("/run", "/share/new"),
+            ("/run/secrets", "/volume/new"),
+            ("/var/tmp", "/share/new"),
             ("/share", "/etc"),
             ("/share", "/dev"),
             ("/share", "/"),
