@@ -137,8 +137,6 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
                 set_blocked_signals(0);
                 // Give the task its own process group, so that signaling that group does not signal the init.
                 syscall(number::SETPGID, 0, 0, 0, 0);
-                // Keep new files in shared host directories private to the tenant.
-                syscall(number::UMASK, 0o027, 0, 0, 0);
                 run(arguments.add(6), environment)
             }
             task @ 1.. => supervise(&Supervision {
@@ -197,6 +195,8 @@ unsafe fn run(arguments: *mut Text, environment: *const Text) -> ! {
     let mut is_missing = true;
     // SAFETY: guaranteed by the caller. `path` is written only after checking that the text fits.
     unsafe {
+        // Keep new files in shared host directories private to the tenant.
+        syscall(number::UMASK, 0o027, 0, 0, 0);
         enter((*arguments).cast_mut());
         let command = arguments.add(1);
         let (program, program_length) = (*command, length_before(*command, 0));
