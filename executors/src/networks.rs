@@ -25,7 +25,7 @@ use berth_shim::process::Pidfd;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
-pub(crate) use firewall::install_container_rules;
+pub(crate) use firewall::{DEFAULT_PORTS, install_container_rules, is_cloud_endpoint};
 pub use firewall::{allow_cloud_endpoints, cloud_endpoint_error};
 use firewall::{block_all, install_rules};
 

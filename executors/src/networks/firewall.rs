@@ -1,6 +1,7 @@
 //! The iptables rules for traffic to and from tasks.
 
-use std::net::{Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -23,8 +24,11 @@ const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
     // Oracle Cloud's older metadata service.
     (Ipv4Addr::new(192, 0, 0, 192), 32),
 ];
+/// The metadata services of AWS and Google Cloud. They need no rules, because tasks cannot use IPv6.
+const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
+    [Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254), Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)];
 /// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
-const DEFAULT_PORTS: &str = "7070:7073";
+pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7073;
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -45,7 +49,8 @@ pub(super) fn install_rules() -> Result<(), String> {
         append(&["-d", &network, "-j", "REJECT"])?;
     }
     append(&["-o", &from_tasks, "-j", "REJECT"])?;
-    append(&["-p", "tcp", "--dport", DEFAULT_PORTS, "-j", "REJECT"])?;
+    let ports = format!("{}:{}", DEFAULT_PORTS.start(), DEFAULT_PORTS.end());
+    append(&["-p", "tcp", "--dport", &ports, "-j", "REJECT"])?;
     block_ipv6(&from_tasks);
     // Allow inbound packets only on connections that the task initiated.
     let to_exec = ["FORWARD", "-o", &from_exec, "-m", "conntrack"];
@@ -77,12 +82,19 @@ fn block_ipv6(from_tasks: &str) {
     }
 }
 
+/// Returns `true` if a cloud offers services to its hosts at `address`.
+pub(crate) fn is_cloud_endpoint(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => CLOUD_ENDPOINTS
+            .iter()
+            .any(|(network, length)| (network.to_bits() ^ v4.to_bits()).leading_zeros() >= *length),
+        IpAddr::V6(v6) => CLOUD_ENDPOINTS_V6.contains(&v6),
+    }
+}
+
 /// Returns an error message unless tasks are denied `address` as one of the cloud's host endpoints.
 pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
-    let contains = |(network, length): &(Ipv4Addr, u32)| {
-        (network.to_bits() ^ address.to_bits()).leading_zeros() >= *length
-    };
-    (!CLOUD_ENDPOINTS.iter().any(contains))
+    (!is_cloud_endpoint(address.into()))
         .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
 }
 

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Policy;
 use crate::docker::Registry;
+use crate::networks::DEFAULT_PORTS;
 
-/// Default ports of Berth's servers and agents, and of the web UI.
-const DEFAULT_PORTS: [u16; 5] = [7070, 7071, 7072, 7073, 7080];
+/// Default port of the web UI. Unlike [`DEFAULT_PORTS`], tasks may connect to it.
+const WEB_UI_PORT: u16 = 7080;
 
 /// Images on the node that tenants may run without being able to pull them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +105,7 @@ impl Policy {
 
     /// Returns `true` if Berth may need `port`, even if nothing listens on it at the moment.
     pub(crate) fn is_berth_port(&self, port: u16) -> bool {
-        DEFAULT_PORTS.contains(&port) || self.berth_ports.contains(&port)
+        DEFAULT_PORTS.contains(&port) || port == WEB_UI_PORT || self.berth_ports.contains(&port)
     }
 
     pub(crate) fn is_static_port(&self, port: u16) -> bool {

@@ -2,7 +2,7 @@
 //! network, where the firewall for tasks does not apply.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::net::lookup_host;
@@ -13,15 +13,6 @@ use crate::networks;
 use crate::policy::Policy;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Cloud endpoints that serve only their host but are not link-local: Azure's WireServer, and the metadata
-/// services of Alibaba Cloud, Oracle Cloud, AWS and Google Cloud.
-const HOST_ENDPOINTS: [IpAddr; 5] = [
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -66,7 +57,7 @@ fn is_denied(address: IpAddr) -> bool {
         IpAddr::V4(v4) => v4.octets()[0] == 0 || v4.is_link_local() || networks::is_task_address(v4),
         IpAddr::V6(v6) => v6.is_unspecified() || v6.is_unicast_link_local(),
     };
-    is_local || address.is_loopback() || HOST_ENDPOINTS.contains(&address)
+    is_local || address.is_loopback() || networks::is_cloud_endpoint(address)
 }
 
 #[cfg(test)]
