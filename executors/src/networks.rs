@@ -52,7 +52,7 @@ const BATCH_SIZE: (usize, usize) = (4, 32);
 pub(crate) struct Networks {
     /// Name prefix of this agent's namespaces.
     prefix: String,
-    /// Held by the launcher thread that is creating a batch of namespaces. Only launcher threads wait on it.
+    /// Held by the thread that is creating a batch of namespaces. Launcher threads and the self-test wait on it.
     creation_lock: Mutex<()>,
     state: Mutex<State>,
     /// Cached result of [`name_servers`], with its timestamp.

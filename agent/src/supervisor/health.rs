@@ -9,6 +9,9 @@ use crate::clock::BootTime;
 
 /// Minimum time between self-tests, so that failing tasks cannot keep the effect runner busy with them.
 const TEST_INTERVAL_MIN: Millis = Millis(2_000);
+/// The time between self-tests doubles up to this while they pass. It is shorter than the half minute for which
+/// a failed task is requeued, so that a broken node is still found in time.
+const TEST_INTERVAL_MAX: Millis = Millis(16_000);
 /// Time between the self-tests of an unhealthy node.
 const RETEST_INTERVAL: Millis = Millis(5_000);
 
@@ -21,6 +24,8 @@ pub struct NodeHealth {
     is_testing: bool,
     /// The earliest time for the next self-test.
     not_before: BootTime,
+    /// The pause after the latest self-test, if it passed.
+    backoff: Option<Millis>,
 }
 
 impl NodeHealth {
@@ -52,7 +57,10 @@ impl NodeHealth {
     pub fn on_tested(&mut self, problem: Option<String>, now: BootTime) {
         self.is_testing = false;
         self.is_test_wanted |= problem.is_some();
-        self.not_before = now + if problem.is_some() { RETEST_INTERVAL } else { TEST_INTERVAL_MIN };
+        let recent = self.backoff.filter(|_| now <= self.not_before + TEST_INTERVAL_MAX);
+        let pause = recent.map_or(TEST_INTERVAL_MIN, |last| Millis((last.0 * 2).min(TEST_INTERVAL_MAX.0)));
+        self.backoff = problem.is_none().then_some(pause);
+        self.not_before = now + self.backoff.unwrap_or(RETEST_INTERVAL);
         self.problem = problem;
     }
 }
@@ -64,7 +72,7 @@ mod tests {
     #[test]
     fn failing_attempts_cause_self_tests_at_a_bounded_rate_and_nothing_else() {
         let (mut health, mut tests) = (NodeHealth::default(), 0);
-        for now in (0..10_000).map(BootTime) {
+        for now in (0..60_000).map(BootTime) {
             health.request_test();
             if health.take_due_test(now) {
                 tests += 1;
@@ -72,7 +80,10 @@ mod tests {
             }
             assert_eq!(health.reason(), None);
         }
-        assert_eq!(tests, 5);
+        assert_eq!(tests, 6, "after 0, 2, 6, 14, 30 and 46 seconds");
+        health.on_tested(None, BootTime(100_000));
+        health.request_test();
+        assert_eq!(health.next_wakeup(), Some(BootTime(102_000)), "a quiet period ends the backoff");
     }
 
     #[test]
