@@ -319,7 +319,7 @@ proptest! {
         }
         original.journals.retain(|attempt, _| attempt.0 % gaps != 1);
         let mut restored = original.restore(&Vec::from_iter((0..12).filter(|node| *node != late)));
-        for (job, _) in original.cluster.state.tables().jobs.iter() {
+        for (job, _) in original.cluster.state.tables().jobs.iter().filter(|(_, job)| !job.deleted) {
             restored.execute(submit(original.cluster.state.spec_of(job), None));
         }
         restored.state.limits.transitions = 5;

@@ -110,6 +110,9 @@ proptest! {
             }
         }
         (0..JOBS.len()).for_each(|job| lake.apply(spec(job, false), &[]).unwrap());
+        // Release the manual runs that wait for this window. The repair does not include new downstream windows, so
+        // such a run could leave one of them stale.
+        lake.start("a/raw 2026-03-03");
         lake.run_all();
         let ids: Vec<u64> = lake.cluster.state.tables.batches.iter().map(|(id, _)| *id).collect();
         ids.iter().for_each(|id| drop(lake.cluster.execute(Command::ControlBatch { id: *id, action: BatchAction::Cancel })));
