@@ -33,7 +33,7 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
         disconnect_timeouts: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
         policy: Policy {
-            images: vec![ImageGrant { name: "any".to_owned(), tenants: None }],
+            images: vec![ImageGrant { name: "berth-any".to_owned(), tenants: None }],
             ..Policy::default()
         },
         devices: Devices::default(),
@@ -56,7 +56,7 @@ fn launch(dirs: &AttemptDirs) -> Launch {
         dir,
         boot_id: berth_shim::process::boot_id().unwrap(),
         contact: Default::default(),
-        params: test_launch(Program::Docker { image: "any:1".to_owned(), command: Vec::new() }),
+        params: test_launch(Program::Docker { image: "berth-any:1".to_owned(), command: Vec::new() }),
     }
 }
 

@@ -110,11 +110,11 @@ mod tests {
                 .output()
                 .unwrap()
         };
-        let script = "echo 'pwd; echo $1' > script; chmod +x script; touch plain";
+        let script = "echo 'pwd; echo $1' > greet; chmod +x greet; touch plain";
         assert!(enter(&dir, &["sh", "-c", script]).status.success());
-        assert_eq!(enter(&dir, &["./script", "a"]).stdout, format!("{}\na\n", dir.display()).into_bytes());
+        assert_eq!(enter(&dir, &["./greet", "a"]).stdout, format!("{}\na\n", dir.display()).into_bytes());
         assert_eq!(enter(&dir, &["sh", "-c", "umask"]).stdout, b"0027\n");
-        assert_eq!(enter(&dir, &["script"]).status.code(), Some(127));
+        assert_eq!(enter(&dir, &["greet"]).status.code(), Some(127));
         assert_eq!(enter(&dir, &[&"x".repeat(5_000)]).status.code(), Some(127));
         assert_eq!(enter(&dir, &["./plain"]).status.code(), Some(126));
         let failed = enter(&dir.join("plain"), &["sh"]);

@@ -55,7 +55,9 @@ async fn spec_that_expands_fails_only_its_own_attempt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn array_of_large_launch_specs_is_placed_over_several_entries() {
-    let cluster = cluster().await;
+    // The fake agent sends no heartbeats.
+    let leader = leader::Config { lease: Millis::from_secs(120), ..leader::Config::default() };
+    let cluster = cluster_with(|config| Config { leader, ..config }).await;
     wait_for_leader(&cluster).await;
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     // The variables cost enough work for one entry to place only some of the tasks.

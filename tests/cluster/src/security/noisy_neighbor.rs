@@ -2,7 +2,6 @@
 
 mod attacks;
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,6 +16,7 @@ use attacks::{Attack, Attacker};
 /// How long one of the good tenant's runs may take. It only keeps a stalled cluster from hanging the test.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 const REQUESTS_PER_RUN: usize = 20;
+const DAEMON_MEMORY_KIB_MAX: u64 = 1 << 20;
 
 /// It needs a secret in a file, and so the node's filesystem for secrets.
 const GOOD_JOB: &str = "apiVersion: berth/v1\nkind: Job\nname: work\ntenant: good\ntasks:\n  - name: a\n    \
@@ -28,11 +28,6 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
     with_cluster(0, async |cluster| {
         let mut secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("n1").await?;
-        for pid in [secure.daemon.pid(), node.daemon.pid()] {
-            let limit =
-                Command::new("prlimit").args(["--data=1073741824", "--pid", &pid.to_string()]).output()?;
-            check_output(&limit, 0, &[])?;
-        }
         let limits = ["--limit", "cpu=1,memory=1Gi", "--max-running", "1"];
         let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
         let good =
@@ -60,6 +55,8 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
                 daemon.print_log_tail();
             }
             ensure!(daemon.child().try_wait()?.is_none(), "a daemon exited: {daemon:?}");
+            let peak = peak_memory_kib(daemon.pid())?;
+            ensure!(peak < DAEMON_MEMORY_KIB_MAX, "{daemon:?} has used {peak} KiB");
         }
         let attacked = attacked.context("during the attacks")?;
         ensure!(attacks.try_join_next().is_none(), "an attack ended early");
@@ -67,6 +64,13 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         report(idle, attacked);
         Ok(())
     });
+}
+
+/// Returns the peak resident set size of a process.
+fn peak_memory_kib(pid: impl std::fmt::Display) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let value = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(value.context("no VmHWM")?.trim().parse()?)
 }
 
 /// Creates a tenant with the secret `pw`, and returns a token for its admin.
