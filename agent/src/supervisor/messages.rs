@@ -9,9 +9,9 @@ use super::{Output, Supervisor};
 use crate::clock::Now;
 use crate::effect::Effect;
 use crate::protocol::fence::{self, RegistrationKind};
-use crate::protocol::{Desired, Fence, Hello, LeaderMessage, RefusalCode, Rejection};
+use crate::protocol::{Fence, Hello, LeaderMessage, RefusalCode, Rejection};
 use crate::session::SessionId;
-use crate::supervisor::reconcile::reconcile;
+use crate::supervisor::reconcile::{reconcile, stop_all};
 
 impl Supervisor {
     pub(super) fn hello(&self) -> Hello {
@@ -42,8 +42,7 @@ impl Supervisor {
         self.session.on_closed(session, Some(rejection), now.boot);
         out.push(Output::Close { session });
         if rejection.code == RefusalCode::Removed {
-            let actions = reconcile(&self.attempts, |_| false, Desired { full: true, ..Desired::default() });
-            self.apply(actions, now, out);
+            self.apply(stop_all(&self.attempts), now, out);
         }
     }
 

@@ -126,6 +126,16 @@ pub fn overdue(attempts: &Attempts, now: BootTime, contact: BootTime) -> Vec<Act
         .collect()
 }
 
+/// Returns stop actions for all attempts of a node that was removed or revoked. Their results are kept, because the
+/// servers may still wait for them when an operator admits the node again.
+pub fn stop_all(attempts: &Attempts) -> Vec<Action> {
+    let running = attempts.iter().filter(|(_, attempt)| attempt.is_live() && !attempt.stopping);
+    let cause = StopCause::Disconnected;
+    running
+        .map(|(attempt, _)| Action::Stop { attempt, grace: stop_grace(attempts, attempt), cause })
+        .collect()
+}
+
 /// Returns stop actions for attempts that exceed their disk limit.
 pub fn over_disk_limit(attempts: &Attempts, used: &BTreeMap<AttemptHandle, u64>) -> Vec<Action> {
     let over = used.iter().filter(|(attempt, used)| {

@@ -15,6 +15,7 @@ use berth_scheduler::metrics::ABANDONED_WINDOW_MS;
 use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
+use crate::view::node::is_revoked;
 
 /// A member counts as lagging if it is more than this many entries behind.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -164,7 +165,7 @@ fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
 }
 
 fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
-    let nodes_where = |predicate: fn(&NodeView) -> bool| {
+    let nodes_where = |predicate: &dyn Fn(&NodeView) -> bool| {
         format_names("node", nodes.iter().filter(|node| predicate(node)).map(|node| &node.name))
     };
     if !nodes.iter().any(|node| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none()) {
@@ -172,12 +173,18 @@ fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         findings.push(Finding::problem("no_nodes", "no schedulable nodes", remedy));
     }
     // A fully drained node may have been shut down on purpose.
-    if let Some(lost) = nodes_where(|node| !is_ready(node) && (node.drain.is_none() || node.attempts > 0)) {
+    let is_lost = |node: &NodeView| !is_ready(node) && (node.drain.is_none() || node.attempts > 0);
+    if let Some(lost) = nodes_where(&|node| is_lost(node) && !is_revoked(node)) {
         let remedy = "start the agent; if the host is dead, run `berth node remove --dead NODE` to reschedule \
          its tasks";
         findings.push(Finding::problem("node_lost", format!("lost contact with {lost}"), remedy));
     }
-    if let Some(drained) = nodes_where(|node| node.drain.is_some()) {
+    if let Some(revoked) = nodes_where(&is_revoked) {
+        let remedy = "if the host is off, run `berth node remove --dead NODE`; to trust it again, run `berth node \
+            admit NODE` or `berth operator join-token agent --node NODE`, and then `berth node undrain NODE`";
+        findings.push(Finding::problem("node_revoked", format!("revoked: {revoked}"), remedy));
+    }
+    if let Some(drained) = nodes_where(&|node| node.drain.is_some() && !is_revoked(node)) {
         findings.push(Finding::note(
             "node_drained",
             format!("drained: {drained}"),

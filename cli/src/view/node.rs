@@ -11,6 +11,10 @@ pub(crate) fn pool(node: &NodeView) -> &str {
         .map_or(DEFAULT_POOL, String::as_str)
 }
 
+pub(crate) fn is_revoked(node: &NodeView) -> bool {
+    node.certificate.as_ref().is_some_and(|certificate| certificate.revoked)
+}
+
 /// Renders a table of nodes. The POOL column is omitted if all nodes are in the default pool.
 pub(crate) fn list(nodes: &[NodeView]) -> String {
     let has_pools = nodes.iter().any(|node| pool(node) != DEFAULT_POOL);

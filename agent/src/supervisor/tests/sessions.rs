@@ -209,6 +209,28 @@ fn follows_leader_hint_and_tries_all_servers_without_delay() {
 }
 
 #[test]
+fn revoked_node_stops_its_tasks_and_reports_them_lost_once_admitted() {
+    let mut harness = Harness::connected();
+    let mut launch = sample_launch();
+    launch.program =
+        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+    harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
+    harness.advance(100).unwrap();
+    let rejection = Rejection {
+        code: RefusalCode::Removed,
+        message: String::new(),
+        leader: None,
+        retry_after: Millis(5_000),
+        election: ElectionStatus::default(),
+    };
+    harness.input(Input::Message(harness.session.unwrap(), ToAgent::Rejected(rejection))).unwrap();
+    harness.advance(5_100).unwrap();
+    assert_eq!(harness.world.running(), []);
+    harness.welcome().unwrap();
+    assert_eq!(harness.results(), [(1, EndReason::NodeLost)]);
+}
+
+#[test]
 fn removed_node_always_honors_retry_after() {
     let mut harness = Harness::new();
     for _ in 0..50 {

@@ -140,7 +140,14 @@ impl Node {
             }
             Node::Undrain { name } => {
                 client.undrain(&name).await?;
-                print_status(session, &client.node(&name).await?)
+                let node = client.node(&name).await?;
+                if view::is_revoked(&node) {
+                    session.output.warn(&format!(
+                        "the node cannot connect, because its certificate is revoked; run `berth node admit {}`",
+                        berth_spec::escape(&name)
+                    ));
+                }
+                print_status(session, &node)
             }
             Node::Revoke { name } => {
                 client.revoke_node(&name).await?;

@@ -86,6 +86,8 @@ fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
     let drained = NodeView { drain: Some(DrainView::default()), ..lost("b") };
     assert_eq!(with(drained.clone()), "node_drained");
+    let certificate = Some(CertificateView { revoked: true, ..CertificateView::default() });
+    assert_eq!(with(NodeView { attempts: 1, certificate, ..drained.clone() }), "node_revoked");
     assert_eq!(with(NodeView { attempts: 1, ..drained }), "node_lost node_drained");
     assert_eq!(with(NodeView { unhealthy: Some(UnhealthyView::default()), ..node("b") }), "node_unhealthy");
     assert_eq!(with(NodeView { over_quota_tenants: 1, ..node("b") }), "tenant_over_disk_quota");
