@@ -55,9 +55,7 @@ async fn spec_that_expands_fails_only_its_own_attempt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn array_of_large_launch_specs_is_placed_over_several_entries() {
-    // The fake agent sends no heartbeats.
-    let leader = leader::Config { lease: Millis::from_secs(120), ..leader::Config::default() };
-    let cluster = cluster_with(|config| Config { leader, ..config }).await;
+    let cluster = cluster().await;
     wait_for_leader(&cluster).await;
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     // The variables cost enough work for one entry to place only some of the tasks.
@@ -65,7 +63,7 @@ async fn array_of_large_launch_specs_is_placed_over_several_entries() {
     let task = &mut spec.tasks[0];
     task.env = vec![("X".into(), Template::parse(&"${attempt}".repeat(60_000)).unwrap())];
     (task.count, task.resources) =
-        (Count::Fixed(12), [("cpu".into(), 1), ("memory".into(), 16 << 20)].into());
+        (Count::Fixed(12), [("cpu".into(), 1), ("memory".into(), 80 << 20)].into());
     submit(&cluster, &spec, 1).await;
     assert_eq!(agent.assignments(12).await.0.len(), 12);
 }

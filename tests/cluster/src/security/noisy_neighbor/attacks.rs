@@ -1,7 +1,5 @@
 //! What the hostile tenant does. Specs are changed after parsing, as a client that calls the API directly can.
 
-use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,6 +11,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
 use berth_types::time::Millis;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -23,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_secs(5);
 
 /// Something that the tenant does over and over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy)]
 pub(super) enum Attack {
     /// Specs that expand, and tasks that misbehave.
     HostileTasks,
@@ -69,31 +68,36 @@ pub(super) struct Attacker {
     stranger: Client,
     address: String,
     token: String,
-    landed: Arc<Mutex<HashSet<Attack>>>,
 }
 
 impl Attacker {
     pub(super) fn new(address: &str, token: String) -> Result<Attacker> {
         let client = Client::connect(Config::new([address]).token(token.clone()))?;
         let stranger = Client::connect(Config::new([address]).token(berth_client::generate_token().0))?;
-        Ok(Attacker { client, stranger, address: address.to_owned(), token, landed: Arc::default() })
+        Ok(Attacker { client, stranger, address: address.to_owned(), token })
     }
 
     /// Attacks until the future is dropped.
     pub(super) async fn repeat(self, attack: Attack, worker: u32) {
         for round in 0_u64.. {
-            if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_ok() {
-                self.landed.lock().unwrap().insert(attack);
-            } else {
+            if Box::pin(self.attack(attack, &format!("w{worker}-{round}"))).await.is_err() {
                 tokio::time::sleep(PAUSE).await;
             }
         }
     }
 
-    /// Returns the attacks that have never reached the part of the server that they aim at.
-    pub(super) fn missed(&self) -> Vec<Attack> {
-        let landed = self.landed.lock().unwrap();
-        Attack::ALL.into_iter().filter(|attack| !landed.contains(attack)).collect()
+    /// Checks that each attack reaches the part of the server that it aims at. Once they all run at once, they
+    /// compete for the tenant's shares.
+    pub(super) async fn check_attacks(&self) -> Result<()> {
+        Box::pin(self.check_hostile_tasks()).await?;
+        let mut attacks = JoinSet::new();
+        for attack in Attack::ALL {
+            let attacker = self.clone();
+            attacks.spawn(async move {
+                Box::pin(attacker.attack(attack, "first")).await.with_context(|| format!("{attack:?}"))
+            });
+        }
+        attacks.join_all().await.into_iter().collect()
     }
 
     /// Attacks once. `unique` is a name that no earlier call has used.
@@ -103,7 +107,6 @@ impl Attacker {
                 tokio::time::sleep(HOLD).await;
                 let mut started = 0;
                 for (spec, _) in hostile_specs() {
-                    // These jobs exist already, so the other attacks cannot leave them without room.
                     started += u32::from(self.client.submit(Submit::spec(spec).start()).await.is_ok());
                 }
                 ensure!(started > 0, "no run was started");
@@ -136,10 +139,10 @@ impl Attacker {
     }
 
     /// Runs each hostile spec once, and checks how the cluster stops it.
-    pub(super) async fn check_hostile_tasks(&self) -> Result<()> {
-        let escape =
-            JobSpec { upload: Some(self.upload_escaping_path().await?), ..script("escape", "true", "") };
-        for (spec, expected) in hostile_specs().into_iter().chain([(escape, "start_failed")]) {
+    async fn check_hostile_tasks(&self) -> Result<()> {
+        let escape = self.upload_escaping_path().await.err().context("the upload was accepted")?;
+        ensure!(escape.to_string().contains("not a normalized path"), "{escape}");
+        for (spec, expected) in hostile_specs() {
             let name = spec.name.clone();
             let outcome = match self.client.submit(Submit::spec(spec).start()).await {
                 Ok(submitted) => {
@@ -148,22 +151,22 @@ impl Attacker {
                 }
                 Err(error) => format!("rejected: {error}"),
             };
-            println!("OUTCOME {name}: {outcome} / {expected}");
+            ensure!(outcome.contains(expected), "{name}: {outcome}");
         }
         Ok(())
     }
 
-    async fn upload_escaping_path(&self) -> Result<String> {
+    async fn upload_escaping_path(&self) -> Result<()> {
         let file =
             UploadedFile { path: "../../../x".to_owned(), executable: false, content: Bytes(Vec::new()) };
         let packed = upload::pack(&vec![file]);
         let name = upload::name(TENANT, &packed);
         let (tenant, data) = (TENANT.to_owned(), packed.into());
-        let mut request =
-            tonic::Request::new(UploadRequest { tenant, name: name.clone(), parts: 1, part: 0, data });
-        request.metadata_mut().insert("authorization", format!("Bearer {}", self.token).parse()?);
+        let mut request = tonic::Request::new(UploadRequest { tenant, name, parts: 1, part: 0, data });
+        let (secret, _) = berth_proto::bearer::split_token(&self.token);
+        request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
         JobsClient::connect(format!("http://{}", self.address)).await?.upload(request).await?;
-        Ok(name)
+        Ok(())
     }
 }
 
@@ -175,17 +178,17 @@ fn hostile_specs() -> [(JobSpec, &'static str); 8] {
     greedy.tasks[0].memory_max = Some(3 << 30);
     let fill = "head -c 70000000 /dev/zero > $(dirname $(readlink pw))/x";
     [
-        (expanding("huge", 70_000), "start_failed"),
-        (expanding("large", 1_200), "start_failed"),
+        (expanding("huge", 70_000), "take too long to substitute"),
+        (expanding("large", 1_200), "bytes after substitution"),
         (script("tmpfs", fill, ", files: { pw: { secret: pw } }"), "failed"),
         (
             script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: { secret: pw } }"),
             "postcondition_failed",
         ),
-        (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "failed"),
+        (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "oom_killed"),
         (script("logs", "yes | head -c 20000000", ""), "succeeded"),
-        (unstoppable, "rejected"),
-        (greedy, "rejected"),
+        (unstoppable, "stop_grace: must be between"),
+        (greedy, "is limited to"),
     ]
 }
 
