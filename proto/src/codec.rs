@@ -26,10 +26,24 @@ const FIELD_BYTES: usize = 32;
 const NUMBER_BYTES: usize = 8;
 /// Messages up to this size cannot reach the limit, so they are not scanned.
 const UNSCANNED_BYTES_MAX: usize = 16 << 10;
+/// Messages up to this size decode to less than 64 KiB, so they are not charged.
+const UNCHARGED_BYTES_MAX: usize = 128;
 /// Deeper than any message of the API.
 const DEPTH_MAX: usize = 32;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::load);
+
+/// Accepts or rejects the estimated memory of a request's lists and maps, in bytes, before they are allocated.
+pub type Charge = Box<dyn Fn(usize) -> Result<(), Status> + Send>;
+
+tokio::task_local! {
+    static CHARGE: Charge;
+}
+
+/// Runs `handler`, and calls `charge` for each message that it decodes. `charge` is dropped when `handler` ends.
+pub async fn charged<F: Future>(charge: Charge, handler: F) -> F::Output {
+    CHARGE.scope(charge, handler).await
+}
 
 /// Why a message was not decoded.
 #[derive(Debug, thiserror::Error)]
@@ -46,10 +60,16 @@ pub enum Error {
 /// Fails if the message is malformed or would take too much memory.
 pub fn decode<M: Message + Name + Default>(bytes: Bytes) -> Result<M, Error> {
     if bytes.len() > UNSCANNED_BYTES_MAX {
-        let mut left = DECODED_BYTES_MAX;
-        SCHEMA.scan(&qualified_name::<M>(), &bytes, 0, &mut left)?;
+        estimate::<M>(&bytes)?;
     }
     Ok(M::decode(bytes)?)
+}
+
+/// Returns the estimated memory of a message's lists and maps, in bytes.
+fn estimate<M: Name>(bytes: &[u8]) -> Result<usize, Error> {
+    let mut left = DECODED_BYTES_MAX;
+    SCHEMA.scan(&qualified_name::<M>(), bytes, 0, &mut left)?;
+    Ok(DECODED_BYTES_MAX - left)
 }
 
 fn qualified_name<M: Name>() -> String {
@@ -164,18 +184,24 @@ impl<U: Message + Name + Default> tonic::codec::Decoder for Decoder<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
+        let is_charged = CHARGE.try_with(|_| ()).is_ok();
+        let unscanned_max = if is_charged { UNCHARGED_BYTES_MAX } else { UNSCANNED_BYTES_MAX };
         // Responses come from the servers, which bound them by paging.
-        let decoded = if bytes.len() > UNSCANNED_BYTES_MAX && SCHEMA.requests.contains(&qualified_name::<U>())
-        {
-            decode(bytes)
-        } else {
-            U::decode(bytes).map_err(Error::from)
-        };
-        decoded.map(Some).map_err(|error| match error {
+        if bytes.len() > unscanned_max && SCHEMA.requests.contains(&qualified_name::<U>()) {
+            let memory = estimate::<U>(&bytes)?;
+            CHARGE.try_with(|charge| charge(memory)).unwrap_or(Ok(()))?;
+        }
+        Ok(Some(U::decode(bytes).map_err(Error::from)?))
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        match error {
             Error::TooManyItems => Status::invalid_argument(error.to_string()),
             // The status code that gRPC specifies for a message that cannot be parsed.
             Error::Malformed(_) => Status::internal(error.to_string()),
-        })
+        }
     }
 }
 
@@ -207,6 +233,25 @@ mod tests {
 
     fn decode_empty<M: Message + Name + Default>(path: &[&str], count: usize) -> Result<M, Error> {
         decode(empty_elements(&qualified_name::<M>(), path, count))
+    }
+
+    #[tokio::test]
+    async fn decoder_charges_the_decoded_size_and_obeys_a_rejection() {
+        let message = empty_elements(&qualified_name::<agent::RunDirs>(), &["names"], 1_024);
+        let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+        let decode_within = async |limit: usize| {
+            let body = tonic::body::Body::new(String::from_utf8(frame.clone()).unwrap());
+            let mut stream =
+                tonic::Streaming::new_request(Decoder::<agent::RunDirs>(PhantomData), body, None, None);
+            let charge =
+                move |bytes| if bytes > limit { Err(Status::resource_exhausted("")) } else { Ok(()) };
+            charged(Box::new(charge), stream.message()).await
+        };
+        assert_eq!(decode_within(1_024 * FIELD_BYTES).await.unwrap().unwrap().names.len(), 1_024);
+        assert_eq!(
+            decode_within(2 * message.len()).await.unwrap_err().code(),
+            tonic::Code::ResourceExhausted
+        );
     }
 
     #[test]

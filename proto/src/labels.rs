@@ -155,6 +155,9 @@ pub fn task_state(state: TaskState) -> &'static str {
 /// Formats a node's status, such as `ready`, `ready, drained`, `ready, unhealthy` or `lost`.
 pub fn node(node: &NodeView) -> String {
     let state = node_state(node.state());
+    if node.certificate.as_ref().is_some_and(|certificate| certificate.revoked) {
+        return format!("{state}, revoked");
+    }
     match (&node.drain, node.attempts, &node.unhealthy) {
         (None, _, None) => state.to_owned(),
         (None, _, Some(_)) => format!("{state}, unhealthy"),

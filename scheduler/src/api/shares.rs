@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_proto::codec;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, StreamExt as _};
 use http::{HeaderMap, Request, Response};
@@ -178,7 +179,7 @@ impl Exchange {
         let (sender, frames) = mpsc::channel(FRAMES_BUFFERED);
         let (account, tasks, client) = (self.account.clone(), self.tasks.clone(), sender.clone());
         let respond = async move {
-            let Ok(response) = inner.call(request).await;
+            let Ok(response) = codec::charged(self.account.decoding_charge(), inner.call(request)).await;
             drop((message, write));
             let (parts, body) = response.into_parts();
             let has_body = !body.is_end_stream();

@@ -3,11 +3,13 @@
 //! A request takes its slots from its token's tenant and from every ancestor, and each level has three quarters of
 //! the slots of the level above. Child tenants therefore add nothing, and one of them cannot take all from its siblings.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use berth_proto::codec::Charge;
 use berth_proto::convert::status::{detail, to_status};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_state::State;
@@ -34,14 +36,23 @@ pub(super) enum Slot {
     Write,
     /// 1 KiB of a request that is being received or handled.
     RequestKib,
+    /// 1 KiB of the lists and maps of a decoded request, which can be hundreds of times larger than on the wire.
+    DecodedKib,
     /// 1 KiB of a response that the client has not read yet.
     ResponseKib,
     Thread,
 }
 
 impl Slot {
-    const ALL: [Slot; 6] =
-        [Slot::Request, Slot::NodeStream, Slot::Write, Slot::RequestKib, Slot::ResponseKib, Slot::Thread];
+    const ALL: [Slot; 7] = [
+        Slot::Request,
+        Slot::NodeStream,
+        Slot::Write,
+        Slot::RequestKib,
+        Slot::DecodedKib,
+        Slot::ResponseKib,
+        Slot::Thread,
+    ];
 
     /// Returns the number of these slots that a top-level tenant has.
     fn share(self) -> usize {
@@ -50,6 +61,7 @@ impl Slot {
             Slot::NodeStream => 128,
             Slot::Write => 64,
             Slot::RequestKib => 8 << 10,
+            Slot::DecodedKib => 64 << 10,
             Slot::ResponseKib => 32 << 10,
             Slot::Thread => 2,
         }
@@ -61,7 +73,7 @@ impl Slot {
             // An agent needs two. Those of its broken connections stay open until the keepalive fails.
             Slot::NodeStream => 16,
             Slot::RequestKib | Slot::ResponseKib => 64 << 10,
-            Slot::Request | Slot::Write | Slot::Thread => self.share(),
+            Slot::Request | Slot::Write | Slot::DecodedKib | Slot::Thread => self.share(),
         }
     }
 
@@ -69,7 +81,7 @@ impl Slot {
         match self {
             Slot::Request | Slot::Write | Slot::Thread => "requests and watches in progress",
             Slot::NodeStream => "open log, file and exec streams",
-            Slot::RequestKib => "large requests in progress",
+            Slot::RequestKib | Slot::DecodedKib => "large requests in progress",
             Slot::ResponseKib => "large responses that it has not read",
         }
     }
@@ -207,6 +219,15 @@ impl Account {
             })
         };
         Ok(Permit { _slots: slots.collect::<Result<_, _>>().map_err(full)? })
+    }
+
+    /// Returns a charge for decoded requests, which holds their slots until it is dropped.
+    pub(super) fn decoding_charge(&self) -> Charge {
+        let (account, permits) = (self.clone(), RefCell::new(Vec::new()));
+        Box::new(move |bytes| {
+            permits.borrow_mut().push(account.take(Slot::DecodedKib, bytes >> 10)?);
+            Ok(())
+        })
     }
 
     /// Waits for one slot. The order is first come, first served.

@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_proto::codec;
 use futures_util::stream::StreamExt as _;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
@@ -30,7 +31,7 @@ impl Exchange {
         let slot = self.take_slot()?;
         let meter = Arc::new(Mutex::new(Meter::new(self.account.clone())));
         let request = request.map(|body| metered(body, Arc::clone(&meter), Arc::clone(&slot)));
-        let Ok(response) = inner.call(request).await;
+        let Ok(response) = codec::charged(self.account.decoding_charge(), inner.call(request)).await;
         let charge = move |frame: Frame<Bytes>| {
             let _held = &meter;
             self.charge(frame, &slot).unwrap_or_else(|error| trailers(&error))

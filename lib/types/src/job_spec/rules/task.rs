@@ -62,7 +62,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;
     at_most("constraints", constraints.len(), CONSTRAINTS_MAX)?;
     for constraint in constraints {
-        let len = constraint.values.iter().chain([&constraint.attribute]).map(String::len).sum();
+        let len = constraint.values.iter().chain([&constraint.attribute]).map(|text| text.len().max(1)).sum();
         at_most("constraints", len, CONSTRAINT_BYTES_MAX)?;
     }
     check_volumes(volumes)?;
