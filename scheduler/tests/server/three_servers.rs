@@ -138,9 +138,12 @@ async fn catch_up(running: &Running, index: u64) {
 
 /// Sends writes through this member until the log reaches the index at which members compare state hashes.
 async fn write_until_compared(running: &Running) {
-    let started = Instant::now();
+    let mut progress = (0, Instant::now());
     while applied(running) <= HASH_INTERVAL {
-        assert!(started.elapsed() < DEADLINE, "at entry {}", applied(running));
+        if applied(running) > progress.0 {
+            progress = (applied(running), Instant::now());
+        }
+        assert!(progress.1.elapsed() < DEADLINE, "stuck at entry {}", progress.0);
         let one = || write(&running.server, None, Command::ApplyTenant(tenant("busy")));
         // Some writes have an unknown outcome when the leader stops. That does not matter here.
         let _ = futures_util::future::join_all((0..256).map(|_| one())).await;

@@ -195,7 +195,7 @@ describe("REST", () => {
     const live = await fetch(`${cluster.url}/v1/live`, { method: "POST", headers, body });
     const anonymous = [];
     test.after(() => anonymous.forEach((socket) => socket.destroy()));
-    while (anonymous.length < 600) {
+    while (anonymous.length < 1_100) {
       anonymous.push(net.connect(new URL(cluster.url).port, "127.0.0.1").resume());
       await once(anonymous.at(-1), "connect");
     }

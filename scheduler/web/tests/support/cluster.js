@@ -139,7 +139,7 @@ export class Cluster {
   /** Adds nodes that have only the fake executor, all in one process. */
   async addFakeNodes(count) {
     const program = join(process.env.BERTH_TEST_PROGRAMS, "berth-bench");
-    const env = { BERTH_TOKEN: await this.newToken("nodes", "node"), TMPDIR: this.dir };
+    const env = { BERTH_TOKEN: this.token, TMPDIR: this.dir };
     await this.start(["nodes", count, this.servers[0].address], /agents are up/, { program, env });
     await until(`${count} nodes`, async () => (await this.rest("GET", "status")).nodes_ready >= count);
   }

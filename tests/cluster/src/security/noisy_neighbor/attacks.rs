@@ -6,9 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use berth_client::api::UploadRequest;
 use berth_client::api::jobs_client::JobsClient;
 use berth_client::{Client, Config, Error, JobSpec, Submit, WatchFilter};
-use berth_types::job_spec::TaskSpec;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
+use berth_types::job_spec::{ProgramSpec, TaskSpec};
 use berth_types::time::Millis;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -235,8 +235,10 @@ fn copies(name: &str, count: u32, change: impl Fn(u32, &mut TaskSpec)) -> JobSpe
     JobSpec { tasks: (0..count).map(copy).collect(), ..spec.clone() }
 }
 
+/// No node offers the job's executor, so the server cannot tell that its tasks will never fit.
 fn resource_names(name: &str) -> JobSpec {
     copies(name, 167, |task, spec| {
+        spec.program = ProgramSpec::Docker { image: Template::literal("any:1"), command: Vec::new() };
         spec.resources.extend((0..60).map(|at| (format!("{name}-r{task}-{at}"), 1)))
     })
 }
