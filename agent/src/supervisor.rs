@@ -121,18 +121,14 @@ impl Supervisor {
             Input::EffectResult(EffectResult::StartFailed { attempt, cause }) => {
                 self.on_start_failed(attempt, cause, now, &mut out)
             }
-            Input::EffectResult(EffectResult::SelfTested(None)) => {
-                self.health.on_test_passed(now.boot);
+            Input::EffectResult(EffectResult::SelfTested(problem)) => {
+                self.health.on_tested(problem, now.boot);
                 self.update_health();
             }
-            Input::EffectResult(EffectResult::SelfTested(Some(reason))) => {
-                self.health.on_test_failed(reason, now.boot);
-                self.update_health();
-            }
-            Input::EffectResult(EffectResult::RemoveFailed { attempt, name, kind }) => {
+            Input::EffectResult(EffectResult::RemoveFailed { attempt, forgotten }) => {
                 self.failed_removals += 1;
                 let at = now.wall + REMOVE_RETRY_DELAY;
-                self.attempts.insert_forgotten(attempt, Forgotten { name, kind, at, failed: false });
+                self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
             }
             Input::Facts(facts) => {
                 self.host_problem = facts.unhealthy.clone();
@@ -152,6 +148,7 @@ impl Supervisor {
                 self.apply(actions, now, &mut out);
             }
             Input::QuotaExceeded { blocked, stop } => self.on_quota_exceeded(blocked, stop, now, &mut out),
+            Input::EvictForQuota { attempts, uploads } => self.evict_for_quota(&attempts, uploads, &mut out),
             Input::Orphans(kind, names) => self.on_orphans(kind, names, now.boot, &mut out),
             Input::StopAll => self.stop_all(&mut out),
             Input::Tick => {}
@@ -206,12 +203,21 @@ impl Supervisor {
 
     /// Returns the location of an attempt's logs, or `None` if this node has none.
     pub fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
-        let (name, kind, finished) = match (self.attempts.get(attempt), self.attempts.forgotten(attempt)) {
-            (Some(known), _) => (&known.name, known.kind()?, !known.is_live()),
-            (None, Some(Forgotten { name, kind, .. })) => (name, *kind, true),
-            (None, None) => return None,
-        };
-        Some(AttemptLocation { name: name.clone(), dir: self.dir(name), kind, finished })
+        let (name, tenant, kind, finished) =
+            match (self.attempts.get(attempt), self.attempts.forgotten(attempt)) {
+                (Some(known), _) => {
+                    (&known.name, &known.launch.as_ref()?.labels.tenant, known.kind()?, !known.is_live())
+                }
+                (None, Some(Forgotten { name, tenant, kind, .. })) => (name, tenant, *kind, true),
+                (None, None) => return None,
+            };
+        Some(AttemptLocation {
+            name: name.clone(),
+            tenant: tenant.clone(),
+            dir: self.dir(name),
+            kind,
+            finished,
+        })
     }
 
     /// Returns the attempts that may have new log output: those that the server tracks, plus those that it
@@ -231,13 +237,6 @@ impl Supervisor {
         let disk_limited_dirs =
             self.attempts.iter().filter(|(_, attempt)| attempt.is_live() && attempt.disk_max().is_some());
         disk_limited_dirs.map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect()
-    }
-
-    /// Returns the directories of attempts that the servers no longer track, to be measured for
-    /// [`Input::Sizes`].
-    pub fn forgotten_dirs(&self) -> Vec<(AttemptHandle, PathBuf)> {
-        let dir = |attempt| self.attempts.forgotten(attempt).map(|forgotten| self.dir(&forgotten.name));
-        self.attempts.forgotten_in_order().filter_map(|attempt| Some((attempt, dir(attempt)?))).collect()
     }
 
     pub fn stats(&self) -> Stats {
@@ -376,8 +375,8 @@ impl Supervisor {
     /// ([`EffectResult::RemoveFailed`]), the attempt is put back in the attempt table.
     fn remove_dirs(&mut self, attempts: &[AttemptHandle], out: &mut Vec<Output>) {
         for &attempt in attempts {
-            if let Some(Forgotten { name, kind, .. }) = self.attempts.take_forgotten(attempt) {
-                out.push(Output::Effect(Effect::Remove { attempt, name, kind }));
+            if let Some(forgotten) = self.attempts.take_forgotten(attempt) {
+                out.push(Output::Effect(Effect::Remove { attempt, forgotten }));
             }
         }
     }

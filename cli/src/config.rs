@@ -3,6 +3,7 @@
 
 mod agent;
 mod server;
+mod sso;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,8 @@ use std::path::Path;
 
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
+use berth_executors::networks;
+use berth_executors::policy::HostPath;
 pub(crate) use berth_executors::policy::Policy;
 use berth_scheduler::config::KEYS;
 use berth_transfer_spec::connection;
@@ -18,7 +21,7 @@ use berth_types::name::NameKind;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
-pub(crate) use self::server::{Server, members};
+pub(crate) use self::server::{Server, listed_members, members};
 use crate::failure::Failure;
 use crate::session::contexts::SERVER_VARIABLE;
 
@@ -32,6 +35,18 @@ pub(crate) struct Settings {
     pub(crate) log: telemetry::Config,
 }
 
+impl Settings {
+    /// Returns the node policy, with the ports that these settings assign to Berth.
+    pub(crate) fn node_policy(&self) -> Policy {
+        let Settings { server, agent, .. } = self;
+        let listeners = [server.listen, server.peer_listen, server.metrics_listen, agent.metrics_listen];
+        let listeners = listeners.into_iter().chain(server.ui_listen).map(|address| address.port());
+        let servers =
+            agent.servers.iter().filter_map(|address| address.rsplit_once(':')?.1.parse::<u16>().ok());
+        Policy { berth_ports: listeners.chain(servers).collect(), ..self.policy.clone() }
+    }
+}
+
 impl Sections for Settings {
     const OPTIONAL: &'static [(&'static str, Kind)] = &[
         ("server.advertise", Kind::String),
@@ -42,9 +57,12 @@ impl Sections for Settings {
         ("server.ui_url", Kind::String),
         ("server.ui_certificate", Kind::String),
         ("server.ui_key", Kind::String),
+        ("server.sso.issuer", Kind::String),
+        ("server.sso.client_id", Kind::String),
+        ("server.sso.client_secret_file", Kind::String),
+        ("server.sso.ca_file", Kind::String),
         ("agent.name", Kind::String),
         ("agent.pool", Kind::String),
-        ("agent.token_file", Kind::String),
         ("agent.join", Kind::String),
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),
@@ -55,7 +73,6 @@ impl Sections for Settings {
         ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
         ("agent.docker_socket", Kind::String),
-        ("agent.registry_auth_file", Kind::String),
         ("agent.resources", Kind::Map),
         ("agent.attributes", Kind::Map),
         ("policy.image_dir", Kind::String),
@@ -101,6 +118,9 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     if let Err((key, message)) = server.logs() {
         report(key, Some(message));
     }
+    if let Err((key, message)) = server.sso.check() {
+        report(key, Some(message));
+    }
     report("server.election_timeout", server.raft().err());
     report("server.members", members(server).err());
     report("server.id", (server.id == 0).then(|| "member IDs start at 1".to_owned()));
@@ -124,12 +144,19 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
     report("agent.executors", unknown_executor(agent));
     report("policy.identities", invalid_identity(policy));
-    let granted = policy.read_grants.iter().map(|grant| grant.path.clone()).collect();
-    for (key, paths) in [
+    report(
+        "policy.cloud_endpoints",
+        policy.cloud_endpoints.iter().copied().find_map(networks::cloud_endpoint_error),
+    );
+    let granted: Vec<HostPath> = policy.read_grants.iter().map(|grant| grant.path.clone().into()).collect();
+    report("policy.host_paths", policy.host_path_error(&policy.host_paths));
+    report("policy.writable_paths", policy.host_path_error(&policy.writable_paths));
+    for (key, entries) in [
         ("policy.host_paths", &policy.host_paths),
         ("policy.writable_paths", &policy.writable_paths),
         ("policy.read_grants", &granted),
     ] {
+        let paths: Vec<&Path> = entries.iter().map(HostPath::pattern).collect();
         let relative = paths.iter().find(|path| path.is_relative());
         report(key, relative.map(|path| format!("{} must be an absolute path", path.display())));
         let has_root = paths.iter().any(|path| path.parent().is_none());

@@ -6,9 +6,9 @@
 //! Namespaces are pooled and reused, because creating one takes longer than starting a task. They outlive the
 //! agent. Setup uses `ip` and `iptables`, so the rules are where administrators expect them.
 //!
-//! A task cannot reach the host's loopback, other tasks, 169.254.0.0/16 (where cloud metadata services expose
-//! credentials), or Berth's servers and agents. The container bridge is named so that the same rules match
-//! it.
+//! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
+//! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
+//! match it.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
@@ -25,7 +25,8 @@ use berth_shim::process::Pidfd;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
-pub(crate) use firewall::install_container_rules;
+pub(crate) use firewall::{DEFAULT_PORTS, install_container_rules, is_cloud_endpoint};
+pub use firewall::{allow_cloud_endpoints, cloud_endpoint_error};
 use firewall::{block_all, install_rules};
 
 mod firewall;
@@ -51,7 +52,7 @@ const BATCH_SIZE: (usize, usize) = (4, 32);
 pub(crate) struct Networks {
     /// Name prefix of this agent's namespaces.
     prefix: String,
-    /// Held by the launcher thread that is creating a batch of namespaces. Only launcher threads wait on it.
+    /// Held by the thread that is creating a batch of namespaces. Launcher threads and the self-test wait on it.
     creation_lock: Mutex<()>,
     state: Mutex<State>,
     /// Cached result of [`name_servers`], with its timestamp.
@@ -310,7 +311,7 @@ fn ip(arguments: &[&str], lines: &str) -> Result<(), String> {
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command with `input` on stdin and returns its stdout. The error is a user-facing message.
-fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
     let missing = |error| format!("cannot run `{program}`: {error}; install iproute2 and iptables");
@@ -332,6 +333,19 @@ fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, St
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(format!("`{program}` failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+/// Returns `true` if `address` is in the network of this host's `exec` tasks or containers.
+pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
+    // The engine chooses the subnet of the bridge. See proc_net(5) for the columns.
+    let is_route_to_bridge = |line: &str| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [CONTAINER_BRIDGE, subnet, _, _, _, _, _, mask, ..] = columns[..] else { return false };
+        let masked = u32::from_str_radix(mask, 16).map(|mask| u32::from_ne_bytes(address.octets()) & mask);
+        masked.is_ok() && masked == u32::from_str_radix(subnet, 16)
+    };
+    address.to_bits().wrapping_sub(RANGE.0.to_bits()) < RANGE.1
+        || fs::read_to_string("/proc/net/route").unwrap_or_default().lines().any(is_route_to_bridge)
 }
 
 #[cfg(test)]

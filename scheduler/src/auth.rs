@@ -9,8 +9,10 @@
 //!
 //! Callers are identified by token or client certificate, and on the Unix socket by user ID
 //! ([`Authenticator`]). With `--insecure`, anyone who can reach the listener has full access. Peers use a
-//! separate listener, which this module does not protect. [`vault`] encrypts tenant secrets.
+//! separate listener, which this module does not protect. [`Rejections`] records the requests that are turned away.
+//! [`vault`] encrypts tenant secrets.
 
+pub(crate) mod certificates;
 mod epoch;
 mod grant;
 mod identify;
@@ -19,7 +21,11 @@ mod leader_proxy;
 pub(crate) mod listener;
 mod methods;
 mod middleware;
+mod rejections;
 mod relayed;
+pub(crate) mod rotation;
+pub mod sso;
+mod token_use;
 pub mod vault;
 
 use std::collections::BTreeSet;
@@ -40,6 +46,10 @@ pub use listener::Peer;
 pub use methods::METHODS;
 pub(crate) use methods::{AccessRule, access_rule};
 pub use middleware::{Access, AccessLayer, AccessService};
+pub(crate) use middleware::{PUBLIC_MESSAGE_BYTES_MAX, PublicCaller};
+pub use rejections::Rejections;
+pub(crate) use relayed::Source;
+pub use token_use::TokenUse;
 
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,7 +154,7 @@ impl Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Read,
-    /// Submit, stop or cancel work.
+    /// Submit, stop or cancel work, or do anything else that can reveal a secret.
     Submit,
     /// Grant or revoke access to a tenant.
     Manage,
@@ -152,8 +162,10 @@ pub enum Action {
     Operate,
     /// Act as the agent of a node.
     Serve,
+    /// Join the cluster as a node.
+    JoinNode,
     /// Join the cluster as a server.
-    Join,
+    JoinServer,
 }
 
 impl Action {
@@ -164,8 +176,8 @@ impl Action {
             Action::Submit => Role::Submitter,
             Action::Manage => Role::Admin,
             Action::Operate => Role::Operator,
-            Action::Serve => Role::Node,
-            Action::Join => Role::Server,
+            Action::Serve | Action::JoinNode => Role::Node,
+            Action::JoinServer => Role::Server,
         }
     }
 }
@@ -198,6 +210,11 @@ pub enum Denied {
         /// The minimum role for the action.
         required: Role,
     },
+    /// The caller has the node role through a token instead of a certificate.
+    #[error(
+        "permission denied: {subject} is a join token, which can only join; pass it to `berth agent --join`"
+    )]
+    JoinToken { subject: String },
     /// The tenant is outside the caller's scope. The error is the same if the tenant does not exist.
     #[error("tenant `{tenant}` does not exist or is not visible to {subject}")]
     Tenant { subject: String, tenant: String },

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
+use berth_raft::node::INITIALIZED_MARKER;
 use berth_types::id::ClusterId;
 
+use crate::auth::sso;
 use crate::raft_log::rate_limit::RateLimit;
 use crate::{leader, logs};
 
@@ -34,7 +36,7 @@ pub struct Config {
     pub leader: leader::Config,
     /// Raft timeouts and limits.
     pub raft: Settings,
-    /// The per-tenant submission rate limit.
+    /// The per-tenant rate limit for writes.
     pub rate_limit: RateLimit,
     /// Path of the notification channels file. If unset, the channels defined there cannot be used.
     pub channels: Option<PathBuf>,
@@ -42,6 +44,8 @@ pub struct Config {
     pub providers: Option<PathBuf>,
     /// The URL of the web UI, such as `https://berth.example.org`. If set, notifications include links.
     pub ui_url: Option<String>,
+    /// Enables single sign-on.
+    pub sso: Option<sso::Config>,
     /// Retention and rate limits for task logs.
     pub logs: logs::Config,
 }
@@ -94,7 +98,7 @@ pub enum Error {
 }
 
 impl Config {
-    /// Validates everything that can be checked without opening a file or port.
+    /// Validates everything that can be checked without opening the log or a port.
     ///
     /// # Errors
     /// Returns the first problem found.
@@ -105,10 +109,12 @@ impl Config {
         match &self.bootstrap {
             Bootstrap::Standalone { .. } => Ok(()),
             Bootstrap::Initial { id, members, .. } => {
-                if !matches!(members.len(), 1 | 3 | 5) {
+                // On later starts, the list only helps to find members that have moved.
+                let is_new = !self.data_dir.join(INITIALIZED_MARKER).exists();
+                if is_new && !matches!(members.len(), 1 | 3 | 5) {
                     return Err(Error::Size(members.len()));
                 }
-                if !members.iter().any(|(listed, _)| listed == id) {
+                if is_new && !members.iter().any(|(listed, _)| listed == id) {
                     return Err(Error::NotListed(*id));
                 }
                 check_distinct(members)

@@ -10,8 +10,10 @@
 //! thread or socket, so the server ([`runner`]) and the simulation run the same code.
 
 mod assignments;
+mod calendar;
 mod delayed_reports;
 mod lease;
+mod node_load;
 mod outcomes;
 mod pass_size;
 mod protocol;
@@ -28,6 +30,7 @@ use std::sync::Arc;
 
 use berth_proto::agent::{self, rejected::Code};
 use berth_raft::entry::EntryId;
+use berth_state::State;
 use berth_types::command::event::{EventId, StateEvent};
 use berth_types::command::{Command, NodeReport, Registration};
 use berth_types::id::{ClusterId, NodeHandle};
@@ -37,6 +40,7 @@ use prost::bytes::Bytes;
 
 use crate::raft_log::views::{RecordedEvent, View};
 use delayed_reports::DelayedReports;
+use node_load::NodeLoad;
 use session::{Action, Presence, Session};
 use tasks::{LeaderTask, LeaderTasks};
 
@@ -46,15 +50,28 @@ pub use protocol::{ConnectionId, Input, NotApplied, Output, ProposalId, Proposer
 /// this number.
 const STALL_DIVISOR: u64 = 4;
 
+/// The shortest time between two rounds of telling agents about removed volumes. That takes a node's full desired
+/// state, which is expensive to build, and tenants can remove volumes at will.
+const VOLUME_SYNC_INTERVAL: Millis = Millis::from_secs(5);
+
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// The best estimate of the wall-clock time; see [`crate::clock`].
     pub time: Timestamp,
+    /// By how much cluster time is ahead of `time`. Normally zero.
+    pub lead: Millis,
     /// Monotonic time since an arbitrary origin.
     pub monotonic: Millis,
-    /// Set while the wall clock may be ahead. No schedules fire meanwhile.
+    /// Set until the wall clock has been compared with a peer's. No schedules fire meanwhile.
     pub schedules_suspended: bool,
+}
+
+impl Now {
+    /// Returns the time by which timers are due.
+    fn cluster_time(self, state: &State) -> Timestamp {
+        (self.time + self.lead).max(state.time())
+    }
 }
 
 /// Agent heartbeat and lease settings.
@@ -111,6 +128,7 @@ pub struct Leader {
     /// Node registrations that have been applied but are not yet visible in the leader's view.
     pending_welcomes: Vec<(EntryId, ConnectionId)>,
     proposed: BTreeMap<ProposalId, Purpose>,
+    load: NodeLoad,
     /// Reports waiting for a retry because the log was busy.
     delayed: DelayedReports,
     /// The client addresses of all servers.
@@ -119,9 +137,13 @@ pub struct Leader {
     needs_addresses: BTreeSet<ConnectionId>,
     /// The names of the uploaded directories that were already sent on each connection.
     sent_uploads: BTreeMap<ConnectionId, BTreeSet<String>>,
+    /// Connections whose agents have not yet been told that a volume was removed.
+    needs_volumes: BTreeSet<ConnectionId>,
+    /// The monotonic time from which they may be told.
+    next_volume_sync: Millis,
     /// Monotonic time of the last input.
     last_input: Millis,
-    /// Wall-clock time of the last input.
+    /// Cluster time of the last input.
     time: Timestamp,
     tickets: u64,
     outputs: Vec<Output>,
@@ -142,12 +164,15 @@ impl Leader {
             processes: BTreeMap::new(),
             pending_welcomes: Vec::new(),
             proposed: BTreeMap::new(),
+            load: NodeLoad::default(),
             delayed: DelayedReports::default(),
             servers: Vec::new(),
             needs_addresses: BTreeSet::new(),
             sent_uploads: BTreeMap::new(),
+            needs_volumes: BTreeSet::new(),
+            next_volume_sync: now.monotonic,
             last_input: now.monotonic,
-            time: now.time,
+            time: now.time + now.lead,
             tickets: 0,
             outputs: Vec::new(),
         }
@@ -162,7 +187,7 @@ impl Leader {
             self.tasks.disconnections.extend(gap);
         }
         self.last_input = self.last_input.max(now.monotonic);
-        self.time = now.time;
+        self.time = now.time + now.lead;
         match input {
             Input::View(view) => self.on_view(view, now),
             Input::Opened(connection) => {
@@ -178,11 +203,13 @@ impl Leader {
             Input::Tick => {
                 self.tasks.leases.check_expiry(now.monotonic);
                 self.tasks.disconnections.tick();
+                self.load.forget_idle(now.monotonic);
                 for (connection, report) in self.delayed.due(now.monotonic) {
                     self.propose_reports(connection, Box::new(report));
                 }
             }
         }
+        self.sync_volumes(now.monotonic);
         for (task, command) in self.tasks.due(&self.view, now) {
             self.propose(Purpose::LeaderTask(task), command, Proposer::Leader);
         }
@@ -208,6 +235,9 @@ impl Leader {
         self.tickets += 1;
         let ticket = ProposalId(self.tickets);
         self.proposed.insert(ticket, purpose);
+        if let Proposer::Agent(node) = &proposer {
+            self.load.on_proposed(ticket, node);
+        }
         self.outputs.push(Output::Propose(ticket, Box::new(command), proposer));
     }
 
@@ -215,16 +245,18 @@ impl Leader {
         if view.applied <= self.view.applied {
             return;
         }
+        let was_rewound = view.state.time() < self.view.state.time();
         self.view = view;
         let view = Arc::clone(&self.view);
         match view.events_after(self.seen) {
-            Ok(events) => {
+            Ok(events) if !was_rewound => {
                 let events: Vec<RecordedEvent> = events.copied().collect();
                 self.tasks.observe(&view, &events, now);
                 self.notify_sessions(&view, &events);
             }
-            Err(_) => {
-                // Events since the last view were dropped from the buffer, so resynchronize from the state.
+            Ok(_) | Err(_) => {
+                // Events since the last view were dropped from the buffer, or a clock reset has changed
+                // timestamps without events, so resynchronize from the state.
                 self.tasks.rebuild(&view, now);
                 self.check_sessions(&view);
             }
@@ -265,13 +297,12 @@ impl Leader {
 
     fn notify_sessions(&mut self, view: &View, events: &[RecordedEvent]) {
         let mut changed: BTreeMap<ConnectionId, Vec<RecordedEvent>> = BTreeMap::new();
-        let mut volume_removed: BTreeSet<ConnectionId> = BTreeSet::new();
         for recorded in events {
             if let StateEvent::NodeLost(node) | StateEvent::NodeRemoved(node) = recorded.event {
                 self.processes.remove(&node);
             }
             if let StateEvent::VolumeRemoved(node) = recorded.event {
-                volume_removed.extend(self.serving.get(&node));
+                self.needs_volumes.extend(self.serving.get(&node));
             }
             let node = session::node_of(&recorded.event);
             if let Some(connection) = node.and_then(|node| self.serving.get(&node)) {
@@ -288,8 +319,15 @@ impl Leader {
                 self.sessions.get(&connection).map(|session| session.on_events(view, self.term, &events));
             self.perform(connection, action.unwrap_or_default());
         }
-        // Send the full desired state, because it tells the agent which volumes to retain.
-        for connection in volume_removed {
+    }
+
+    /// Sends the full desired state to nodes that have lost a volume, because it lists the volumes to retain.
+    fn sync_volumes(&mut self, now: Millis) {
+        if self.needs_volumes.is_empty() || now < self.next_volume_sync {
+            return;
+        }
+        self.next_volume_sync = now + VOLUME_SYNC_INTERVAL;
+        for connection in std::mem::take(&mut self.needs_volumes) {
             self.send_full_state(connection);
         }
     }
@@ -306,7 +344,8 @@ impl Leader {
             );
         }
         let presence = |node: NodeHandle| Presence {
-            is_alive: self.serving.contains_key(&node) || self.tasks.leases.is_valid(node, now.monotonic),
+            is_connected: self.serving.contains_key(&node),
+            has_lease: self.tasks.leases.is_valid(node, now.monotonic),
             is_being_lost: self.tasks.is_losing(node),
             process: self.processes.get(&node).cloned(),
         };
@@ -314,6 +353,10 @@ impl Leader {
         if let Some((node, epoch)) = session.served() {
             self.tasks.leases.renew(node, epoch, now.monotonic);
         }
+        let action = match session.name() {
+            Some(node) => self.load.limit(node, action, now.monotonic),
+            None => action,
+        };
         self.perform(connection, action);
     }
 
@@ -337,6 +380,7 @@ impl Leader {
                 self.delay(connection, *report, self.last_input);
             }
             Action::Report(report) => self.propose_reports(connection, report),
+            Action::RejectClone(node) => self.reject_clone(connection, node),
             Action::Reject(rejection) => {
                 self.send(connection, agent::to_agent::Message::Rejected(*rejection));
                 self.outputs.push(Output::Close(connection));
@@ -347,6 +391,19 @@ impl Leader {
 
     fn reject(&mut self, connection: ConnectionId, code: Code, message: &str) {
         self.perform(connection, Action::reject(code, message));
+    }
+
+    /// Rejects the second of two agents that run on copies of one data directory. It keeps retrying, so it is
+    /// logged only once per session of the first.
+    fn reject_clone(&mut self, connection: ConnectionId, node: NodeHandle) {
+        let message = "another agent with a copy of this data directory is serving the node; stop one of them, or \
+            start this one with an empty data directory and its own --name";
+        let first = self.serving.get(&node).and_then(|first| self.sessions.get_mut(first));
+        if first.is_some_and(|first| !std::mem::replace(&mut first.clone_logged, true)) {
+            let node = &self.view.state.node(node).name;
+            tracing::warn!(node, "rejected a second agent that runs on a copy of the node's data directory");
+        }
+        self.perform(connection, Action::reject_with_retry(Code::NameTaken, message, 1000));
     }
 
     /// Queues a report for a retry. Closes the session if the queue is full.
@@ -453,6 +510,7 @@ impl Leader {
     fn close(&mut self, connection: ConnectionId) {
         self.delayed.remove(connection);
         self.needs_addresses.remove(&connection);
+        self.needs_volumes.remove(&connection);
         self.sent_uploads.remove(&connection);
         let served = self.sessions.remove(&connection).and_then(|session| session.served());
         if let Some((node, _)) = served.filter(|(node, _)| self.serving.get(node) == Some(&connection)) {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_daemon::metrics::Registry;
+use berth_listener::Limiter;
 use berth_raft::metrics::{Durations, Metrics};
+use berth_state::shares::SharedResource;
 use berth_state::{State, due};
 use berth_types::encoding::level;
 use berth_types::id::NotificationHandle;
@@ -17,6 +19,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use crate::auth::listener::Limiters;
 use crate::raft_log::Log;
 use crate::raft_log::disk_space::DiskSpace;
 
@@ -42,6 +45,21 @@ pub fn register(registry: &Registry, log: &Log, raft: Arc<Metrics>, lag: Duratio
     registry.component("scheduler").collect(Box::new(SchedulerCollector { log: log.clone(), lag }));
 }
 
+/// Collects the number of connections that the server's listeners have dropped.
+#[derive(Debug)]
+struct ListenerCollector([Limiter; 3]);
+
+pub(crate) fn register_listeners(registry: &Registry, clients: Limiters, peers: Limiter) {
+    registry.component("auth").collect(Box::new(ListenerCollector([clients.port, clients.socket, peers])));
+}
+
+impl Collector for ListenerCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Unauthenticated client and peer connections that were evicted or rejected";
+        counter(&mut encoder, "dropped_connections", help, self.0.iter().map(Limiter::dropped).sum())
+    }
+}
+
 impl Collector for RaftCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (raft, e) = (&self.raft, &mut encoder);
@@ -58,6 +76,15 @@ impl Collector for RaftCollector {
         gauge(e, "in_flight_proposals", "Proposals awaiting a response", waiting)?;
         counter(e, "rejected_proposals", "Proposals rejected because of overload", rejected)?;
         counter(e, "leader_changes", "Leader changes observed by this server", read(&raft.leader_changes))?;
+        let help = "Number of times that the election timeout is doubled because elections failed";
+        gauge(e, "election_backoff_level", help, read(&raft.election_backoff))?;
+        let help =
+            "Members that do not respond to the leader or whose logs do not advance; 0 on other servers";
+        gauge(e, "unhealthy_members", help, read(&raft.unhealthy_members))?;
+        let help = "Other servers to which this server cannot connect";
+        gauge(e, "unreachable_peers", help, read(&raft.unreachable_peers))?;
+        let help = "Median duration of the last nine durable log writes, in milliseconds";
+        gauge(e, "recent_fsync_milliseconds", help, read(&raft.write_latency_ms))?;
         let dropped = read(&raft.messages_dropped);
         counter(e, "dropped_messages", "Peer messages dropped because a queue was full", dropped)?;
         counter(e, "written_entries", "Entries written to the log", read(&raft.entries_written))?;
@@ -120,10 +147,10 @@ impl Collector for SchedulerCollector {
             u64::from(self.log.is_leader()),
         )?;
         let skewed = self.log.time().skew.is_some_and(|skew| skew.is_alarm());
-        let help = "1 if this server's wall clock is skewed, otherwise 0. Skew on the leader suspends or delays \
-            schedules";
-        gauge(e, "skewed_clocks", help, u64::from(skewed))?;
-        let now = self.log.time().time.max(view.state.time());
+        gauge(e, "skewed_clocks", "1 if this server's wall clock is skewed, otherwise 0", u64::from(skewed))?;
+        let help = "Time by which cluster time is ahead of the wall clock, in seconds";
+        gauge(e, "time_ahead_seconds", help, self.log.clocks().lead(&view.state).0 / 1000)?;
+        let now = self.log.clocks().cluster_time(&view.state);
         let late = due::next_timer(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
         let help = "Age of the oldest overdue timer, in seconds";
         gauge(e, "timer_lag_seconds", help, late)?;
@@ -134,10 +161,19 @@ impl Collector for SchedulerCollector {
         let help = "Notifications whose last delivery attempt failed, excluding test notifications and those \
             abandoned more than a day ago";
         gauge(e, "failed_notifications", help, failed_notifications(&view.state, now))?;
+        let help =
+            "Unix time at which the first certificate of a registered node expires, or 0 if none has one";
+        gauge(e, "node_certificate_expiry_timestamp_seconds", help, first_node_expiry(&view.state))?;
         capacity(e, &view.state)?;
+        shares(e, &view.state)?;
         let help = "Time from run creation to the first placement of a task without dependencies, in seconds";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }
+}
+
+fn first_node_expiry(state: &State) -> u64 {
+    let registered = state.node_certificates().filter(|(name, _)| state.node_named(name).is_some());
+    registered.map(|(_, certificate)| certificate.expires.0 / 1000).min().unwrap_or(0)
 }
 
 fn shortage_level(space: DiskSpace) -> u64 {
@@ -179,6 +215,17 @@ fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
         )?;
     }
     Ok(())
+}
+
+/// Encodes the use of the state memory, which tenants share.
+fn shares(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
+    let help = "Estimated memory of all tenants' jobs and unfinished runs";
+    gauge(encoder, "state_memory_used_bytes", help, state.state_memory_used())?;
+    gauge(encoder, "state_memory_bytes", "The value of `berth operator state-memory`", state.state_memory())?;
+    let shares = state.index().tenants.values().map(|tenant| state.share(*tenant, SharedResource::Memory));
+    let nearly_full = shares.filter(|share| share.room <= share.held / 4).count();
+    let help = "Tenants that hold at least 80% of their share of the state memory";
+    gauge(encoder, "nearly_full_tenants", help, count(nearly_full))
 }
 
 fn count(number: usize) -> u64 {

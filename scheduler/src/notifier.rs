@@ -45,6 +45,7 @@ use message::Message;
 
 pub(crate) use channels::check_keys;
 pub(crate) use http_client::HttpClient;
+pub(crate) use in_flight::Sequence;
 pub use unusable_channels::ChannelsInSpecs;
 pub(crate) use unusable_channels::{alarms, spec_warnings};
 pub(crate) use webhook::WebhookClient;
@@ -103,7 +104,7 @@ impl Notifier {
             tokio::select! {
                 _ = tick.tick() => {
                     let view = self.log.latest();
-                    let now = self.log.time().time.max(view.state.time());
+                    let now = self.log.clocks().cluster_time(&view.state);
                     for (handle, notification) in in_flight.start_due(&view.state, now) {
                         sending.push(self.deliver(handle, notification));
                     }
@@ -113,6 +114,8 @@ impl Notifier {
                     for notification in committed {
                         in_flight.finish(notification);
                     }
+                    // Later notifications of the same jobs were waiting for these.
+                    tick.reset_immediately();
                 }
             }
             if committing.is_empty() && !results.is_empty() {
@@ -167,8 +170,16 @@ impl Notifier {
             };
             let excerpt = notification.event.run().and_then(|run| find(state, run));
             let run = notification.event.run().and_then(|run| state.run_with_id(run));
-            let mask = run.map(|run| Mask::of(state, run, self.vault.as_deref()));
-            (excerpt, mask.unwrap_or_default(), state.tables().header.cluster_epoch)
+            let mask = run.map_or_else(
+                || Some(Mask::default()),
+                |run| Mask::for_stream(state, run, self.vault.as_deref()),
+            );
+            // Without a mask, the notification is sent without an excerpt.
+            (
+                excerpt.filter(|_| mask.is_some()),
+                mask.unwrap_or_default(),
+                state.tables().header.cluster_epoch,
+            )
         };
         if let Some(excerpt) = &mut excerpt {
             excerpt.read_output(&self.hub, &mask).await;

@@ -12,6 +12,7 @@ pub mod audit;
 pub(crate) mod disk_space;
 mod feature_level;
 mod peer_requests;
+mod poison_entries;
 pub mod rate_limit;
 mod retry;
 pub(crate) mod run_logging;
@@ -28,18 +29,19 @@ use berth_raft::membership::MemberId;
 use berth_raft::node::{NodeHandle, Priority};
 use berth_raft::transport;
 use berth_state::State;
-use berth_state::apply::cached_reply;
+use berth_state::apply::{cached_reply, poison};
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::RequestId;
-use berth_types::time::Timestamp;
-use tokio::sync::{Semaphore, watch};
+use berth_types::model::Token;
+use berth_types::time::{Millis, Timestamp};
+use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tracing::Instrument as _;
 use tracing::field::{Empty, display};
 
-use crate::clock::{ClockSkew, Clocks, Reading};
+use crate::clock::{ClockSkew, Clocks, JUMP_THRESHOLD, Reading};
 use disk_space::DiskSpace;
 use rate_limit::{RateLimit, RateLimiter};
 use retry::{Leadership, RetryState};
@@ -51,8 +53,8 @@ pub use retry::Deadlines;
 /// Retry delay for a proposal rejected because the disk is full.
 const DISK_FULL_RETRY_MS: u64 = 1_000;
 
-/// Maximum number of requests waiting for a leader. Further requests fail immediately.
-const WAITING_MAX: usize = 256;
+/// Retry delay for a command of the leader or an agent that repeats a skipped entry.
+const HELD_RETRY_MS: u64 = 5_000;
 
 /// Retry delay while this server's clock has not yet been compared with a peer's.
 const UNMEASURED_RETRY_MS: u64 = 50;
@@ -96,25 +98,26 @@ impl Request {
     /// Returns the proposal's priority, which also determines how it is batched.
     pub fn priority(&self) -> Priority {
         match (self.origin, &self.command) {
-            (Origin::Client, Command::Submit(_) | Command::Upload(_) | Command::Emit(_)) => {
-                Priority::Submission
-            }
-            (Origin::Client, _) => Priority::Control,
+            (
+                Origin::Client | Origin::Operator,
+                Command::Submit(_) | Command::Upload(_) | Command::Emit(_),
+            ) => Priority::Submission,
+            (Origin::Client | Origin::Operator, _) => Priority::Control,
             (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Priority::BatchTrigger,
             (Origin::Agent | Origin::Leader, _) => Priority::Urgent,
         }
     }
 
-    /// Builds the log entry for a proposal in `term` at `time`, based on this state.
+    /// Builds the log entry for a proposal in `term` at the cluster time `time`, based on this state.
     pub fn into_envelope(self, state: &State, term: u64, time: Timestamp) -> Envelope {
         let header = state.tables().header;
-        let audit_event =
-            (self.origin == Origin::Client).then(|| audit::event_for(state, &self.command)).flatten();
+        let is_audited = matches!(self.origin, Origin::Client | Origin::Operator);
+        let audit_event = is_audited.then(|| audit::event_for(state, &self.command)).flatten();
         Envelope {
             feature_level: header.feature_level,
             cluster_epoch: header.cluster_epoch,
             term,
-            time,
+            time: state.entry_time(time),
             request: self.key,
             actor: self.actor,
             origin: self.origin,
@@ -132,15 +135,13 @@ pub struct Log {
     views: Views,
     clocks: Clocks,
     disk_space: watch::Receiver<DiskSpace>,
-    /// Per-tenant submission limits. Used only on the leader.
+    /// Per-tenant rate limits for writes. Used only on the leader.
     rate_limiter: Arc<RateLimiter>,
-    /// Limits the number of requests waiting for a leader.
-    waiting: Arc<Semaphore>,
 }
 
 impl Log {
     /// Creates the handle. `disk_space` reports this member's free space. `rate_limit` is the default
-    /// per-tenant submission limit, which applies while this member is the leader.
+    /// per-tenant limit for writes, which applies while this member is the leader.
     pub fn new(
         node: NodeHandle<Arc<Applied>>,
         views: Views,
@@ -148,19 +149,35 @@ impl Log {
         disk_space: watch::Receiver<DiskSpace>,
         rate_limit: RateLimit,
     ) -> Log {
-        Log {
-            node,
-            views,
-            clocks,
-            disk_space,
-            rate_limiter: Arc::new(RateLimiter::new(rate_limit)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-        }
+        Log { node, views, clocks, disk_space, rate_limiter: Arc::new(RateLimiter::new(rate_limit)) }
     }
 
-    /// Returns the current time and any suspected clock skew.
+    /// Returns the wall-clock time and any suspected clock skew. To compare the present with a timestamp in the
+    /// state, use [`Clocks::cluster_time`] instead.
     pub fn time(&self) -> Reading {
         self.clocks.read()
+    }
+
+    pub fn clocks(&self) -> &Clocks {
+        &self.clocks
+    }
+
+    /// Returns the warning for operators if cluster time is far ahead of the wall clock.
+    pub fn time_ahead_alarm(&self) -> Option<String> {
+        let lead = self.clocks.lead(&self.latest().state);
+        (lead > JUMP_THRESHOLD && self.time().skew != Some(ClockSkew::Unmeasured)).then(|| {
+            // Round to minutes, so that all servers report the same text.
+            let lead = Millis((lead + Millis(30_000)).0 / 60_000 * 60_000);
+            format!(
+                "cluster time is {lead} ahead of the wall clock, which delays schedules; if the wall clock is \
+                 right, run `berth operator reset-clock`"
+            )
+        })
+    }
+
+    /// See [`State::is_token_expired`].
+    pub fn is_token_expired(&self, state: &State, token: &Token) -> bool {
+        state.is_token_expired(token, self.clocks.cluster_time(state), self.time().time)
     }
 
     pub fn node(&self) -> &NodeHandle<Arc<Applied>> {
@@ -181,8 +198,8 @@ impl Log {
         self.views.clone()
     }
 
-    /// Proposes a client's command. Returns its log index and reply once it has been applied locally. Only
-    /// `Grant::write` calls this, so every such command is authorized.
+    /// Proposes a client's command. Returns its log index and reply once it has been applied locally. Handlers
+    /// reach this only through `Grant::write`, so their commands are authorized.
     ///
     /// # Errors
     /// Fails if the command is rejected or its outcome is unknown.
@@ -232,10 +249,9 @@ impl Log {
         }
     }
 
-    /// Waits for a leadership change after a failed attempt. Returns `false` if the deadline passes or too
-    /// many requests are waiting.
+    /// Waits for a leadership change after a failed attempt. Returns `false` if the deadline passes. The
+    /// callers' shares bound the number of requests that wait.
     async fn wait_for_retry(&self, before: Leadership, deadlines: Deadlines) -> bool {
-        let Ok(_permit) = self.waiting.try_acquire() else { return false };
         before.wait_for_change(self.node.status(), deadlines.leader).await
     }
 
@@ -287,8 +303,7 @@ impl Log {
         if !self.disk_space().admits(&request.command) {
             return Err(ProposeError::Busy { retry_after_ms: DISK_FULL_RETRY_MS });
         }
-        let Reading { time, skew } = self.time();
-        if skew == Some(ClockSkew::Unmeasured) {
+        if self.time().skew == Some(ClockSkew::Unmeasured) {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
         let priority = request.priority();
@@ -300,7 +315,17 @@ impl Log {
             index = Empty
         );
         let target = run_logging::run_of_command(&request.command);
-        let envelope = request.into_envelope(&self.latest().state, term, time);
+        let envelope = {
+            let state = &self.latest().state;
+            let envelope = request.into_envelope(state, term, self.clocks.cluster_time(state));
+            // The state machine would reject the command, and its sender would propose it again at once.
+            if matches!(envelope.origin, Origin::Leader | Origin::Agent)
+                && poison::check(state, &envelope).is_err()
+            {
+                return Err(ProposeError::Busy { retry_after_ms: HELD_RETRY_MS });
+            }
+            envelope
+        };
         let proposal =
             self.node.propose_with_priority(priority, term, feature_level::encode_entry(&envelope)?.into());
         let outcome = proposal.instrument(span.clone()).await;
@@ -347,7 +372,7 @@ impl Log {
             // expiring.
             return Ok((view.applied.index, Reply::Done));
         }
-        if let Some(rejection) = self.check_admission(&view.state, &request.command) {
+        if let Some(rejection) = self.check_admission(&view.state, &request) {
             return Err(rejection);
         }
         let timed_out = |_| {
@@ -373,7 +398,8 @@ impl Log {
     }
 
     /// Runs the leader's admission checks, before the state machine sees the command.
-    fn check_admission(&self, state: &State, command: &Command) -> Option<ErrorDetail> {
+    fn check_admission(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
+        let command = &request.command;
         if !self.disk_space().admits(command) {
             return Some(detail(
                 ErrorCode::DiskFull,
@@ -384,22 +410,28 @@ impl Log {
         if let Some(rejection) = feature_level::check_command(state, command) {
             return Some(rejection);
         }
-        if let Command::Emit(emit) = command {
-            return self.check_rate_limit(state, &emit.tenant);
+        if let Some(rejection) = self.check_rate_limit(state, request) {
+            return Some(rejection);
         }
         let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
-        self.check_rate_limit(state, tenant).or_else(|| match spec {
+        match spec {
             Some(spec) => admission::check_spec(state, spec),
             None => admission::check_start(state, tenant, job),
-        })
+        }
     }
 
-    fn check_rate_limit(&self, state: &State, tenant: &str) -> Option<ErrorDetail> {
-        // Skip the limit for an unknown tenant. The state machine will reject the command.
-        let handle = state.tenant_named(tenant)?;
-        let wait = self.rate_limiter.admit(state, handle, std::time::Instant::now()).err()?;
+    fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
+        let payer = state.payer(request.origin, &request.command);
+        // No flood of writes may keep an operator from acting.
+        if payer.is_none() && request.origin != Origin::Client {
+            return None;
+        }
+        let wait =
+            self.rate_limiter.admit(state, payer, &request.command, std::time::Instant::now()).err()?;
+        let sender = payer
+            .map_or_else(|| request.actor.clone(), |tenant| format!("tenant {}", state.tenant(tenant).name));
         let message =
-            format!("tenant {tenant} exceeded its submission rate limit; retry in {} ms", wait.as_millis());
+            format!("{sender} exceeded its rate limit for writes; retry in {} ms", wait.as_millis());
         let retry_after_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
         Some(ErrorDetail { retry_after_ms, ..detail(ErrorCode::Overloaded, message) })
     }
@@ -411,9 +443,6 @@ impl Log {
         let settled = |now: &Status| now.role != Role::Leader || now.leader_ready_term.is_some();
         let waits = !settled(&status.borrow());
         if waits {
-            let full =
-                |_| detail(ErrorCode::NoLeader, "too many requests are waiting for the newly elected leader");
-            let _permit = self.waiting.try_acquire().map_err(full)?;
             // A timeout is handled below, where the term is still `None`.
             let _ = timeout_at(deadlines.leader, status.wait_for(settled)).await;
         }

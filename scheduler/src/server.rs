@@ -29,8 +29,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{ExecBroker, Subsystems};
 use crate::auth::known_agents::KnownAgents;
+use crate::auth::rotation::KeyringReplica;
+use crate::auth::sso::Sso;
 use crate::auth::vault::Vault;
-use crate::auth::{Authenticator, Identify, LeaderProxyLayer, listener};
+use crate::auth::{AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, listener};
 use crate::autoscaler::Autoscaler;
 use crate::config::{self, Bootstrap, Config};
 use crate::health::clock_skew::ClockSkewMonitor;
@@ -168,15 +170,18 @@ impl Server {
 
         let client_address = config.advertise.clone().unwrap_or_else(|| address.to_string());
         let logs = logs::OpenedLogStore::new(&config.data_dir, config.logs.clone(), random()?);
+        let keyring = keys.clone().map(|keys| KeyringReplica { keys, mixed: Arc::clone(&mixed) });
         let peer_handler =
-            PeerHandler::new(client_address.clone(), keys.is_some(), logs.segment_source.clone());
+            PeerHandler::new(client_address.clone(), keyring.clone(), logs.segment_source.clone());
         let metrics = Arc::new(Metrics::default());
         let (publisher, views) = Publisher::new();
         let lag = publisher.lag();
         // The Raft node has its own cancellation token because it stops last, after transferring leadership.
         let member_stop = CancellationToken::new();
         let member = node_config(&config, peer_address, member_stop.clone())?;
-        let peering = Peering { keys: keys.clone(), mixed: Arc::clone(&mixed) };
+        let peering = Peering { keys: keys.clone(), mixed: Arc::clone(&mixed), ..Peering::default() };
+        let limiters = listener::Limiters::default();
+        metrics::register_listeners(registry, limiters.clone(), peering.limiter.clone());
         let dialer = peering.dialer().map_err(node::StartError::Tls)?;
         let deps = Deps {
             initial: ClusterStateMachine::new(),
@@ -209,12 +214,16 @@ impl Server {
         // Stops the process if this member's state diverges from the majority.
         let hash_check = StateHashCheck::new(log.clone(), &config.data_dir);
         tasks.spawn_until_stop("state-hash", OnFailure::StopProcess, hash_check.run());
+        tasks.spawn_until_stop("confirm-skips", OnFailure::Log, log.clone().confirm_skipped_entries());
         metrics::register(registry, &log, metrics, lag);
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);
-        if let Some(keys) = keys.clone() {
-            epoch_fencing::watch(&tasks, Arc::clone(&keys), dialer.clone(), &config.data_dir);
-            tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, keys::renew(keys));
+        let key_metrics = keys::Metrics::new(registry);
+        if let Some(keyring) = keyring {
+            epoch_fencing::watch(&tasks, Arc::clone(&keyring.keys), dialer.clone(), &config.data_dir);
+            let renewal = keys::renew(Arc::clone(&keyring.keys), key_metrics);
+            tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, renewal);
+            tasks.spawn_until_stop("keyring", OnFailure::Log, keys::follow_rotations(keyring, log.clone()));
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
@@ -223,6 +232,10 @@ impl Server {
         tasks.spawn_until_stop("notifier", OnFailure::StopProcess, notifier.run());
         let autoscaler = Autoscaler::new(log.clone(), config.providers.clone());
         tasks.spawn_until_stop("autoscaler", OnFailure::StopProcess, autoscaler.run());
+        let (rejections, token_use) = (Rejections::new(registry), TokenUse::default());
+        tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
+        tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
+        let access = AccessLayer::new(authenticator(&log), rejections, token_use.clone());
         let subsystems = Subsystems {
             log: log.clone(),
             address: client_address,
@@ -238,13 +251,14 @@ impl Server {
             mixed,
             connections,
             known_agents: KnownAgents::default(),
+            token_use,
+            sso: config.sso.map(Sso::new),
             exec_broker: ExecBroker::new(hub.clone()),
             hub,
             tasks: tasks.clone(),
         };
-        let router =
-            routes(subsystems, health, authenticator(&log), LeaderProxyLayer::new(log.clone(), dialer));
-        serve(&tasks, listener, keys, socket, router);
+        let router = routes(subsystems, health, access, LeaderProxyLayer::new(log.clone(), dialer));
+        serve(&tasks, listener, keys, socket, limiters, log.clone(), router);
         tracing::info!(%address, peer.address = %peer_address, "server started");
         Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
     }
@@ -313,7 +327,7 @@ fn node_config(
             (bootstrap(&name, 1, &members)?, Vec::new(), peer_address.to_string())
         }
         Bootstrap::Initial { cluster, id, members } => {
-            (bootstrap(cluster, *id, members)?, Vec::new(), address_of(*id, members, peer_address))
+            (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members, peer_address))
         }
         Bootstrap::Join { id, cluster, members } => {
             (join(ClusterId(cluster.0), *id)?, members.clone(), address_of(*id, members, peer_address))
@@ -372,11 +386,13 @@ fn serve(
     listener: TcpListener,
     keys: Option<Arc<Credentials>>,
     socket: Option<Socket>,
+    limiters: listener::Limiters,
+    log: Log,
     router: ApiRouter,
 ) {
     let stop = tasks.child_token();
     let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = listener::connections(listener, keys, socket);
+    let incoming = listener::connections(listener, keys, socket, limiters, log);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // A graceful shutdown would wait forever for watch streams, so drop the connections. Clients resume

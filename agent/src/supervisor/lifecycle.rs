@@ -77,6 +77,7 @@ impl Supervisor {
                 journaled: true,
                 state: State::default(),
                 stopping: false,
+                killing: false,
                 abandoned: false,
                 end: None,
             };
@@ -142,6 +143,7 @@ impl Supervisor {
             journaled: false,
             state: State::default(),
             stopping: false,
+            killing: false,
             abandoned: false,
             end: Some(end),
         };
@@ -161,6 +163,7 @@ impl Supervisor {
         let attempt = self.attempts.update(handle, |attempt| {
             attempt.state = state;
             attempt.stopping = true;
+            attempt.killing |= grace == Millis(0);
         });
         if let Some(kind) = attempt.and_then(Attempt::kind) {
             out.push(Output::Effect(Effect::Stop { kind, attempt: handle, grace }));
@@ -185,10 +188,12 @@ impl Supervisor {
     pub(super) fn forget(&mut self, handle: AttemptHandle, now: Now, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.take(handle) else { return };
         self.reports.withdraw(handle);
-        let Some(kind) = attempt.kind().filter(|_| attempt.journaled) else { return };
-        let (failed, name, at) = (attempt.has_failed(), attempt.name, now.wall);
+        let failed = attempt.has_failed();
+        let Some(launch) = attempt.launch.filter(|_| attempt.journaled) else { return };
+        let (kind, name, at) = (launch.program.kind(), attempt.name, now.wall);
+        let tenant = launch.labels.tenant;
         out.push(Output::Effect(Effect::Forget { kind, attempt: handle, name: name.clone(), at }));
-        self.attempts.insert_forgotten(handle, Forgotten { name, kind, at, failed });
+        self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
     }
 }
 
@@ -232,7 +237,6 @@ impl Supervisor {
         out: &mut Vec<Output>,
     ) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
-        let failure = (end.fault == FailureSource::Node).then(|| end.reason.text().to_owned());
         let reason = effective_reason(attempt.state.stop, &end);
         attempt.span(handle).in_scope(|| tracing::debug!(result = reason.as_str(), "attempt finished"));
         let update = report::bounded(AttemptUpdate::Ended {
@@ -250,8 +254,8 @@ impl Supervisor {
             let (name, end) = (attempt.name.clone(), update.clone());
             out.push(Output::Effect(Effect::RecordResult { name, attempt: handle, end }));
         }
-        if failure.is_some_and(|reason| self.health.on_failure(reason, now.boot)) {
-            self.update_health();
+        if end.fault == FailureSource::Node {
+            self.health.request_test();
         }
         self.attempts.update(handle, |attempt| attempt.end = Some(update.clone()));
         if abandoned {

@@ -77,7 +77,8 @@ fn release(attempt: AttemptHandle, tracked: &Attempt) -> Option<Action> {
 fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
     match &assignment.intent {
         Intent::Start(_) => None,
-        Intent::Stop { .. } if attempt.stopping => None,
+        // A stop without a grace period cuts short the grace period of an earlier one.
+        Intent::Stop { grace, .. } if attempt.killing || (attempt.stopping && *grace > Millis(0)) => None,
         Intent::Stop { grace, reason } => {
             let cause = match reason {
                 EndReason::Cancelled(_) => StopCause::Cancelled,
@@ -122,6 +123,16 @@ pub fn overdue(attempts: &Attempts, now: BootTime, contact: BootTime) -> Vec<Act
             };
             Action::Stop { attempt, grace, cause }
         })
+        .collect()
+}
+
+/// Returns stop actions for all attempts of a node that was removed or revoked. Their results are kept, because the
+/// servers may still wait for them when an operator admits the node again.
+pub fn stop_all(attempts: &Attempts) -> Vec<Action> {
+    let running = attempts.iter().filter(|(_, attempt)| attempt.is_live() && !attempt.stopping);
+    let cause = StopCause::Disconnected;
+    running
+        .map(|(attempt, _)| Action::Stop { attempt, grace: stop_grace(attempts, attempt), cause })
         .collect()
 }
 

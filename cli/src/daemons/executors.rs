@@ -55,6 +55,10 @@ impl ExecutorFactory {
         sink: EventSink,
     ) -> Result<ExecutorFactory, Failure> {
         let exec = exec_config(config, policy, name, end_with, secrets.clone())?;
+        if nix::unistd::geteuid().is_root() {
+            berth_executors::networks::allow_cloud_endpoints(&exec.cgroup_root, &policy.cloud_endpoints)
+                .map_err(|cause| Failure::other(format!("cannot apply `policy.cloud_endpoints`: {cause}")))?;
+        }
         Ok(ExecutorFactory { exec, docker: docker_config(config, policy, secrets, name, journal)?, sink })
     }
 
@@ -102,7 +106,6 @@ fn docker_config(
         secrets,
         disconnect_timeouts: Some(disconnect_timeouts),
         host: config.docker_socket.clone(),
-        logins: config.registry_auth_file.clone(),
         images: ImageConfig {
             dir: Some(config.data_dir.join(IMAGES)),
             retention: config.image_retention.get(),

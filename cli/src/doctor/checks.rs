@@ -1,5 +1,6 @@
 //! Health checks. Each is a pure function of the survey.
 
+mod certificates;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use berth_scheduler::metrics::ABANDONED_WINDOW_MS;
 use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
+use crate::view::node::is_revoked;
 
 /// A member counts as lagging if it is more than this many entries behind.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -28,6 +30,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     redundancy(survey, &mut findings);
     servers::alarms(survey, &mut findings);
     servers::metrics(survey, &mut findings);
+    servers::connections(survey, &mut findings);
     releases(survey, &mut findings);
     if let Some(nodes) = &survey.nodes {
         absent_nodes(nodes, &mut findings);
@@ -38,6 +41,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         settings(status, &mut findings);
         notifications(survey, status.time_ms, &mut findings);
         tokens(survey, status.time_ms, &mut findings);
+        certificates::check(survey, status.time_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
@@ -81,8 +85,9 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
             format_names("server", unresponsive.map(|member| format!("{} at {}", member.id, member.address)));
         let unresponsive =
             unresponsive.map(|servers| format!("; no response from {servers}")).unwrap_or_default();
-        let remedy = "start a majority of the servers and make sure they can reach each other; if they are \
-         permanently lost, see docs/guides/disaster-recovery.md";
+        let remedy = "start a majority of the servers and make sure they can reach each other; if their addresses \
+         have changed, restart them with `--member ID=HOST:PORT` for each; if they are permanently lost, \
+         see docs/guides/disaster-recovery.md";
         findings.push(Finding::problem(
             "no_leader",
             format!("the cluster has no leader{unresponsive}"),
@@ -103,6 +108,11 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
                  replacement"
             );
             findings.push(Finding::problem("server_unreachable", text, remedy));
+        } else if member.healthy == Some(false) {
+            let text = format!("server {id} responds, but its log does not advance");
+            let remedy =
+                "check its disk, its network and its log, and follow docs/alerts/BerthMemberUnhealthy.md";
+            findings.push(Finding::problem("server_stalled", text, remedy));
         } else if lag > LAG_ENTRIES_MAX {
             let text = format!("server {id} is {lag} entries behind the leader");
             findings.push(Finding::problem(
@@ -155,7 +165,7 @@ fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
 }
 
 fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
-    let nodes_where = |predicate: fn(&NodeView) -> bool| {
+    let nodes_where = |predicate: &dyn Fn(&NodeView) -> bool| {
         format_names("node", nodes.iter().filter(|node| predicate(node)).map(|node| &node.name))
     };
     if !nodes.iter().any(|node| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none()) {
@@ -163,12 +173,18 @@ fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         findings.push(Finding::problem("no_nodes", "no schedulable nodes", remedy));
     }
     // A fully drained node may have been shut down on purpose.
-    if let Some(lost) = nodes_where(|node| !is_ready(node) && (node.drain.is_none() || node.attempts > 0)) {
+    let is_lost = |node: &NodeView| !is_ready(node) && (node.drain.is_none() || node.attempts > 0);
+    if let Some(lost) = nodes_where(&|node| is_lost(node) && !is_revoked(node)) {
         let remedy = "start the agent; if the host is dead, run `berth node remove --dead NODE` to reschedule \
          its tasks";
         findings.push(Finding::problem("node_lost", format!("lost contact with {lost}"), remedy));
     }
-    if let Some(drained) = nodes_where(|node| node.drain.is_some()) {
+    if let Some(revoked) = nodes_where(&is_revoked) {
+        let remedy = "if the host is off, run `berth node remove --dead NODE`; to trust it again, run `berth node \
+            admit NODE` or `berth operator join-token agent --node NODE`, and then `berth node undrain NODE`";
+        findings.push(Finding::problem("node_revoked", format!("revoked: {revoked}"), remedy));
+    }
+    if let Some(drained) = nodes_where(&|node| node.drain.is_some() && !is_revoked(node)) {
         findings.push(Finding::note(
             "node_drained",
             format!("drained: {drained}"),

@@ -10,17 +10,22 @@ use crate::output::{labels, units};
 
 pub(crate) fn members(members: &[MemberView]) -> String {
     let mut table =
-        Table::new(["ID", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "LOG", "REACHABLE"]).right([0, 4]);
+        Table::new(["ID", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "LOG", "HEALTH"]).right([0, 4]);
     for member in members {
         let client = if member.client_address.is_empty() { "-" } else { &member.client_address };
-        let reachable = member.reachable.map_or("-", |reachable| if reachable { "yes" } else { "no" });
+        let health = match (member.reachable, member.healthy) {
+            (None, _) => "-",
+            (Some(false), _) => "unreachable",
+            (Some(true), Some(false)) => "stalled",
+            (Some(true), Some(true) | None) => "healthy",
+        };
         table.row([
             member.id.to_string(),
             labels::member_role(member.role()).to_owned(),
             member.address.clone(),
             client.to_owned(),
             member.match_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
-            reachable.to_owned(),
+            health.to_owned(),
         ]);
     }
     table.render()
@@ -93,19 +98,24 @@ fn cluster_summary(status: &StatusReply) -> String {
             units::bytes(retention.used_bytes),
         )
     });
+    let state_memory = (status.state_memory_bytes > 0).then(|| {
+        let [limit, used] = [status.state_memory_bytes, status.state_memory_used_bytes].map(units::bytes);
+        format!("\njobs and unfinished runs may use {limit} on each server ({used} used)")
+    });
     let user_ids = status.user_ids.as_ref().map(|ids| {
         let last = u64::from(ids.first) + u64::from(ids.count).saturating_sub(1);
         format!("\nnew runs are assigned user IDs from {} to {last}", ids.first)
     });
     format!(
         "cluster {}: nodes ready {}, runs active {}, tasks running {}, waiting {}\nby default, \
-         tasks keep running for {stop_after} on a disconnected node{}{}{}",
+         tasks keep running for {stop_after} on a disconnected node{}{}{}{}",
         status.cluster_id,
         status.nodes_ready,
         status.active_runs,
         status.tasks_running,
         status.tasks_waiting,
         retention.unwrap_or_default(),
+        state_memory.unwrap_or_default(),
         user_ids.unwrap_or_default(),
         maintenance.unwrap_or_default()
     )
@@ -173,11 +183,12 @@ mod tests {
             client_address: format!("10.0.0.{id}:7070"),
             match_index,
             reachable,
+            healthy: reachable,
         };
         insta::assert_snapshot!(members(&[member(1, 1, Some(120), Some(true)), member(4, 3, None, Some(false))]), @r"
-        ID  ROLE     PEER ADDRESS   CLIENT ADDRESS  LOG  REACHABLE
-         1  leader   10.0.0.1:7071  10.0.0.1:7070   120  yes
-         4  learner  10.0.0.4:7071  10.0.0.4:7070     -  no
+        ID  ROLE     PEER ADDRESS   CLIENT ADDRESS  LOG  HEALTH
+         1  leader   10.0.0.1:7071  10.0.0.1:7070   120  healthy
+         4  learner  10.0.0.4:7071  10.0.0.4:7070     -  unreachable
         ");
     }
 }

@@ -61,6 +61,25 @@ fn v2_writes_limits_to_cgroup_files() {
 }
 
 #[test]
+fn tenant_gets_half_of_the_pids_and_the_weight_of_its_tasks_across_restarts() {
+    let (dir, _) = v2();
+    fs::write(dir.path().join("a/pids.max"), "1000\n").unwrap();
+    let mounts = Mounts { unified: Some(dir.path().into()), ..Mounts::default() };
+    let restart = || Cgroups::new(Mode::V2, &mounts, "a/berth").unwrap();
+    for name in ["one", "two"] {
+        let cgroups = restart();
+        cgroups.assign_tenant(name, "acme", &LIMITS).unwrap();
+        cgroups.create(name, &LIMITS).unwrap();
+    }
+    let attempts = dir.path().join("a/berth/attempts");
+    let read = |file| fs::read_to_string(attempts.join(file)).unwrap();
+    assert_eq!(["pids.max", "@acme/pids.max", "@acme/one/pids.max"].map(read), ["750", "500", "64"]);
+    assert_eq!(["@acme/cpu.weight", "@acme/cgroup.subtree_control"].map(read), ["100", "+cpu +memory +pids"]);
+    assert_eq!(restart().names().unwrap(), ["one", "two"]);
+    assert_eq!(restart().groups("one").unified, Some(attempts.join("@acme/one")));
+}
+
+#[test]
 fn v1_limits_are_written_in_each_hierarchy() {
     let dir = tempfile::tempdir().unwrap();
     let mut mounts = Mounts::parse(&HYBRID.replace("/sys/fs/cgroup", dir.path().to_str().unwrap()));
@@ -95,6 +114,21 @@ fn a_cpu_quota_is_written_in_the_format_of_each_version() {
     controllers::limit(&groups, &limits).unwrap();
     assert_eq!(read("cpu.cfs_quota_us"), "150000");
     assert_eq!(read("cpu.cfs_period_us"), "100000");
+}
+
+#[test]
+fn v1_cpu_quota_above_that_of_an_ancestor_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("cpu.cfs_quota_us"), "50000\n").unwrap();
+    fs::write(dir.path().join("cpu.cfs_period_us"), "50000\n").unwrap();
+    for (cpu_max, expected) in [(500, Some(50_000)), (1500, None), (u64::MAX, None)] {
+        let task = dir.path().join(format!("attempts/{cpu_max}"));
+        fs::create_dir_all(&task).unwrap();
+        let v1 = REQUIRED_CONTROLLERS.map(|controller| (controller.to_owned(), task.clone())).into();
+        let limits = CgroupLimits { cpu_max: Some(cpu_max), ..LIMITS };
+        controllers::limit(&CgroupSet { unified: None, v1 }, &limits).unwrap();
+        assert_eq!(controllers::read_limit(&task, "cpu.cfs_quota_us"), expected, "{cpu_max}");
+    }
 }
 
 #[test]

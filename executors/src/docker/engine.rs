@@ -12,12 +12,12 @@ use bollard::errors::Error as ClientError;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerStatsResponse, ContainerSummary,
-    ExecInspectResponse, ImageInspect, NetworkCreateRequest,
+    ExecInspectResponse, ImageInspect, NetworkCreateRequest, SystemInfoCgroupDriverEnum as CgroupDriver,
 };
 use bollard::query_parameters::{
-    ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, InspectContainerOptions,
-    InspectNetworkOptions, KillContainerOptions, ListContainersOptions, RemoveContainerOptions,
-    RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
+    ContainerArchiveInfoOptions, CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
+    InspectContainerOptions, InspectNetworkOptions, KillContainerOptions, ListContainersOptions,
+    RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures_util::StreamExt;
@@ -26,11 +26,16 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::images::reference::Reference;
 use super::socket_path;
+use crate::cgroups::containers;
 use crate::executor::{Health, Isolation};
 use crate::networks;
 
+pub(super) use responses::{FileStat, PullProgress};
+
 pub(super) mod phase;
+mod responses;
 
 /// Timeout for read-only calls.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,6 +48,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default Docker network for containers.
 pub(super) const NETWORK: &str = "berth";
+/// Enough of a tar archive for the headers of one symlink.
+const LINK_ARCHIVE_BYTES_MAX: usize = 16 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, thiserror::Error)]
@@ -80,41 +87,20 @@ impl Error {
     }
 }
 
-/// Progress of an image pull, summed over the layers that have started.
-#[derive(Debug, Default)]
-pub(super) struct PullProgress {
-    pub(super) bytes: i64,
-    pub(super) total: i64,
-    layers: HashMap<String, (i64, i64)>,
-}
-
-impl PullProgress {
-    fn update(&mut self, layer: String, bytes: i64, total: i64) {
-        let before = self.layers.insert(layer, (bytes, total)).unwrap_or_default();
-        self.bytes += bytes - before.0;
-        self.total += total - before.1;
-    }
-}
-
-/// A file in a container.
-#[derive(Debug)]
-pub(super) struct FileStat {
-    /// Permission and type bits, encoded as Go's `FileMode`.
-    pub(super) mode: u32,
-    /// The target of a symbolic link, within the container; empty for other files.
-    pub(super) link: String,
-}
-
-impl FileStat {
-    pub(super) fn is_dir(&self) -> bool {
-        self.mode & (1 << 31) != 0
-    }
-}
-
 /// Cloneable engine handle for the attempts' async tasks.
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
     client: watch::Receiver<Option<Docker>>,
+    parent: watch::Receiver<CgroupParent>,
+}
+
+/// The cgroup that limits the processes of all containers.
+#[derive(Debug, Default)]
+struct CgroupParent {
+    /// The driver for which it was set up.
+    driver: Option<CgroupDriver>,
+    /// `None` if it cannot be set up.
+    name: Option<String>,
 }
 
 /// The connection to the Docker engine. The monitor thread owns it and uses it for periodic health checks.
@@ -122,6 +108,7 @@ pub(super) struct Engine {
 pub(super) struct Connection {
     socket: Result<PathBuf, String>,
     client: watch::Sender<Option<Docker>>,
+    parent: watch::Sender<CgroupParent>,
     /// True if the firewall rules have been installed since the engine last became reachable.
     firewall_installed: AtomicBool,
     /// True if the node's policy gives tasks the same network access as the node.
@@ -133,7 +120,8 @@ impl Connection {
     /// may have been started, stopped or replaced.
     pub(super) async fn probe(&self) -> Health {
         match self.connect().await {
-            Ok((client, detail)) => {
+            Ok((client, detail, driver)) => {
+                self.limit_processes(driver).await;
                 self.client.send_replace(Some(client));
                 health(detail, self.install_firewall().await, self.host_network)
             }
@@ -143,6 +131,28 @@ impl Connection {
                 Health::Unavailable { reason }
             }
         }
+    }
+
+    /// Sets up the containers' parent cgroup, unless that was already tried for this driver.
+    async fn limit_processes(&self, driver: Option<CgroupDriver>) {
+        if self.parent.borrow().driver == driver || !Uid::effective().is_root() {
+            return;
+        }
+        let limiting = spawn_blocking(move || match driver {
+            Some(CgroupDriver::CGROUPFS) => containers::limit_cgroup().map_err(|error| error.to_string()),
+            Some(CgroupDriver::SYSTEMD) => containers::limit_slice().map_err(|error| error.to_string()),
+            Some(CgroupDriver::EMPTY | CgroupDriver::NONE) | None => {
+                Err("the engine uses no cgroups".to_owned())
+            }
+        });
+        let name = match timeout(WRITE_TIMEOUT, limiting).await {
+            Ok(result) => result.expect("the blocking task does not panic"),
+            Err(elapsed) => Err(elapsed.to_string()),
+        };
+        if let Err(error) = &name {
+            tracing::warn!(%error, "cannot limit the processes of all containers; each has only its own limit");
+        }
+        self.parent.send_replace(CgroupParent { driver, name: name.ok() });
     }
 
     /// Installs the container firewall rules if necessary. This requires root; unprivileged agents leave it
@@ -164,7 +174,7 @@ impl Connection {
         FirewallStatus::Installed
     }
 
-    async fn connect(&self) -> Result<(Docker, String), String> {
+    async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), String> {
         let socket = self.socket.clone()?;
         let socket_name = socket.display();
         if !socket.exists() {
@@ -194,7 +204,7 @@ impl Connection {
                 Some(false) | None => ", containers stop if the engine restarts",
             };
             let detail = format!("engine {name}, API {api}{restart_note}");
-            Ok::<_, ClientError>((client, detail))
+            Ok::<_, ClientError>((client, detail, info.cgroup_driver))
         };
         match timeout(PROBE_TIMEOUT, handshake).await {
             Ok(Ok(ready)) => Ok(ready),
@@ -238,15 +248,22 @@ impl Engine {
     /// health check.
     pub(super) fn new(host: &str, host_network: bool) -> (Engine, Connection) {
         let (sender, client) = watch::channel(None);
+        let (parent_sender, parent) = watch::channel(CgroupParent::default());
         (
-            Engine { client },
+            Engine { client, parent },
             Connection {
                 socket: socket_path(host),
                 client: sender,
+                parent: parent_sender,
                 firewall_installed: AtomicBool::new(false),
                 host_network,
             },
         )
+    }
+
+    /// Returns the parent cgroup for containers, or `None` to use the engine's default.
+    pub(super) fn cgroup_parent(&self) -> Option<String> {
+        self.parent.borrow().name.clone()
     }
 
     /// Pings the engine.
@@ -274,7 +291,8 @@ impl Engine {
     }
 
     /// Inspects an image. Returns `None` if the engine does not have it.
-    pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
+    pub(super) async fn image(&self, image: &Reference) -> Result<Option<ImageInspect>, Error> {
+        let name = &image.to_string();
         match self
             .call("inspect the image", READ_TIMEOUT, async |client| client.inspect_image(name).await)
             .await
@@ -295,15 +313,12 @@ impl Engine {
     /// Pulls an image from its registry and reports progress.
     pub(super) async fn pull(
         &self,
-        name: &str,
+        image: &Reference,
         login: Option<DockerCredentials>,
         mut on_progress: impl FnMut(&PullProgress),
     ) -> Result<(), Error> {
-        let what = "pull the image";
-        // Without a tag, the engine would pull every tag.
-        let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
-        let name = if has_tag { name.to_owned() } else { format!("{name}:latest") };
-        let options = CreateImageOptions { from_image: Some(name), ..Default::default() };
+        let what = "download the image";
+        let options = CreateImageOptions { from_image: Some(image.to_string()), ..Default::default() };
         let client = self.client()?;
         let mut stream = client.create_image(Some(options), None, login);
         let mut progress = PullProgress::default();
@@ -438,11 +453,28 @@ impl Engine {
             Ok(stat) => {
                 // Podman reports a regular file as its own link target.
                 let link = if stat.link_target == path { String::new() } else { stat.link_target };
-                Ok(Some(FileStat { mode: stat.file_mode, link }))
+                Ok(Some(FileStat { mode: stat.file_mode, bytes: stat.size.unsigned_abs(), link }))
             }
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the target of a symlink in a container, like readlink(2). [`Engine::stat`] returns only the
+    /// end of a chain of symlinks. Returns `None` if the engine follows the symlink here too.
+    pub(super) async fn read_link(&self, name: &str, path: &str) -> Result<Option<PathBuf>, Error> {
+        let options = DownloadFromContainerOptions { path: path.to_owned() };
+        let send = async |client: Docker| {
+            let (mut chunks, mut archive) =
+                (client.download_from_container(name, Some(options)), Vec::<u8>::new());
+            while archive.len() < LINK_ARCHIVE_BYTES_MAX
+                && let Some(chunk) = chunks.next().await
+            {
+                archive.extend_from_slice(&chunk?);
+            }
+            Ok(responses::link_target(&archive))
+        };
+        self.call("read a symlink in the container", READ_TIMEOUT, send).await
     }
 
     /// Waits, up to a timeout, until the container is not running. Call [`Engine::inspect`] afterward to get

@@ -1,20 +1,34 @@
 //! The iptables rules for traffic to and from tasks.
 
-use std::net::ToSocketAddrs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
+use std::ops::RangeInclusive;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, run_tool};
+use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, prefix, run_tool};
 
 /// Name prefix of all host interfaces that lead to tasks.
 const INTERFACE_PREFIX: &str = "berth";
 const RANGE_TEXT: &str = "198.18.0.0/15";
 /// The chain that filters traffic from tasks.
 const CHAIN: &str = "BERTH-TASKS";
-/// Link-local addresses, which include cloud metadata services.
-const LINK_LOCAL: &str = "169.254.0.0/16";
+/// The networks in which clouds offer services to a host, such as its credentials, with their prefix lengths.
+const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
+    // Link-local addresses, which most metadata services use.
+    (Ipv4Addr::new(169, 254, 0, 0), 16),
+    // Azure's WireServer.
+    (Ipv4Addr::new(168, 63, 129, 16), 32),
+    // Alibaba Cloud's metadata service.
+    (Ipv4Addr::new(100, 100, 100, 200), 32),
+    // Oracle Cloud's older metadata service.
+    (Ipv4Addr::new(192, 0, 0, 192), 32),
+];
+/// The metadata services of AWS and Google Cloud. They need no rules, because tasks cannot use IPv6.
+const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
+    [Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254), Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)];
 /// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
-const DEFAULT_PORTS: &str = "7070:7073";
+pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7073;
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -25,20 +39,19 @@ pub(super) fn install_rules() -> Result<(), String> {
     // Creating the chain fails if it already exists. Check every rule even in that case, because a previous
     // agent may have been interrupted while installing them.
     let _ = iptables(&["-N", CHAIN]);
-    for rule in [
-        &["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"][..],
-        // Allow DNS, because some clouds use a link-local DNS server.
-        &["-d", LINK_LOCAL, "-p", "udp", "--dport", "53", "-j", "RETURN"],
-        &["-d", LINK_LOCAL, "-p", "tcp", "--dport", "53", "-j", "RETURN"],
-        &["-d", LINK_LOCAL, "-j", "REJECT"],
-        &["-o", &from_tasks, "-j", "REJECT"],
-        &["-p", "tcp", "--dport", DEFAULT_PORTS, "-j", "REJECT"],
-    ] {
-        let rule = [&[CHAIN], rule].concat();
-        if iptables(&[&["-C"], &rule[..]].concat()).is_err() {
-            iptables(&[&["-A"], &rule[..]].concat())?;
+    append(&["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"])?;
+    for (address, length) in CLOUD_ENDPOINTS {
+        let network = format!("{address}/{length}");
+        // Some clouds serve DNS at the same addresses.
+        for protocol in ["udp", "tcp"] {
+            append(&["-d", &network, "-p", protocol, "--dport", "53", "-j", "RETURN"])?;
         }
+        append(&["-d", &network, "-j", "REJECT"])?;
     }
+    append(&["-o", &from_tasks, "-j", "REJECT"])?;
+    let ports = format!("{}:{}", DEFAULT_PORTS.start(), DEFAULT_PORTS.end());
+    append(&["-p", "tcp", "--dport", &ports, "-j", "REJECT"])?;
+    block_ipv6(&from_tasks);
     // Allow inbound packets only on connections that the task initiated.
     let to_exec = ["FORWARD", "-o", &from_exec, "-m", "conntrack"];
     let established = ["--ctstate", "ESTABLISHED,RELATED"];
@@ -49,6 +62,58 @@ pub(super) fn install_rules() -> Result<(), String> {
     ensure(&["FORWARD", "-i", &from_tasks, "-j", CHAIN])?;
     ensure(&["INPUT", "-i", &from_tasks, "-j", CHAIN])?;
     ensure(&["POSTROUTING", "-t", "nat", "-s", RANGE_TEXT, "!", "-o", &from_tasks, "-j", "MASQUERADE"])
+}
+
+/// Drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's defaults add
+/// some, which would bypass every other rule and reach metadata services such as `fd00:ec2::254`.
+fn block_ipv6(from_tasks: &str) {
+    // The `mangle` table comes before the rules of container engines.
+    let run = |action| {
+        run_tool(
+            "ip6tables",
+            &["-w", "-t", "mangle", action, "PREROUTING", "-i", from_tasks, "-j", "DROP"],
+            "",
+        )
+    };
+    if Path::new("/proc/net/if_inet6").exists()
+        && let Err(error) = run("-C").or_else(|_| run("-I"))
+    {
+        tracing::warn!(error, "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks");
+    }
+}
+
+/// Returns `true` if a cloud offers services to its hosts at `address`.
+pub(crate) fn is_cloud_endpoint(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => CLOUD_ENDPOINTS
+            .iter()
+            .any(|(network, length)| (network.to_bits() ^ v4.to_bits()).leading_zeros() >= *length),
+        IpAddr::V6(v6) => CLOUD_ENDPOINTS_V6.contains(&v6),
+    }
+}
+
+/// Returns an error message unless tasks are denied `address` as one of the cloud's host endpoints.
+pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
+    (!is_cloud_endpoint(address.into()))
+        .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
+}
+
+/// Lets all tasks on this host reach these host endpoints of the cloud, and revokes those that the agent
+/// `owner` allowed earlier. Requires root.
+///
+/// # Errors
+/// Returns a human-readable message if a rule cannot be installed.
+pub fn allow_cloud_endpoints(owner: &str, addresses: &[Ipv4Addr]) -> Result<(), String> {
+    let comment = format!("{}cloud", prefix(owner));
+    remove(&comment);
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let _guard = lock()?;
+    install_rules()?;
+    addresses.iter().try_for_each(|address| {
+        ensure(&[CHAIN, "-d", &address.to_string(), "-m", "comment", "--comment", &comment, "-j", "RETURN"])
+    })
 }
 
 /// Installs the rules for containers. Docker puts its own rules first, except for the `DOCKER-USER` chain,
@@ -107,6 +172,11 @@ pub(super) fn remove(prefix: &str) {
         let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
         let _ = iptables(&[&["-D"], &words[..]].concat());
     }
+}
+
+/// Appends a rule to [`CHAIN`] unless it already exists.
+fn append(rule: &[&str]) -> Result<(), String> {
+    iptables(&[&["-C", CHAIN], rule].concat()).or_else(|_| iptables(&[&["-A", CHAIN], rule].concat()))
 }
 
 /// Prepends a rule to its chain (the first element of `rule`) unless it already exists.

@@ -9,7 +9,7 @@ use berth_executors::contract::AttemptDirs;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Health, Launch, Program, Recovered};
-use berth_executors::policy::Policy;
+use berth_executors::policy::{ImageGrant, Policy};
 use berth_shim::record::LogSizes;
 use berth_types::fixtures::test_launch;
 use berth_types::reason::EndReason;
@@ -31,9 +31,11 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
         log: LogSizes::default(),
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
-        logins: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
-        policy: Policy::default(),
+        policy: Policy {
+            images: vec![ImageGrant { name: "berth-any".to_owned(), tenants: None }],
+            ..Policy::default()
+        },
         devices: Devices::default(),
         volumes: VolumeConfig {
             shim_program: "/nowhere".into(),
@@ -54,7 +56,7 @@ fn launch(dirs: &AttemptDirs) -> Launch {
         dir,
         boot_id: berth_shim::process::boot_id().unwrap(),
         contact: Default::default(),
-        params: test_launch(Program::Docker { image: "any:1".to_owned(), command: Vec::new() }),
+        params: test_launch(Program::Docker { image: "berth-any:1".to_owned(), command: Vec::new() }),
     }
 }
 

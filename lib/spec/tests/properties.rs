@@ -175,6 +175,7 @@ fn random_container(rng: &mut Rng) -> Container {
         shared_memory: rng.maybe(|rng| 1 + rng.below(1 << 30)),
         writable: rng.index(2) == 0,
         ports: rng.maybe(|_| vec![port("a", None, false), port("b", Some(53), true)]).unwrap_or_default(),
+        pull_secret: rng.maybe(|_| "registry/login".to_owned()),
     }
 }
 
@@ -275,6 +276,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         },
         cpu_max: rng.maybe(|rng| rng.below(100_000) + 1),
         disk_max: rng.maybe(|rng| rng.below(1 << 40) + 1),
+        processes: rng.maybe(|rng| rng.below(100_000) + 8),
         security: rng
             .maybe(|rng| SecurityOptions {
                 user: rng.maybe(|rng| u32::try_from(rng.below(5)).unwrap()),
@@ -666,4 +668,32 @@ fn transfer(rng: &mut Rng) -> Transfer {
     let chosen = groups.iter().filter(|_| rng.below(2) == 0).flat_map(|group| group.iter());
     let options = chosen.map(|(name, value)| ((*name).to_owned(), template(value))).collect();
     Transfer { from: template(from), to: template(to), options }
+}
+
+#[test]
+fn implied_tasks_and_dependencies_are_limited_before_they_are_generated() {
+    let tasks = |prefix: &str| -> String {
+        (0..1_500).map(|n| format!("- {{name: {prefix}{n}, fake: {{}}}}\n")).collect()
+    };
+    let head = "apiVersion: berth/v1\nkind: Job\nname: a\n";
+    let inputs: Vec<String> = (0..32).map(|n| format!("/{}{n}/", "x".repeat(400))).collect();
+    for (text, path) in [
+        (format!("{head}tasks:\n{}finally:\n{}", tasks("a"), tasks("b")), "finally"),
+        (format!("{head}window: day\ninputs: [{}]\ntasks:\n{}", inputs.join(","), tasks("a")), "inputs"),
+    ] {
+        let report = parse(text.as_bytes(), "job.yaml").map(drop).unwrap_err();
+        let found: Vec<_> =
+            report.diagnostics.iter().map(|found| (found.code, found.path.as_str())).collect();
+        assert_eq!(found, [(Code::TooLarge, path)]);
+    }
+}
+
+#[test]
+fn parser_applies_the_rules_of_the_server() {
+    let text = "apiVersion: berth/v1\nkind: Job\nname: a\nafter: [b, b]\ntasks: [{name: a, fake: {}}]\n";
+    let report = parse(text.as_bytes(), "job.yaml").map(drop).unwrap_err();
+    assert_eq!(report.diagnostics[0].message, "after.jobs: duplicate value `b`");
+    let job = parse(text.replace("b, b", "b").as_bytes(), "job.yaml").unwrap().job;
+    let defaults = berth_types::job_spec::DEFAULT_REQUESTS.map(|(name, amount)| (name.to_owned(), amount));
+    assert_eq!(job.tasks[0].resources, defaults.into());
 }

@@ -151,7 +151,7 @@ codes! {
     /// Several runs match the name.
     AmbiguousRun = "E407", "ambiguous run ID",
         "Use a longer prefix of the run ID.";
-    /// The cluster has reached its maximum number of jobs, runs or nodes.
+    /// The cluster has reached one of its limits, or the tenant has used up its share of one.
     Full = "E408", "cluster limit reached",
         "Delete objects that are no longer needed; the message names the limit.";
     /// The object's current state does not allow the operation. For example, a node cannot be removed while
@@ -178,7 +178,7 @@ codes! {
     Overloaded = "E503", "the cluster is overloaded",
         "Retry after the delay given in the message. The request was not applied.";
     /// The request may or may not have been applied.
-    OutcomeUnknown = "E504", "connection lost before the response",
+    OutcomeUnknown = "E504", "the outcome is unknown",
         "Retry the command with the `--idempotency-key KEY` from the message. The command is applied \
             at most once, and the retry returns its result.";
     /// The logs, or the node that stores them, cannot be reached.

@@ -4,6 +4,7 @@ mod data;
 mod envelope;
 pub mod event;
 mod fire;
+mod identity;
 pub mod reply;
 mod report;
 mod shares;
@@ -17,12 +18,13 @@ use crate::id::{
 };
 use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
-use crate::model::{AuditEvent, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::model::{AuditEvent, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::{Millis, Timestamp};
 
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
+pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use shares::{Reserve, TenantInTree, TenantSpec};
@@ -60,6 +62,10 @@ pub enum Command {
         /// Cancels the `finally` tasks too, even if the run is already being cancelled.
         skip_finally: bool,
     },
+    /// Cancels a run without its `finally` tasks, and kills its attempts without a grace period.
+    KillRun {
+        run: RunId,
+    },
     /// Adds a node, or records that its agent has restarted.
     RegisterNode(Registration),
     /// Marks a node as lost because its lease expired. Rejected if the node's epoch has changed.
@@ -73,7 +79,8 @@ pub enum Command {
         drain: Option<DrainRequest>,
     },
     /// Removes an idle node that is lost or drained. With `dead`, the operator asserts that the host is gone,
-    /// and its tasks are rescheduled immediately. The agent cannot register until the node is readmitted.
+    /// and its tasks are rescheduled immediately. The node's certificate is revoked, and its agent cannot
+    /// register until the node is readmitted.
     RemoveNode {
         node: String,
         dead: bool,
@@ -86,9 +93,13 @@ pub enum Command {
     Fire(Vec<Fire>),
     /// Tells waiting runs with `join: window` which scheduled times of their upstream jobs they depend on.
     SetIntervals(Vec<RunInterval>),
-    /// Processes the timers that are due, except for job schedules. Performs at most [`TRANSITIONS_MAX`]
-    /// state transitions.
+    /// Processes the timers that are due, except for job schedules, and the work queues of all tenants. Each of the
+    /// two has a budget of [`TRANSITIONS_MAX`] state transitions.
     Advance,
+    /// Records that a member has skipped the log entry at `index`. All members then compare their states.
+    ConfirmSkip {
+        index: u64,
+    },
     /// Carries the leader's state hash after entry `index`, for each member to compare with its own.
     CheckHash {
         index: u64,
@@ -105,6 +116,13 @@ pub enum Command {
     AdmitNode {
         node: String,
     },
+    /// Changes the certificate or the binding of a node name.
+    ChangeIdentity {
+        node: String,
+        change: IdentityChange,
+    },
+    /// Replaces ciphertexts after the secrets key was rotated. The secrets' versions do not change.
+    ReencryptSecrets(Vec<ReencryptedValue>),
     /// Creates a pool or replaces its settings.
     ApplyPool(PoolSpec),
     /// Deletes the settings of a pool whose instances have all terminated.
@@ -160,8 +178,14 @@ pub enum Command {
     },
     /// Changes the retention of finished runs.
     SetRetention(RetentionUpdate),
+    /// Sets the memory that all tenants' jobs and unfinished runs may use on each server.
+    SetStateMemory {
+        bytes: u64,
+    },
     /// Sets the UID range for new runs.
     SetUserIds(UserIds),
+    /// Sets cluster time to a wall-clock time that an operator has confirmed.
+    ResetClock(Timestamp),
     /// Deletes an unused volume and its files.
     DeleteVolume {
         tenant: String,
@@ -171,11 +195,15 @@ pub enum Command {
     Upload(UploadPart),
     /// Creates a bearer token.
     CreateToken(TokenSpec),
-    /// Revokes a token. `tenant` is empty for a cluster-wide token.
+    /// Revokes a token and its descendants. `tenant` is empty for a cluster-wide token.
     RevokeToken {
         tenant: String,
         name: String,
+        /// Keeps the tokens that it created, which pass to its own parent.
+        keep_created: bool,
     },
+    /// Records that these tokens were just used.
+    RecordTokenUse(Vec<TokenHash>),
     /// Raises the cluster's feature level. The server that proposes this command has already checked that
     /// every member supports the new level.
     RaiseLevel(u32),
@@ -235,21 +263,28 @@ canonical!(enum Command {
     23: DeleteTenant { 1: name },
     24: Reserve(changes),
     25: SetIntervals(intervals),
+    27: KillRun { 1: run },
+    29: ConfirmSkip { 1: index },
     30: RecordDeliveries(deliveries),
     31: RetryNotifications(notifications),
     32: TestChannel { 1: channel, 2: tenant },
     40: Backfill(request),
     41: ControlBatch { 1: id, 2: action },
     50: SetRetention(change),
+    55: ResetClock(time),
+    56: SetStateMemory { 1: bytes },
     60: SetUserIds(ids),
     61: DeleteVolume { 1: tenant, 2: volume },
     62: Upload(part),
     70: CreateToken(spec),
-    71: RevokeToken { 1: tenant, 2: name },
+    71: RevokeToken { 1: tenant, 2: name, 3: keep_created },
     72: RequireAuth,
     73: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store },
     74: DeleteSecret { 1: tenant, 2: name },
     75: RecordAudit(event),
+    77: RecordTokenUse(tokens),
+    78: ChangeIdentity { 1: node, 2: change },
+    79: ReencryptSecrets(values),
     80: RecordRecoveredAttempts(traces),
     81: Resume { 1: force },
     82: Adopt,
@@ -270,11 +305,17 @@ pub struct TokenSpec {
     pub name: String,
     pub role: Role,
     pub hash: TokenHash,
-    /// How long the token is valid, or `None` if it never expires.
+    /// How long the token is valid, or `None` for as long as its parent.
     pub lifetime: Option<Millis>,
+    /// Must be empty unless the role is `node`.
+    pub join: JoinTerms,
+    /// The token that authenticated the request.
+    pub parent: Option<TokenHash>,
+    /// The user who is signing in through single sign-on.
+    pub user: Option<String>,
 }
 
-canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime });
+canonical!(TokenSpec { 1: tenant, 2: name, 3: role, 4: hash, 5: lifetime, 6: parent, 7: user, 12: join });
 
 /// A partial update of [`crate::model::Retention`]. Fields that are `None` are left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -403,9 +444,11 @@ canonical!(Registration { 1: name, 2: journal, 3: facts });
 pub struct DrainRequest {
     /// How long running attempts may continue. Zero stops them immediately, and `None` lets them finish.
     pub stop_after: Option<Millis>,
+    /// Whether to kill the attempts at that time, instead of giving them their grace period.
+    pub force: bool,
 }
 
-canonical!(DrainRequest { 1: stop_after });
+canonical!(DrainRequest { 1: stop_after, 2: force });
 
 /// The assignment of one task to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,13 @@ pub mod address;
 mod builtin;
 mod data;
 mod dependency;
+pub mod limits;
 mod notify;
 mod params;
 mod placement;
 mod remote;
 mod retry;
+pub mod rules;
 mod runtime;
 mod schedule;
 mod security;
@@ -18,11 +20,11 @@ pub mod upload;
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
 use crate::reason::EndReason;
-use crate::resources::NamedResources;
+use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
 
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
-pub use data::{BACK_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
+pub use data::{BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
@@ -54,6 +56,8 @@ pub const COUNT_MAX: u32 = 1_000_000;
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The maximum encoded size of a spec, in bytes.
 pub const SPEC_BYTES_MAX: usize = 768 * 1024;
+/// The requests of a task that does not set them: CPU in millicores and memory in bytes.
+pub const DEFAULT_REQUESTS: [(&str, u64); 2] = [(CPU, 100), (MEMORY, 256 << 20)];
 /// The default for [`JobSpec::cleanup_timeout`].
 pub const CLEANUP_TIMEOUT: Millis = Millis::from_secs(3_600);
 
@@ -125,6 +129,9 @@ canonical!(JobSpec {
     60: upload,
 });
 
+/// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.
+pub const PROCESSES_DEFAULT: u64 = 4_096;
+
 /// One entry in a job's `tasks`. Each run instantiates it as a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskSpec {
@@ -161,6 +168,8 @@ pub struct TaskSpec {
     pub cpu_max: Option<u64>,
     /// The disk limit in bytes, above which the task is killed.
     pub disk_max: Option<u64>,
+    /// The maximum number of processes and threads. `None` means [`PROCESSES_DEFAULT`].
+    pub processes: Option<u64>,
     pub security: SecurityOptions,
     pub placement: PlacementOptions,
 }
@@ -183,6 +192,7 @@ canonical!(TaskSpec {
     23: security,
     24: placement,
     26: role,
+    27: processes,
     60: constraints,
     61: volumes,
     62: container,
@@ -288,6 +298,19 @@ pub enum ExecutorKind {
 
 canonical!(enum ExecutorKind { 1: Exec, 2: Docker, 3: Fake, 4: Transfer });
 
+impl TaskSpec {
+    /// Returns the bytes of memory that the kernel lets the task use beyond its request. A task without any memory
+    /// limit counts as larger than every node.
+    pub fn memory_burst(&self) -> u64 {
+        const UNLIMITED: u64 = 1 << 50;
+        let request = self.resources.get(MEMORY).copied().unwrap_or(0);
+        match self.memory_max.unwrap_or(request) {
+            0 => UNLIMITED,
+            max => max.saturating_sub(request),
+        }
+    }
+}
+
 impl JobSpec {
     /// Returns the spec without its tenant and job names, so that otherwise identical jobs can share it.
     #[must_use]
@@ -367,7 +390,8 @@ impl TaskSpec {
             ProgramSpec::Transfer(transfer) => transfer.mask_key(),
             _ => None,
         };
-        named.chain(connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"))).chain(mask_key)
+        let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
+        named.chain(connections).chain(mask_key).chain(self.container.pull_secret.clone())
     }
 
     /// Returns an error message if the task uses a secret where it could leak.

@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod identity;
 mod job;
 mod lineage;
 mod node;
@@ -14,14 +15,18 @@ mod task;
 mod tenant;
 mod timer;
 pub mod transition;
+mod work;
 
 pub use access::{
     AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, Role, Secret, Token,
 };
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use cluster::{
-    Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase, Retention,
-    STOP_AFTER_S, UserIds,
+    ClockHistory, Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase,
+    Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
+};
+pub use identity::{
+    CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,
 };
 pub use job::{
     Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,
@@ -29,8 +34,8 @@ pub use job::{
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,
-    PARALLEL_DEFAULT, Rebuild, RebuildState, Stale, StaleCause, TargetWindow, TenantScope, WINDOWS_PER_PAGE,
-    Window, WorkItem,
+    PARALLEL_DEFAULT, Rebuild, RebuildState, RevisionId, Stale, StaleCause, TargetWindow, TenantScope,
+    WINDOWS_PER_PAGE, Window,
 };
 pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
@@ -49,10 +54,11 @@ pub use task::{
     RUN_OUTPUT_BYTES_MAX, Task, TaskState, Usage,
 };
 pub use tenant::{
-    DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,
+    Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,
     TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
+pub use work::{CancelCause, DownstreamRequest, PostponedWork, WorkItem};
 
 #[cfg(test)]
 mod tests {

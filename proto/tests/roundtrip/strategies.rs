@@ -34,7 +34,7 @@ fn duration() -> impl Strategy<Value = Millis> {
 }
 
 pub(crate) fn resources() -> impl Strategy<Value = NamedResources> {
-    btree_map(prop_oneof![Just("cpu".to_owned()), Just("memory".to_owned()), name()], any::<u64>(), 0..4)
+    btree_map(prop_oneof![Just("cpu".to_owned()), Just("memory".to_owned()), name()], 0..1u64 << 40, 0..4)
 }
 
 fn template() -> impl Strategy<Value = Template> {
@@ -189,6 +189,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 },
                 cpu_max: (index == 2).then_some(1_500),
                 disk_max: (index == 2).then_some(1 << 30),
+                processes: (index == 2).then_some(10_000),
                 security: match index {
                     1 => SecurityOptions { privileged: in_container, ..security() },
                     _ => SecurityOptions::default(),
@@ -205,6 +206,7 @@ fn sample_container() -> Container {
         shared_memory: Some(1 << 20),
         writable: true,
         ports: vec![Port { name: "http".to_owned(), container: 80, node: Some(8080), udp: false }],
+        pull_secret: Some("registry/login".to_owned()),
     }
 }
 
@@ -383,6 +385,7 @@ pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
             shared,
             unhealthy,
             over_disk_quota: [("acme".to_owned(), "too much".to_owned())].into(),
+            tenants: [].into(),
         })
 }
 

@@ -38,10 +38,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
 use crate::driver::{self, Driver, ProposalBatcher};
+use crate::machine::poison::{self, PoisonGuard};
 use crate::machine::{Observer, StateMachine, TooOldError};
 use crate::membership::MemberId;
 use crate::metrics::Metrics;
-use crate::storage::recovery::{self, StartMode};
+use crate::storage::recovery::{self, Opened, StartMode};
 use crate::storage::{log, snapshots};
 use crate::transport::{self, Admission, ForwardHandler, Rejection, Tasks, Transport};
 
@@ -68,7 +69,8 @@ pub struct Config {
     pub mode: StartMode,
     /// This member's peer address, as `host:port`.
     pub address: String,
-    /// Seed peers to contact before the log provides the membership. Required for a joining member.
+    /// Addresses to try for members that the log does not list yet, or that do not respond at the address in
+    /// the log. Required for a joining member, and after all members have moved.
     pub peers: Vec<(MemberId, String)>,
     pub settings: Settings,
     /// Random value generated at each start. Seeds the election timeouts and identifies this process.
@@ -118,7 +120,7 @@ impl Node {
         // is no marker file, the first start was merely interrupted and can be repeated.
         let marker = config.directory.join(INITIALIZED_MARKER);
         let mode = if marker.exists() { &StartMode::Existing } else { &config.mode };
-        let opened = recovery::open(
+        let mut opened = recovery::open(
             open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
             open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
             mode,
@@ -128,13 +130,19 @@ impl Node {
         )?;
         recovery::check(&opened.identity, &config.mode)?;
         create_marker(&marker)?;
+        guard_against_poison(&mut opened, &config.directory)?;
         let identity = opened.identity.clone();
         if !opened.start.awaiting_handshake.is_empty() {
             tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial members");
         }
         let (log, snapshots) = (Arc::new(opened.log), Arc::new(opened.snapshots));
         observer.on_restored(opened.applier.machine(), opened.applier.applied());
-        let driver = Driver::new(opened.start)?;
+        let listen = listener.local_addr().map_err(StartError::Listener)?;
+        let mut driver = Driver::new(opened.start)?;
+        // An unspecified IP address cannot be used to reach this member.
+        if !listen.ip().is_unspecified() {
+            driver.step(driver::Input::Listening { address: config.address.clone() });
+        }
 
         let (input_queue, inputs) = sync_channel(INPUT_QUEUE_MAX);
         let (write_queue, writes) = sync_channel(config.settings.writes_max * 2 + 16);
@@ -148,10 +156,15 @@ impl Node {
         let admission =
             Admission::new(identity.clone(), peering.keys.clone(), Arc::clone(&log), status.clone());
         let local = Arc::new(input_queue.clone());
-        let local_identity =
-            transport::LocalIdentity { identity: &identity, address: &config.address, start: config.seed };
+        let local_identity = transport::LocalIdentity {
+            identity: &identity,
+            address: &config.address,
+            listen,
+            start: config.seed,
+            configured_peers: &config.peers,
+        };
         let transport = Transport::new(local_identity, admission, local, dialer, tasks.clone());
-        transport.set_members(&driver.status().membership, &config.peers);
+        transport.set_members(&driver.status().membership);
         transport::serve(&transport, listener, peering, Arc::clone(&snapshots), forward);
 
         let fatal = Arc::new(OnceLock::new());
@@ -168,7 +181,6 @@ impl Node {
             fetcher: transport.fetcher(Arc::clone(&snapshots)),
             transport: transport.clone(),
             member: identity.member,
-            seed_peers: config.peers.clone(),
             defer_snapshots: Arc::clone(&defer_snapshots),
             snapshot_requested: Arc::clone(&snapshot_requested),
             metrics: Arc::clone(&metrics),
@@ -227,14 +239,32 @@ impl Node {
     }
 }
 
+/// Makes the applier track and skip entries, and reports the entry at which the previous process ended. The applier
+/// reports it again with the preceding state, but only gets that far once there is a quorum.
+fn guard_against_poison<M: StateMachine>(opened: &mut Opened<M>, directory: &Path) -> Result<(), StartError> {
+    let guard = PoisonGuard::open(directory).map_err(skip_list_error(directory))?;
+    if let Some(suspect) = guard.suspect()
+        && !guard.skips(suspect.index)
+        && let Some(command) = opened.describe_entry(suspect.index)
+    {
+        suspect.report(&command);
+    }
+    opened.applier.set_guard(guard);
+    Ok(())
+}
+
+fn skip_list_error(directory: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+    |source| StartError::File { path: directory.join(poison::SKIP_LIST), source }
+}
+
 fn create_directory(path: &Path) -> Result<(), StartError> {
-    std::fs::create_dir_all(path).map_err(|source| StartError::File { path: path.to_owned(), source })
+    berth_durable::create_private_dir(path)
+        .map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
 fn create_marker(path: &Path) -> Result<(), StartError> {
-    let created = OpenOptions::new().write(true).create(true).truncate(false).open(path);
-    let failed = |source| StartError::File { path: path.to_owned(), source };
-    created.and_then(|file| file.sync_all()).map_err(failed)
+    let created = if path.exists() { Ok(()) } else { berth_durable::write_private_file(path, &[]) };
+    created.map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
 fn open_backend<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result<B, StartError> {
@@ -261,6 +291,8 @@ pub enum StartError {
     /// raft-rs rejected the recovered state.
     #[error(transparent)]
     Driver(#[from] driver::StartError),
+    #[error("cannot get the address of the peer listener")]
+    Listener(#[source] std::io::Error),
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
     #[error("cannot use the TLS certificates for peer connections")]

@@ -1,6 +1,9 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
 
+pub(super) mod masking;
+
 use std::pin::pin;
+use std::time::Duration;
 
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
@@ -18,13 +21,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
+use super::operator::join::{presented_certificate, record_certificate};
 use super::{Api, ReplyStream, Subsystems};
+use crate::auth::certificates::NodeCredential;
 use crate::auth::{ConnectionSecurity, Identity, Resource};
 use crate::leader::redirect_to_leader;
 use crate::raft_log::{Log, run_logging};
+use masking::{Masks, ReportMasker};
 
 /// Maximum number of exec input messages queued for the node.
 const INPUT_QUEUE_MAX: usize = 16;
+/// A session is closed if it has not sent its `Hello` within this time.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An agent with a certificate may act only for the node that the certificate names.
 fn may_act_for(subject: Option<&Identity>, node: &str) -> bool {
@@ -53,6 +61,7 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<agent::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
+        let presented = presented_certificate(&request).and_then(NodeCredential::of);
         let (admitted, mut inbound) = self.auth.admit(request, |_| Resource::Cluster)?;
         let subject = admitted.certificate().cloned();
         let known = (!admitted.is_anonymous()).then(|| admitted.server.known_agents.clone());
@@ -62,19 +71,31 @@ impl Agents for Api {
             let redirect = redirect_to_leader(node.identity().member, &node.status().borrow(), address);
             return Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(redirect)]))));
         }
+        if let Some(node) = presented.filter(|_| subject.is_some()) {
+            record_certificate(&admitted, &node).await?;
+        }
         let connection = connections.open().await;
         let sender = connection.sender();
         let stop = tasks.child_token();
         let mut revoked = admitted.revoked();
+        let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone(), subject.clone());
         // Use a root span, because a session outlives the request that opens it.
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
         let mut pending_span = Some(span.clone());
         let receive = async move {
             let (mut _known, mut stopped) = (None, pin!(stop.cancelled()));
+            let mut hello_timeout = pin!(tokio::time::sleep(HELLO_TIMEOUT));
             loop {
                 tokio::select! {
                     () = &mut stopped => break,
                     () = &mut revoked => break,
+                    () = &mut hello_timeout, if pending_span.is_some() => break,
+                    masked = masker.next() => {
+                        let Some(message) = masked else { break };
+                        if !sender.send(message).await {
+                            break;
+                        }
+                    }
                     message = inbound.next() => match message {
                         Some(Ok(message)) => {
                             if let Some(from_agent::Message::Hello(hello)) = &message.message {
@@ -91,7 +112,7 @@ impl Agents for Api {
                                 }
                                 _known = known.as_ref().map(|known| known.register(&hello.node));
                             }
-                            if !sender.send(message).await {
+                            if let Some(message) = masker.filter(message) && !sender.send(message).await {
                                 break;
                             }
                         }
@@ -106,6 +127,7 @@ impl Agents for Api {
         tasks.spawn("agent-session", OnFailure::Log, receive.instrument(span.clone()));
         let log = log.clone();
         let sent = ReceiverStream::new(connection.messages)
+            .flat_map(|batch| futures_util::stream::iter(batch.messages))
             .inspect(move |message| log_assignments(&span, &log, message));
         Ok(Response::new(Box::pin(sent.map(Ok))))
     }
@@ -151,13 +173,12 @@ impl Agents for Api {
     ) -> Result<Response<agent::SecretsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.require_encryption()?;
-        let Subsystems { log, vault, .. } = admitted.server;
-        let state = &log.latest().state;
+        // A server that is cut off from the leader must not hand out secrets by an outdated binding.
+        let (vault, state) = (&admitted.server.vault, &admitted.read(false).await?.state);
         let handle = AttemptHandle(request.attempt);
         let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live());
         let attempt =
             attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
-        let node = state.tables().nodes.get(attempt.node).map(|node| node.name.as_str());
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
         // server's user are exempt.
         let is_authenticated =
@@ -168,10 +189,14 @@ impl Agents for Api {
                  `berth operator join-token agent`",
             ));
         }
-        if !node.is_some_and(|node| may_act_for(admitted.certificate(), node)) {
+        let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
+        // A replaced node has passed its name, and thus the certificate, on to another host.
+        if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
             return Err(Status::permission_denied("the attempt is assigned to a different node"));
         }
-        let step = state.step_of_attempt(handle);
+        if !state.may_run_on(state.tenant_of_step(step), node) {
+            return Err(Status::permission_denied("the node is bound to other tenants"));
+        }
         let tenant = &state.tenant(state.tenant_of_step(step)).name;
         let vault = vault
             .as_ref()
@@ -213,9 +238,13 @@ impl Agents for Api {
             let traces: Result<Vec<RecoveredAttempt>, _> =
                 part.attempts.iter().map(|bytes| stored::read(bytes)).collect();
             let traces = traces.map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let bounded = |trace: RecoveredAttempt| RecoveredAttempt {
-                update: trace.update.map(report::bounded),
-                ..trace
+            let mut masks = admitted.server.vault.as_deref().map(|vault| Masks::new(state, vault));
+            let bounded = move |trace: RecoveredAttempt| {
+                let mut update = trace.update.map(report::bounded);
+                if let Some((masks, update)) = masks.as_mut().zip(update.as_mut()) {
+                    masks.mask_recovered(&trace.labels, update);
+                }
+                RecoveredAttempt { update, ..trace }
             };
             let (traces, volumes) =
                 (traces.into_iter().map(bounded).collect(), part.last.then_some(part.volumes));

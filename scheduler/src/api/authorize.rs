@@ -11,9 +11,10 @@ use berth_proto::v1::ErrorCode;
 use berth_tls::Credentials;
 use berth_types::command::Command;
 use berth_types::command::reply::Reply;
-use berth_types::id::RequestId;
+use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::AuditEvent;
 use futures_util::future::BoxFuture;
+use ring::digest::{SHA256, digest};
 use tonic::{Request, Status};
 use tracing::Span;
 use tracing::field::display;
@@ -21,9 +22,11 @@ use tracing::field::display;
 use super::tasks::broker::ExecBroker;
 use super::{error_status, failed};
 use crate::auth::known_agents::KnownAgents;
+use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
 use crate::auth::{
-    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, authorize, check_role,
+    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
+    check_role,
 };
 use crate::leader::runner::Connections;
 use crate::logs::TaskLogs;
@@ -62,6 +65,21 @@ impl Authorizer {
             .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
         span.record("caller", &grant.caller().subject);
         Ok((Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() }, request.into_inner()))
+    }
+
+    /// Returns the single sign-on subsystem, which requests use before they are authorized.
+    pub(super) fn sso(&self) -> Result<&Sso, Status> {
+        let message = "cannot sign in: this server has no single sign-on; log in with a token, or ask an operator to \
+                       configure `server.sso`";
+        self.0.sso.as_ref().ok_or_else(|| error_status(ErrorCode::NotReady, message))
+    }
+
+    /// Authorizes the creation of the token for a user whom the identity provider has authenticated.
+    pub(super) fn admit_sign_in(&self, sign_in: &SignIn, from: String) -> Result<Authorized<'_>, Status> {
+        let issuer = Caller { from, ..Caller::new(sign_in.subject.clone(), Scope::Everything, Role::Admin) };
+        let grant = authorize(&issuer, Action::Manage, Resource::within(&sign_in.tenant))
+            .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
+        Ok(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
 
     /// Authorizes a request that has a signature instead of credentials. If `is_signed` accepts the
@@ -114,6 +132,11 @@ impl Authorized<'_> {
         self.grant.caller().certificate.as_ref()
     }
 
+    /// Returns the hash of the caller's token.
+    pub(super) fn token(&self) -> Option<TokenHash> {
+        self.grant.caller().token
+    }
+
     pub(super) fn security(&self) -> ConnectionSecurity {
         self.grant.caller().security
     }
@@ -153,10 +176,10 @@ impl Authorized<'_> {
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let is_valid = || {
-                let (view, now) = (log.latest(), log.time().time);
+                let view = log.latest();
                 let token = view.state.tables().tokens.get(&token);
                 let scope = token
-                    .filter(|token| token.expires.is_none_or(|at| at > now))
+                    .filter(|token| !log.is_token_expired(&view.state, token))
                     .map(|token| Scope::of(&view.state, token.tenant));
                 scope.is_some_and(|scope| granted.names().all(|name| scope.includes(name)))
             };
@@ -181,6 +204,14 @@ impl Authorized<'_> {
         }
     }
 
+    /// Returns the key under which the state caches the reply to the caller's request. Each tenant has its own key
+    /// space, so that it cannot block another's requests by using their keys first.
+    pub(super) fn scoped_key(&self, key: RequestId) -> RequestId {
+        let Some(tenant) = self.caller_scope().top() else { return key };
+        let hash = digest(&SHA256, &[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat());
+        RequestId(u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+    }
+
     /// Proposes a command on behalf of the caller and waits for its reply.
     pub(super) async fn write(
         &self,
@@ -189,6 +220,7 @@ impl Authorized<'_> {
     ) -> Result<(u64, Reply), Status> {
         let span = Span::current();
         span.record("key", key.map(display));
+        let key = key.map(|key| self.scoped_key(key));
         let written = self.grant.write(&self.server.log, self.deadlines, key, command).await;
         let (index, reply) = written.map_err(|error| failed(&error))?;
         span.record("run", run_logging::run_of_reply(&reply).map(display));
@@ -220,6 +252,8 @@ pub struct Subsystems {
     pub connections: Connections,
     /// Connected agents that have authenticated.
     pub known_agents: KnownAgents,
+    pub token_use: TokenUse,
+    pub sso: Option<Sso>,
     pub hub: LogHub,
     pub task_logs: TaskLogs,
     pub exec_broker: ExecBroker,

@@ -1,8 +1,10 @@
 //! The `Operator` service: status, membership and cluster settings. Its submodules serve the other administrative services.
 
-mod join;
+pub(super) mod join;
+mod keys;
 mod notifications;
 mod recovery;
+mod reset_clock;
 mod upgrades;
 
 use std::sync::atomic::Ordering;
@@ -98,6 +100,7 @@ impl Operator for Api {
                 role: admitted.server.role(member.id, member.suffrage).into(),
                 match_index: is_self.map(|()| view.applied.index).or(known),
                 reachable: is_self.map(|()| true).or(peer.map(|peer| peer.live)),
+                healthy: is_self.map(|()| true).or(peer.map(|peer| peer.healthy)),
                 client_address: if member.id == own {
                     server.address.clone()
                 } else {
@@ -193,6 +196,16 @@ impl Operator for Api {
         Ok(Response::new(v1::SetRetentionReply { index }))
     }
 
+    async fn set_state_memory(
+        &self,
+        request: Request<v1::SetStateMemoryRequest>,
+    ) -> Result<Response<v1::SetStateMemoryReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let command = Command::SetStateMemory { bytes: request.bytes };
+        let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
+        Ok(Response::new(v1::SetStateMemoryReply { index }))
+    }
+
     async fn set_user_ids(
         &self,
         request: Request<v1::SetUserIdsRequest>,
@@ -202,6 +215,14 @@ impl Operator for Api {
         let command = Command::SetUserIds(UserIds { first, count });
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetUserIdsReply { index }))
+    }
+
+    async fn reset_clock(
+        &self,
+        request: Request<v1::ResetClockRequest>,
+    ) -> Result<Response<v1::ResetClockReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        reset_clock::reset(&admitted).await.map(Response::new)
     }
 
     async fn require_auth(
@@ -273,6 +294,7 @@ impl Operator for Api {
         let others = [
             (AlarmKind::AwaitingResume, restored),
             (AlarmKind::ClockSkew, clock),
+            (AlarmKind::TimeAhead, log.time_ahead_alarm()),
             (AlarmKind::DiskLow, disk),
             (AlarmKind::AuthDisabled, auth_disabled),
         ];
@@ -305,10 +327,12 @@ impl Operator for Api {
             maintenance_until_ms: header
                 .maintenance
                 .map(|hold| hold.until)
-                .filter(|until| *until > log.time().time.max(view.state.time()))
+                .filter(|until| *until > log.clocks().cluster_time(&view.state))
                 .map(|until| until.0),
             stop_after_s: header.stop_after_s,
             retention: Some(retention(&view.state)),
+            state_memory_bytes: view.state.state_memory(),
+            state_memory_used_bytes: view.state.state_memory_used(),
             user_ids: Some(user_ids(&view.state)),
         }))
     }
@@ -360,7 +384,7 @@ fn retention(state: &State) -> v1::RetentionView {
         succeeded_ms: retention.succeeded.0,
         failed_ms: retention.failed.0,
         bytes: retention.bytes,
-        used_bytes: state.index().history.total().bytes,
+        used_bytes: state.finished_run_memory(),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Authentication: identifies a caller by bearer token, client certificate or Unix user.
 
 use std::fmt;
-use std::sync::Arc;
 
 use berth_proto::bearer;
 use berth_proto::convert::status::detail;
@@ -9,10 +8,10 @@ use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_state::State;
 use berth_tls::PeerInfo;
 use berth_types::model::{Role, Token};
-use berth_types::time::Timestamp;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 
+use super::certificates::Revocable;
 use super::{Caller, Identity, Peer, Scope};
 use crate::raft_log::Log;
 
@@ -62,19 +61,42 @@ pub enum AuthError {
     Plaintext,
     #[error("this server was removed from the cluster")]
     Removed,
+    #[error(
+        "this node was removed or its certificate was revoked; reinstate it with `berth node admit NAME`, or \
+         restart its agent with a token from `berth operator join-token agent --node NAME`"
+    )]
+    Revoked,
+    #[error(
+        "another host has a newer certificate for this node name; choose a different --name, or restart the agent \
+         with a token from `berth operator join-token agent --node NAME`"
+    )]
+    Superseded,
+    #[error(
+        "this node's certificate has expired; restart its agent with a new join token from `berth operator \
+         join-token agent`"
+    )]
+    Expired,
+    #[error(
+        "the cluster has no record of this node's certificate; restart its agent with a token from `berth operator \
+         join-token agent`"
+    )]
+    UnknownCertificate,
     /// The token may be too new to have been replicated to this server.
     #[error("this server does not know the token yet; try the leader")]
     StaleState,
 }
 
 impl AuthError {
-    pub(super) fn detail(self) -> ErrorDetail {
+    pub(crate) fn detail(self) -> ErrorDetail {
         let code = match self {
             AuthError::NoToken
             | AuthError::LocalUser(_)
             | AuthError::InvalidToken
             | AuthError::Plaintext
-            | AuthError::Removed => ErrorCode::Token,
+            | AuthError::Removed
+            | AuthError::Expired
+            | AuthError::UnknownCertificate => ErrorCode::Token,
+            AuthError::Revoked | AuthError::Superseded => ErrorCode::Revoked,
             AuthError::StaleState => ErrorCode::NotLeader,
         };
         detail(code, self.to_string())
@@ -103,7 +125,6 @@ impl Identify for AllowAll {
 #[derive(Debug, Clone)]
 pub struct Authenticator {
     log: Log,
-    own_user: u32,
     insecure: bool,
 }
 
@@ -111,7 +132,7 @@ impl Authenticator {
     /// Creates the authenticator. If `insecure` is set, every caller has full access until an operator runs
     /// `berth operator require-auth`.
     pub fn new(log: Log, insecure: bool) -> Authenticator {
-        Authenticator { log, own_user: nix::unistd::geteuid().as_raw(), insecure }
+        Authenticator { log, insecure }
     }
 }
 
@@ -137,14 +158,11 @@ impl Authenticator {
             return match from {
                 // Requests relayed by the web UI never inherit the server's privileges.
                 _ if headers.contains_key(bearer::RELAYED_HEADER) => Err(AuthError::NoToken),
-                Peer::Local { user } if user == 0 || user == self.own_user => Ok(operator(user_name(user))),
+                Peer::Local { user } if is_privileged(user) => Ok(operator(user_name(user))),
                 Peer::Local { user } => Err(AuthError::LocalUser(user)),
-                Peer::Remote(PeerInfo { identity: Some(identity), .. }) => {
-                    let members = Arc::clone(&self.log.node().status().borrow().membership);
-                    match identity {
-                        Identity::Server(member) if members.was_removed(member) => Err(AuthError::Removed),
-                        identity => Ok(caller_from_certificate(identity, headers)),
-                    }
+                Peer::Remote(PeerInfo { certificate: Some(certificate), .. }) => {
+                    Revocable::of(&certificate)?.check(&self.log)?;
+                    Ok(caller_from_certificate(certificate.identity, headers))
                 }
                 Peer::Remote(_) => Err(AuthError::NoToken),
             };
@@ -155,10 +173,8 @@ impl Authenticator {
         let hash = header.to_str().ok().and_then(bearer::hash_from_header).ok_or(AuthError::InvalidToken)?;
         let view = self.log.latest();
         match view.state.tables().tokens.get(&hash) {
-            Some(token) => {
-                let caller = caller_from_token(&view.state, token, self.log.time().time)?;
-                Ok(Caller { token: Some(hash), ..caller })
-            }
+            Some(token) if self.log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
+            Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
             None if self.log.is_leader() => Err(AuthError::InvalidToken),
             None => Err(AuthError::StaleState),
         }
@@ -174,11 +190,9 @@ fn caller_from_certificate(identity: Identity, headers: &HeaderMap) -> Caller {
     Caller { role, certificate: Some(identity), ..operator(subject) }
 }
 
-fn caller_from_token(state: &State, token: &Token, now: Timestamp) -> Result<Caller, AuthError> {
-    if token.expires.is_some_and(|at| at <= now) {
-        return Err(AuthError::InvalidToken);
-    }
-    Ok(Caller::new(state.token_name(token.tenant, &token.name), Scope::of(state, token.tenant), token.role))
+fn caller_from_token(state: &State, token: &Token) -> Caller {
+    let subject = token.user.clone().unwrap_or_else(|| state.token_name(token.tenant, &token.name));
+    Caller::new(subject, Scope::of(state, token.tenant), token.role)
 }
 
 fn operator(subject: String) -> Caller {
@@ -189,6 +203,11 @@ fn operator(subject: String) -> Caller {
 fn declared_name(headers: &HeaderMap) -> Option<&str> {
     let name = headers.get(ACTOR_HEADER)?.to_str().ok()?;
     (!name.is_empty() && name.len() <= NAME_BYTES_MAX).then_some(name)
+}
+
+/// Returns whether a local user is an operator on the Unix socket.
+pub(super) fn is_privileged(user: u32) -> bool {
+    user == 0 || user == nix::unistd::geteuid().as_raw()
 }
 
 pub(super) fn user_name(user: u32) -> String {
@@ -205,7 +224,7 @@ mod tests {
             let headers = [(http::HeaderName::from_static(ACTOR_HEADER), name.parse().unwrap())];
             let headers = headers.into_iter().collect();
             let address = Some("10.0.0.1:7".parse().unwrap());
-            let from = Peer::Remote(PeerInfo { address, identity: None, encrypted: false });
+            let from = Peer::Remote(PeerInfo { address, certificate: None, encrypted: false });
             AllowAll.identify(&headers, from).unwrap().subject
         };
         assert_eq!(subject("ann"), "ann");

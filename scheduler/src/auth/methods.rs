@@ -48,9 +48,15 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Tokens/Revoke", Action::Manage),
     ("berth.v1.Tokens/WhoAmI", Action::Read),
     ("berth.v1.Audit/List", Action::Manage),
-    ("berth.v1.Join/JoinNode", Action::Serve),
-    ("berth.v1.Join/JoinServer", Action::Join),
+    ("berth.v1.Join/JoinNode", Action::JoinNode),
+    ("berth.v1.Join/RenewNode", Action::Serve),
+    ("berth.v1.Join/JoinServer", Action::JoinServer),
     ("berth.v1.Join/ServerKeys", Action::Operate),
+    ("berth.v1.Keys/Status", Action::Read),
+    ("berth.v1.Keys/RotateAuthority", Action::Operate),
+    ("berth.v1.Keys/RetireAuthorities", Action::Operate),
+    ("berth.v1.Keys/RotateSecretsKey", Action::Operate),
+    ("berth.v1.Keys/ReencryptSecrets", Action::Operate),
     ("berth.v1.Secrets/Set", Action::Submit),
     ("berth.v1.Secrets/List", Action::Read),
     ("berth.v1.Secrets/Delete", Action::Submit),
@@ -64,6 +70,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Nodes/Undrain", Action::Operate),
     ("berth.v1.Nodes/Remove", Action::Operate),
     ("berth.v1.Nodes/Admit", Action::Operate),
+    ("berth.v1.Nodes/Revoke", Action::Operate),
+    ("berth.v1.Nodes/Bind", Action::Operate),
     ("berth.v1.Pools/Apply", Action::Operate),
     ("berth.v1.Pools/List", Action::Read),
     ("berth.v1.Pools/Get", Action::Read),
@@ -73,7 +81,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.LogSegments/List", Action::Operate),
     ("berth.v1.LogSegments/Read", Action::Operate),
     ("berth.v1.Tasks/Exec", Action::Submit),
-    ("berth.v1.Tasks/ReadFiles", Action::Read),
+    // A task can write its secrets to its files, which are not masked.
+    ("berth.v1.Tasks/ReadFiles", Action::Submit),
     ("berth.v1.Tasks/Usage", Action::Read),
     ("berth.v1.Recovery/SaveSnapshot", Action::Operate),
     ("berth.v1.Recovery/PlanResume", Action::Operate),
@@ -89,7 +98,9 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Operator/SetMaintenance", Action::Operate),
     ("berth.v1.Operator/SetStopAfter", Action::Operate),
     ("berth.v1.Operator/SetRetention", Action::Operate),
+    ("berth.v1.Operator/SetStateMemory", Action::Operate),
     ("berth.v1.Operator/SetUserIds", Action::Operate),
+    ("berth.v1.Operator/ResetClock", Action::Operate),
     ("berth.v1.Operator/RequireAuth", Action::Operate),
     ("berth.agent.v1.Agents/Session", Action::Serve),
     ("berth.agent.v1.Agents/Logs", Action::Serve),
@@ -109,8 +120,9 @@ const PUBLIC: &[&str] = &[
     "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
-/// A method that authenticates by request signature, which its handler verifies.
-const SIGNED: &str = "berth.v1.Events/EmitSigned";
+/// Methods whose handlers authenticate the caller, by a request signature or through the identity provider.
+const SELF_AUTHENTICATING: &[&str] =
+    &["berth.v1.Events/EmitSigned", "berth.v1.Sso/Begin", "berth.v1.Sso/Finish"];
 
 /// The access rule of a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +139,9 @@ pub(crate) fn access_rule(path: &str) -> Option<AccessRule> {
     // Most names differ in length, so a linear search is cheaper than hashing.
     let action =
         METHODS.iter().find(|(known, _)| *known == name).map(|(_, action)| AccessRule::Action(*action));
-    action.or_else(|| (name == SIGNED || PUBLIC.contains(&name)).then_some(AccessRule::Public))
+    action.or_else(|| {
+        (SELF_AUTHENTICATING.contains(&name) || PUBLIC.contains(&name)).then_some(AccessRule::Public)
+    })
 }
 
 #[cfg(test)]
@@ -147,8 +161,12 @@ mod tests {
             })
         });
         let served: BTreeSet<String> = methods.collect();
-        let known: BTreeSet<String> =
-            METHODS.iter().map(|(name, _)| *name).chain([SIGNED]).map(str::to_owned).collect();
+        let known: BTreeSet<String> = METHODS
+            .iter()
+            .map(|(name, _)| *name)
+            .chain(SELF_AUTHENTICATING.iter().copied())
+            .map(str::to_owned)
+            .collect();
         assert_eq!(served, known);
     }
 

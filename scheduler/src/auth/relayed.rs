@@ -7,12 +7,19 @@ use http::HeaderMap;
 
 use super::{ConnectionSecurity, Identity, Peer};
 
-/// Returns a request's client address and connection security.
-pub(super) fn source(headers: &HeaderMap, peer: &Peer) -> (String, ConnectionSecurity) {
+/// Where a request came from. The auth middleware adds this to every request.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    /// The client's address, `local` for the Unix socket, or empty if unknown.
+    pub(crate) from: String,
+    pub(crate) security: ConnectionSecurity,
+}
+
+pub(super) fn source(headers: &HeaderMap, peer: &Peer) -> Source {
     let claim = headers.get(RELAYED_HEADER).filter(|_| may_relay(peer));
     match claim.and_then(|address| address.to_str().ok()?.parse::<IpAddr>().ok()) {
-        Some(address) => (address.to_string(), ConnectionSecurity::Private),
-        None => (peer.address(), peer.security()),
+        Some(address) => Source { from: address.to_string(), security: ConnectionSecurity::Private },
+        None => Source { from: peer.address(), security: peer.security() },
     }
 }
 
@@ -24,16 +31,16 @@ pub(super) fn strip_untrusted_header(headers: &mut HeaderMap, peer: &Peer) {
     }
 }
 
-fn may_relay(peer: &Peer) -> bool {
+pub(super) fn may_relay(peer: &Peer) -> bool {
     match peer {
         Peer::Local { user } => *user == nix::unistd::geteuid().as_raw(),
-        Peer::Remote(remote) => matches!(remote.identity, Some(Identity::Server(_))),
+        Peer::Remote(remote) => matches!(remote.identity(), Some(Identity::Server(_))),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use berth_tls::PeerInfo;
+    use berth_tls::{Certificate, Fingerprint, PeerInfo};
 
     use super::*;
 
@@ -42,8 +49,11 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(RELAYED_HEADER, "10.9.9.9".parse().unwrap());
         let own = nix::unistd::geteuid().as_raw();
-        let remote_peer = |who| {
-            Peer::Remote(PeerInfo { address: "10.0.0.1:7".parse().ok(), identity: who, encrypted: true })
+        let remote_peer = |who: Option<Identity>| {
+            let (issuer, expires) = (Fingerprint(0), std::time::SystemTime::UNIX_EPOCH);
+            let certificate =
+                who.map(|identity| Certificate { identity, issuer, expires, claims: Vec::new() });
+            Peer::Remote(PeerInfo { address: "10.0.0.1:7".parse().ok(), certificate, encrypted: true })
         };
         for (peer, recorded) in [
             (Peer::Local { user: own }, "10.9.9.9"),
@@ -52,7 +62,7 @@ mod tests {
             (remote_peer(Some(Identity::Node("n1".to_owned()))), "10.0.0.1"),
             (remote_peer(None), "10.0.0.1"),
         ] {
-            assert_eq!(source(&headers, &peer).0, recorded, "{peer:?}");
+            assert_eq!(source(&headers, &peer).from, recorded, "{peer:?}");
         }
         strip_untrusted_header(&mut headers, &Peer::Local { user: own + 1 });
         assert!(headers.is_empty());

@@ -1,28 +1,32 @@
 //! Encrypts tenants' secrets (ChaCha20-Poly1305) before they enter the Raft log, and decrypts them for the nodes that
 //! run their tasks.
 
+mod matchers;
 mod values;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{fmt, iter};
 
 use berth_logstore::text;
 use berth_state::State;
-use berth_tls::Credentials;
-use berth_types::id::RunHandle;
+use berth_tls::{Credentials, LiveKeys, SecretsKey};
+use berth_types::assignment::SECRET_BYTES_MAX;
+use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::upload::Bytes;
 use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
 use crate::raft_log::audit;
+use matchers::{Matchers, TENANT_BYTES_MAX};
 use values::SecretMatcher;
 
-/// Holds the key that encrypts tenants' secrets. All servers in the cluster share it.
+/// Uses the keys that encrypt tenants' secrets. All servers in the cluster share them.
 pub struct Vault {
-    key: LessSafeKey,
-    nonces: hmac::Key,
+    keys: LiveKeys,
+    matchers: Matchers,
 }
 
 impl fmt::Debug for Vault {
@@ -34,15 +38,15 @@ impl fmt::Debug for Vault {
 impl Vault {
     /// Creates a vault from the server's credentials. Returns `None` if they include no encryption key.
     pub fn new(keys: &Credentials) -> Option<Vault> {
-        let secret = keys.secrets_key()?;
-        let key = UnboundKey::new(&CHACHA20_POLY1305, secret).ok()?;
-        Some(Vault { key: LessSafeKey::new(key), nonces: hmac::Key::new(hmac::HMAC_SHA256, secret) })
+        keys.keyring().secrets_key().map(|_| Vault { keys: keys.live(), matchers: Matchers::default() })
     }
 
     /// Encrypts a value. The nonce is derived from the inputs, including the idempotency key `request`, so
     /// that a retry on another server produces the same ciphertext and is recognized as a duplicate.
     pub(crate) fn encrypt(&self, tenant: &str, name: &str, value: &str, request: &[u8]) -> Bytes {
-        let mut mac = hmac::Context::with_key(&self.nonces);
+        let keyring = self.keys.keyring();
+        let key = keyring.secrets_key().expect("a server's keyring always has a secrets key");
+        let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in [tenant.as_bytes(), name.as_bytes(), value.as_bytes(), request] {
             mac.update(&(part.len() as u64).to_le_bytes());
             mac.update(part);
@@ -51,19 +55,22 @@ impl Vault {
         nonce.copy_from_slice(&mac.sign().as_ref()[..NONCE_LEN]);
         let mut sealed = value.as_bytes().to_vec();
         let aad = Aad::from(associated_data(tenant, name));
-        self.key
+        cipher(key)
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
             .expect("secrets are far below the cipher's size limit");
         Bytes([&nonce[..], &sealed].concat())
     }
 
     fn decrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
-        let (nonce, sealed) = sealed.0.split_at_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut value = sealed.to_vec();
-        let value =
-            self.key.open_in_place(nonce, Aad::from(associated_data(tenant, name)), &mut value).ok()?;
-        String::from_utf8(value.to_vec()).ok()
+        self.keys.keyring().secrets_keys().find_map(|key| open(key, tenant, name, sealed))
+    }
+
+    /// Encrypts a value with the current key. Returns `None` if it already is, or if no key decrypts it.
+    pub(crate) fn reencrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<Bytes> {
+        if open(self.keys.keyring().secrets_key()?, tenant, name, sealed).is_some() {
+            return None;
+        }
+        Some(self.encrypt(tenant, name, &self.decrypt(tenant, name, sealed)?, &sealed.0))
     }
 
     /// Returns a connection's non-secret settings: the `name=value` lines before the blank line that precedes
@@ -74,6 +81,7 @@ impl Vault {
         let lines = text.lines().take_while(|line| !line.is_empty());
         lines
             .filter_map(|line| line.split_once('='))
+            .filter(|(name, value)| is_displayable(name, value))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
     }
@@ -81,7 +89,8 @@ impl Vault {
     /// Decrypts a tenant's secrets and returns `(name, value)` pairs.
     ///
     /// # Errors
-    /// Returns a message that names the first missing secret.
+    /// Returns a message if a secret is missing, or if the values exceed [`SECRET_BYTES_MAX`] in total. A name
+    /// counts each time that it occurs, because the node copies its value for each use.
     pub(crate) fn values(
         &self,
         state: &State,
@@ -93,19 +102,49 @@ impl Vault {
             let secret = state.tables().secrets.get(&(handle?, name.to_owned()))?;
             self.decrypt(tenant, name, &secret.ciphertext)
         };
-        let pair = |name: &str| {
+        let required = |name: &str| {
             let missing = || {
                 format!("tenant `{tenant}` has no secret `{name}`; run `berth secret set {name}` to add it")
             };
-            value(name).map(|value| (name.to_owned(), value)).ok_or_else(missing)
+            value(name).ok_or_else(missing)
         };
-        names.map(|name| pair(&name)).collect()
+        let (mut values, mut bytes) = (BTreeMap::new(), 0);
+        for name in names {
+            bytes += match values.entry(name) {
+                Entry::Occupied(known) => String::len(known.get()),
+                Entry::Vacant(new) => {
+                    let value = required(new.key())?;
+                    new.insert(value).len()
+                }
+            };
+            if bytes > SECRET_BYTES_MAX {
+                return Err(format!(
+                    "the task's secrets exceed {SECRET_BYTES_MAX} bytes in total, counting every use; use \
+                     fewer or smaller secrets"
+                ));
+            }
+        }
+        Ok(values.into_iter().collect())
     }
 }
 
+fn cipher(key: &SecretsKey) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has the cipher's length"))
+}
+
+/// Decrypts a value. Returns `None` if it was encrypted with another key, or for another tenant or name.
+fn open(key: &SecretsKey, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
+    let (nonce, sealed) = sealed.0.split_at_checked(NONCE_LEN)?;
+    let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+    let mut value = sealed.to_vec();
+    let value =
+        cipher(key).open_in_place(nonce, Aad::from(associated_data(tenant, name)), &mut value).ok()?;
+    String::from_utf8(value.to_vec()).ok()
+}
+
 /// Returns the secrets of all tasks in a run. The tasks share files, so each can print the others' secrets.
-fn secrets_of(state: &State, run: RunHandle) -> BTreeSet<String> {
-    state.spec(state.run(run).spec).tasks.iter().flat_map(|task| task.secrets()).collect()
+fn secrets_of(state: &State, spec: SpecHandle) -> BTreeSet<String> {
+    state.spec(spec).tasks.iter().flat_map(|task| task.secrets()).collect()
 }
 
 /// The AEAD associated data, which binds a ciphertext to its tenant and name.
@@ -116,7 +155,8 @@ fn associated_data(tenant: &str, name: &str) -> Vec<u8> {
 /// Masks secret values in task output. Each byte becomes an asterisk, so log offsets are preserved.
 #[derive(Clone, Default)]
 pub(crate) struct Mask {
-    values: Arc<SecretMatcher>,
+    /// Empty only in the default mask.
+    values: Arc<OnceLock<SecretMatcher>>,
     /// The most recently emitted bytes, unmasked.
     emitted: Vec<u8>,
     /// Buffered bytes that may be the start of a secret.
@@ -126,18 +166,44 @@ pub(crate) struct Mask {
 impl Mask {
     /// Creates a mask for the secrets that a run's spec references.
     pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
-        let Some(vault) = vault else { return Mask::default() };
-        let owner = state.job(state.run(run).job).tenant;
+        let run = state.run(run);
+        vault
+            .map(|vault| Mask::of_spec(state, state.job(run.job).tenant, run.spec, vault))
+            .unwrap_or_default()
+    }
+
+    /// Like [`Mask::of`], for a mask that is kept while waiting for a client or a node. Returns `None` if the tenant's
+    /// masks already use its share of memory.
+    pub(crate) fn for_stream(state: &State, run: RunHandle, vault: Option<&Vault>) -> Option<Mask> {
+        let Some(vault) = vault else { return Some(Mask::default()) };
+        let run = state.run(run);
+        Mask::within(state, state.job(run.job).tenant, run.spec, vault, TENANT_BYTES_MAX)
+    }
+
+    /// Creates a mask for the secrets of `owner` that a spec references. It can be large, so keep only one at a time.
+    pub(crate) fn of_spec(state: &State, owner: TenantHandle, spec: SpecHandle, vault: &Vault) -> Mask {
+        Mask::within(state, owner, spec, vault, usize::MAX).expect("no total exceeds this limit")
+    }
+
+    fn within(
+        state: &State,
+        owner: TenantHandle,
+        spec: SpecHandle,
+        vault: &Vault,
+        bytes_max: usize,
+    ) -> Option<Mask> {
         let tenant = &state.tenant(owner).name;
         // Secrets that have since been deleted cannot be masked.
-        let known = secrets_of(state, run).into_iter().filter_map(|name| {
+        let known = secrets_of(state, spec).into_iter().filter_map(|name| {
             let secret = state.tables().secrets.get(&(owner, name.clone()))?;
             Some((name, secret))
         });
         let sealed = known.flat_map(|(name, secret)| {
             iter::once(&secret.ciphertext).chain(&secret.previous).map(move |sealed| (name.clone(), sealed))
         });
-        Mask::new(sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed)))
+        let values = sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed));
+        let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
+        Some(Mask { values, ..Mask::default() })
     }
 
     /// Returns `true` if every value that the run's secrets have had since `since` can still be masked. The
@@ -149,7 +215,7 @@ impl Mask {
         vault: Option<&Vault>,
     ) -> bool {
         let owner = state.job(state.run(run).job).tenant;
-        secrets_of(state, run).into_iter().all(|name| {
+        secrets_of(state, state.run(run).spec).into_iter().all(|name| {
             let changes =
                 || audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
             let secret = vault.and(state.tables().secrets.get(&(owner, name.clone())));
@@ -157,8 +223,13 @@ impl Mask {
         })
     }
 
+    #[cfg(test)]
     pub(crate) fn new(values: impl Iterator<Item = String>) -> Mask {
-        Mask { values: Arc::new(SecretMatcher::new(values)), ..Mask::default() }
+        Mask { values: Arc::new(OnceLock::from(SecretMatcher::new(values))), ..Mask::default() }
+    }
+
+    fn matcher(&self) -> &SecretMatcher {
+        self.values.get_or_init(SecretMatcher::default)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -168,8 +239,8 @@ impl Mask {
     /// Masks all secrets in `bytes`. Returns an offset at which the stream can safely be split, because it is
     /// not inside a secret or what could be the start of one.
     pub(crate) fn apply(&self, bytes: &mut [u8]) -> usize {
-        let mut cut = bytes.len() - self.values.partial_suffix_len(bytes);
-        for found in self.values.find(bytes) {
+        let mut cut = bytes.len() - self.matcher().partial_suffix_len(bytes);
+        for found in self.matcher().find(bytes) {
             if found.contains(&cut) {
                 cut = found.start;
             }
@@ -180,14 +251,21 @@ impl Mask {
         if !self.is_empty() && bytes.contains(&0x1b) {
             let offsets: Vec<usize> = text::visible(bytes).flatten().collect();
             let plain: Vec<u8> = offsets.iter().map(|at| bytes[*at]).collect();
-            self.values.find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
+            self.matcher().find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
         }
         cut
     }
 
+    /// Returns `text` with all secrets masked.
+    pub(crate) fn text(&self, text: &str) -> String {
+        let mut bytes = text.as_bytes().to_vec();
+        self.apply(&mut bytes);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
     /// Returns the number of preceding bytes needed to tell whether a byte is part of a secret.
     pub(crate) fn lookbehind(&self) -> usize {
-        self.values.lookbehind()
+        self.matcher().lookbehind()
     }
 
     /// Masks the next bytes of a stream. Returns the number of bytes that were buffered by earlier calls, and
@@ -196,7 +274,7 @@ impl Mask {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
         let before = self.buffered.len();
         self.buffered.extend_from_slice(bytes);
-        let retained = self.values.partial_suffix_len(&self.buffered);
+        let retained = self.matcher().partial_suffix_len(&self.buffered);
         (before, self.emit(self.buffered.len() - retained))
     }
 
@@ -219,9 +297,23 @@ impl Mask {
     }
 }
 
+/// Returns whether viewers may see a connection's setting. `berth connection set` rejects the others, but a
+/// connection can also be written as a plain secret, with a password in the wrong place.
+fn is_displayable(name: &str, value: &str) -> bool {
+    match name {
+        "kind" => true,
+        "endpoint" | "authority" => !value.contains(['@', '?']),
+        _ => berth_transfer_spec::connection::SETTINGS.iter().any(|setting| setting.name == name),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use berth_types::command::Command;
+    use berth_types::id::EntryId;
+
     use super::*;
+    use crate::raft_log::Request;
 
     #[test]
     fn ciphertext_is_bound_to_name_and_deterministic_per_request() {
@@ -235,6 +327,39 @@ mod tests {
         assert_eq!(vault.decrypt("other", "db", &sealed), None);
         let other = Vault::new(&Credentials::bootstrap(&dir.path().join("b"), 1).unwrap()).unwrap();
         assert_eq!(other.decrypt("acme", "db", &sealed), None);
+    }
+
+    #[test]
+    fn reencrypted_value_needs_the_new_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = Credentials::bootstrap(dir.path(), 1).unwrap();
+        let stolen = Vault::new(&Credentials::open(dir.path()).unwrap().unwrap()).unwrap();
+        let vault = Vault::new(&keys).unwrap();
+        let old = vault.encrypt("acme", "db", "geheim", &[1]);
+        keys.update_keyring(keys.keyring().stage_secrets_key().unwrap()).unwrap();
+        assert_eq!(vault.reencrypt("acme", "db", &old), None, "other servers may not have a staged key yet");
+        keys.update_keyring(keys.keyring().activate_secrets_key()).unwrap();
+        let new = vault.reencrypt("acme", "db", &old).unwrap();
+        for sealed in [&old, &new] {
+            assert_eq!(vault.decrypt("acme", "db", sealed).as_deref(), Some("geheim"));
+        }
+        assert_eq!(stolen.decrypt("acme", "db", &new), None);
+        assert_eq!(vault.reencrypt("acme", "db", &new), None);
+    }
+
+    #[test]
+    fn every_use_of_a_secret_counts_toward_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let vault = Vault::new(&Credentials::bootstrap(dir.path(), 1).unwrap()).unwrap();
+        let ciphertext = vault.encrypt("default", "a", &"x".repeat(64 << 10), &[1]);
+        let command =
+            Command::SetSecret { tenant: "default".into(), name: "a".into(), ciphertext, store: None };
+        let mut state = State::new();
+        let envelope = Request::from_leader(command).into_envelope(&state, 1, Timestamp(1));
+        berth_state::apply::apply(&mut state, EntryId { term: 1, index: 1 }, envelope);
+        let values = |uses| vault.values(&state, "default", iter::repeat_n("a".to_owned(), uses));
+        assert_eq!(values(16).unwrap().len(), 1);
+        assert!(values(17).unwrap_err().contains("counting every use"));
     }
 
     #[test]

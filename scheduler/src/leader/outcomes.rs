@@ -19,6 +19,7 @@ impl Leader {
         outcome: Result<(EntryId, Arc<Applied>), NotApplied>,
         now: Now,
     ) {
+        self.load.on_outcome(ticket);
         let Some(purpose) = self.proposed.remove(&ticket) else { return };
         match (purpose, outcome) {
             (Purpose::LeaderTask(task), outcome) => {
@@ -27,11 +28,18 @@ impl Leader {
             (Purpose::Registration(connection), Ok((entry, applied))) => {
                 self.on_registered(connection, entry, &applied.reply, now);
             }
-            (Purpose::Reports(connection, report), Ok((_, applied))) => {
+            (Purpose::Reports(connection, mut report), Ok((_, applied))) => {
                 self.on_reported(connection, report.epoch, &applied.reply);
+                // Reports that exceeded the entry's work budget continue in another entry.
+                if let Reply::Reported { up_to } = applied.reply {
+                    report.reports.retain(|report| report.sequence > up_to);
+                    if !report.reports.is_empty() && self.sessions.contains_key(&connection) {
+                        self.propose_reports(connection, report);
+                    }
+                }
             }
             (Purpose::Reports(connection, report), Err(NotApplied::Busy { retry_after })) => {
-                let until = Millis(now.monotonic.0 + retry_after.0);
+                let until = now.monotonic + retry_after;
                 if self.sessions.contains_key(&connection) {
                     self.delay(connection, *report, until);
                 }
@@ -55,7 +63,10 @@ impl Leader {
                     Action::Nothing
                 }
             }
-            Reply::Rejected(Rejection::Full { .. }) => Action::reject(Code::Full, "too many nodes"),
+            Reply::Rejected(Rejection::Full { .. }) => Action::reject(
+                Code::Full,
+                "too many nodes; remove some, or raise `berth operator state-memory`",
+            ),
             Reply::Rejected(rejection @ Rejection::NodeRemoved(_)) => Action::removed(&rejection.to_string()),
             other => Action::reject(Code::Invalid, &format!("the registration was rejected: {other:?}")),
         };

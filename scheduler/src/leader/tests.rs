@@ -40,7 +40,12 @@ impl Cluster {
     fn new() -> Cluster {
         let machine = ClusterStateMachine::new();
         let view = View::of(&machine, EntryId { term: 1, index: 0 });
-        let now = Now { time: Timestamp(1_000_000), monotonic: Millis(0), schedules_suspended: false };
+        let now = Now {
+            time: Timestamp(1_000_000),
+            lead: Millis(0),
+            monotonic: Millis(0),
+            schedules_suspended: false,
+        };
         let leader = Leader::new(Config::default(), CLUSTER, 1, Arc::new(view.clone()), now);
         Cluster {
             machine,
@@ -80,7 +85,7 @@ impl Cluster {
     fn apply(&mut self, request: Request) -> (EntryId, Arc<Applied>) {
         self.index += 1;
         let entry = EntryId { term: 1, index: self.index };
-        let bytes = request.into_envelope(self.machine.state(), 1, self.now.time).encode();
+        let bytes = request.into_envelope(self.machine.state(), 1, self.now.time + self.now.lead).encode();
         let applied = self.machine.apply(entry, &bytes).unwrap();
         self.view.extend(&self.machine, entry, &[(entry, Arc::clone(&applied))]);
         (entry, applied)
@@ -156,6 +161,18 @@ fn hello_gets_welcome_and_full_state() {
     assert!(matches!(welcome.message, Some(to_agent::Message::Welcome(_))));
     assert!(matches!(&desired.message, Some(to_agent::Message::Desired(set)) if set.full && !set.more));
     assert_eq!(welcome.fence.as_ref().unwrap().node_epoch, 1);
+}
+
+#[test]
+fn heartbeat_with_extreme_values_is_acknowledged() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    cluster.advance(1_000);
+    let applied = Some(agent::Generation { term: u64::MAX, index: u64::MAX });
+    let heartbeat =
+        agent::Heartbeat { boot_ms: u64::MAX, applied, time_ms: u64::MAX, maintenance_ms: u64::MAX };
+    cluster.send(1, from_agent::Message::Heartbeat(heartbeat));
+    assert!(matches!(cluster.sent.last().unwrap().1.message, Some(to_agent::Message::HeartbeatAck(_))));
 }
 
 #[test]
@@ -284,13 +301,13 @@ fn new_leader_waits_at_most_six_leases() {
 fn new_agent_process_gets_new_epoch() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
+    cluster.handle(Input::Closed(ConnectionId(1)));
     cluster.hello(2, |hello| {
         hello.epoch = 1;
         hello.incarnation = vec![2; 16].into();
     });
     let welcome = cluster.sent.iter().rfind(|(connection, _)| connection.0 == 2).unwrap();
     assert_eq!(welcome.1.fence.as_ref().unwrap().node_epoch, 2);
-    assert_eq!(cluster.rejection(1), Some(Code::Replaced));
 }
 
 /// Returns changed facts for the node of [`Cluster::hello`].
@@ -398,7 +415,7 @@ fn a_job(
 }
 
 #[test]
-fn clock_skew_suspends_schedules_until_cleared() {
+fn unmeasured_clock_suspends_schedules() {
     let mut cluster = Cluster::new();
     let request = Request {
         key: None,
@@ -429,7 +446,10 @@ fn timers_use_state_time_when_leader_clock_is_behind() {
     };
     cluster.apply(keyed(1));
     let behind = cluster.now;
-    cluster.skip(25 * 3_600_000);
+    // A single gap of more than a day would suspend retention.
+    cluster.skip(13 * 3_600_000);
+    cluster.apply_now(Command::Advance);
+    cluster.skip(12 * 3_600_000);
     cluster.apply(keyed(2));
     cluster.now = Now { monotonic: cluster.now.monotonic, ..behind };
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
@@ -702,7 +722,7 @@ fn maintenance_causes_no_delay_if_agent_saw_its_end_or_missed_its_start() {
 fn rejects_removed_node_until_admitted() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
-    let drain = Some(berth_types::command::DrainRequest { stop_after: None });
+    let drain = Some(berth_types::command::DrainRequest { stop_after: None, force: false });
     cluster.apply_now(Command::DrainNode { node: "n1".into(), drain });
     cluster.apply_now(Command::RemoveNode { node: "n1".into(), dead: false });
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
@@ -717,6 +737,28 @@ fn rejects_removed_node_until_admitted() {
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
     cluster.hello(4, |_| {});
     assert_eq!(cluster.rejection(4), None);
+}
+
+#[test]
+fn clone_is_rejected_until_the_first_agent_is_gone() {
+    let mut cluster = Cluster::new();
+    let process = |number| move |hello: &mut agent::Hello| hello.incarnation = vec![number; 16].into();
+    cluster.hello(1, process(1));
+    for connection in 2..12 {
+        cluster.hello(connection, process(2));
+        assert_eq!(cluster.rejection(connection), Some(Code::NameTaken));
+        cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
+        cluster.advance(1_000);
+    }
+    assert_eq!(cluster.rejection(1), None);
+    // The first host loses power, so its connection is never closed.
+    cluster.advance(5_000);
+    cluster.hello(12, process(2));
+    assert_eq!(cluster.rejection(12), None);
+    // An agent that is merely restarted does not have to wait.
+    cluster.handle(Input::Closed(ConnectionId(12)));
+    cluster.hello(13, process(3));
+    assert_eq!(cluster.rejection(13), None);
 }
 
 #[test]
@@ -738,4 +780,37 @@ fn agents_receive_server_addresses_on_change() {
         })
         .collect();
     assert_eq!(address_counts, [1, 2, 0]);
+}
+
+#[test]
+fn node_has_few_reports_in_flight_even_across_sessions() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    let report = |cluster: &mut Cluster| report_proposed(&cluster.leader.handle(report_input(), cluster.now));
+    let tickets: Vec<_> = (0..100).filter_map(|_| report(&mut cluster)).collect();
+    assert_eq!(tickets.len(), node_load::REPORTS_MAX);
+    cluster.handle(Input::Closed(ConnectionId(1)));
+    cluster.hello(1, |hello| hello.epoch = 1);
+    assert!(report(&mut cluster).is_none());
+    cluster.handle(Input::Outcome(tickets[0], Err(BUSY)));
+    cluster.skip(100);
+    assert!(report_proposed(&cluster.leader.handle(Input::Tick, cluster.now)).is_some());
+}
+
+#[test]
+fn unchanged_facts_are_not_proposed() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    (0..10).for_each(|_| cluster.send(1, changed_facts()));
+    assert_eq!((cluster.index, cluster.rejection(1)), (2, None));
+}
+
+#[test]
+fn node_that_registers_too_often_has_to_wait() {
+    let mut cluster = Cluster::new();
+    (1..=100).for_each(|connection| cluster.hello(connection, |_| {}));
+    assert_eq!((cluster.index, cluster.rejection(100)), (node_load::START_BURST, Some(Code::Closed)));
+    cluster.advance(500);
+    cluster.hello(101, |_| {});
+    assert_eq!(cluster.rejection(101), None);
 }

@@ -11,11 +11,12 @@ use berth_daemon::metrics::{Component, Counter};
 use berth_logstore::chunk::{FRAGMENT_BYTES_MAX, Fragment, Kind, Source, Weight};
 use berth_logstore::segment::RetentionGroup;
 use berth_proto::agent::{LogBatch, LogBatchReceipt, LogPart, LogParts, PartReceipt};
+use berth_proto::codec;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_state::State;
+use berth_types::id::{RunHandle, TenantHandle};
 use berth_types::time::Timestamp;
 use futures_util::future::join_all;
-use prost::Message;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
@@ -32,8 +33,8 @@ const BURST: Duration = Duration::from_secs(10);
 /// node resends them later. No secret is this long.
 const DEFERRED_BYTES_MAX: usize = 256 << 10;
 
-/// The time at which each tenant's token bucket is full again.
-type Buckets = BTreeMap<String, Instant>;
+/// The time at which each top-level tenant's token bucket is full again.
+type Buckets = BTreeMap<TenantHandle, Instant>;
 
 #[derive(Debug)]
 pub(crate) struct Intake {
@@ -115,11 +116,11 @@ impl Intake {
         buckets: &mut Buckets,
         now: Timestamp,
     ) -> Option<(BTreeMap<String, TenantParts>, Vec<PartReceipt>)> {
-        let LogParts { parts } =
-            LogParts::decode(&zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?[..]).ok()?;
+        let encoded = zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?;
+        let LogParts { parts } = codec::decode(encoded.into()).ok()?;
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let (mut shares, mut masks, mut throttled_tenants) =
-            (BTreeMap::<String, TenantParts>::new(), BTreeMap::new(), BTreeSet::new());
+            (BTreeMap::<String, TenantParts>::new(), BTreeMap::<RunHandle, Mask>::new(), BTreeSet::new());
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
             let can_mask =
@@ -131,11 +132,15 @@ impl Intake {
                 receipts[position].accepted_bytes = Some(part.data.len() as u64);
                 continue;
             };
-            let full_at = buckets.entry(tenant.to_owned()).or_insert(instant);
+            let full_at = buckets
+                .entry(state.index().quotas.top(state.job(state.run(run).job).tenant))
+                .or_insert(instant);
             if *full_at > instant + BURST {
                 throttled_tenants.insert(tenant);
                 continue;
             }
+            // A mask can be large, so only the latest is kept.
+            masks.retain(|other, _| *other == run);
             let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
             let mut text = part.data.to_vec();
             let cut = mask.apply(&mut text);

@@ -1,6 +1,9 @@
 //! Tracks deliveries in flight. Each channel has its own concurrency limit, so a slow one does not delay the others.
+//!
+//! The notifications of one job and channel are sent in order: each waits until all earlier ones are delivered or abandoned.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::State;
@@ -10,7 +13,8 @@ use berth_types::time::Timestamp;
 
 /// Maximum number of concurrent deliveries.
 const IN_FLIGHT_MAX: usize = 256;
-/// Maximum number of concurrent deliveries per channel.
+/// Maximum number of concurrent deliveries per channel. A top-level tenant that has none in flight may exceed it, so
+/// that it does not wait behind the backlog of another.
 const PER_CHANNEL_MAX: usize = 8;
 
 /// The deliveries that have started and whose results are not yet committed.
@@ -27,14 +31,24 @@ impl InFlight {
         state: &State,
         now: Timestamp,
     ) -> Vec<(NotificationHandle, Arc<Notification>)> {
+        let top = |notification: &Notification| {
+            state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
+        };
+        let mut served: BTreeSet<_> = self.notifications.values().map(|sent| top(sent)).collect();
         let mut started = Vec::new();
+        let oldest = LazyCell::new(|| oldest_pending(state));
         for handle in state.index().notifications_due(now) {
             if self.notifications.len() >= IN_FLIGHT_MAX {
                 break;
             }
             let Some(notification) = state.tables().notifications.get(&handle) else { continue };
             let sent = self.by_channel.get(&notification.channel).copied().unwrap_or(0);
-            if sent < PER_CHANNEL_MAX && !self.notifications.contains_key(&handle) {
+            let is_next = || {
+                Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
+            };
+            let has_slot = sent < PER_CHANNEL_MAX || !served.contains(&top(notification));
+            if has_slot && !self.notifications.contains_key(&handle) && is_next() {
+                served.insert(top(notification));
                 self.by_channel.insert(notification.channel.clone(), sent + 1);
                 self.notifications.insert(handle, Arc::clone(notification));
                 started.push((handle, Arc::clone(notification)));
@@ -54,10 +68,40 @@ impl InFlight {
     }
 }
 
+/// Identifies notifications that must arrive in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Sequence<'a> {
+    tenant: &'a str,
+    job: &'a str,
+    channel: &'a str,
+}
+
+impl Sequence<'_> {
+    /// Returns `None` for a notification that is not about a job.
+    pub(crate) fn of(notification: &Notification) -> Option<Sequence<'_>> {
+        let Notification { tenant, job, channel, .. } = notification;
+        (!job.is_empty()).then_some(Sequence { tenant, job, channel })
+    }
+}
+
+/// Returns the oldest pending notification of each sequence, whether or not it is due.
+fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
+    let mut oldest = BTreeMap::new();
+    for handle in state.index().notifications_due(Timestamp::MAX) {
+        let notification = state.tables().notifications.get(&handle);
+        if let Some(sequence) = notification.and_then(|notification| Sequence::of(notification)) {
+            let first = oldest.entry(sequence).or_insert(handle);
+            *first = handle.min(*first);
+        }
+    }
+    oldest
+}
+
 #[cfg(test)]
 mod tests {
     use berth_state::Tables;
-    use berth_types::model::{NotificationEvent, NotificationState};
+    use berth_types::id::TenantHandle;
+    use berth_types::model::{NotificationEvent, NotificationState, Tenant};
 
     use super::*;
 
@@ -98,8 +142,41 @@ mod tests {
     }
 
     #[test]
+    fn notification_waits_for_earlier_ones_of_its_job_and_channel() {
+        let start = |first: NotificationState| {
+            let mut tables = Tables::new();
+            for (number, (job, channel)) in (0..).zip([("a", "x"), ("a", "x"), ("a", "y"), ("b", "x")]) {
+                let mut notification = Notification { job: job.into(), ..test_notification(channel) };
+                if number == 0 {
+                    notification.state = first;
+                }
+                tables.notifications.insert(NotificationHandle(number), Arc::new(notification));
+            }
+            let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
+            started.into_iter().map(|(handle, _)| handle.0).collect::<Vec<_>>()
+        };
+        assert_eq!(start(NotificationState::Waiting { at: Timestamp(1) }), [0, 2, 3]);
+        assert_eq!(start(NotificationState::Waiting { at: Timestamp(9) }), [2, 3], "the first is in backoff");
+        assert_eq!(start(NotificationState::Delivered { at: Timestamp(1) }), [1, 2, 3]);
+        assert_eq!(start(NotificationState::Abandoned { at: Timestamp(1) }), [1, 2, 3]);
+    }
+
+    #[test]
     fn skips_notification_that_is_not_due() {
         let state = outbox(["quick"]);
         assert!(InFlight::default().start_due(&state, Timestamp(0)).is_empty());
+    }
+
+    #[test]
+    fn backlog_of_one_tenant_does_not_delay_another() {
+        let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
+        tables.tenants.insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        let other = Notification { tenant: "good".to_owned(), ..test_notification("ops") };
+        tables.notifications.insert(NotificationHandle(100), Arc::new(other));
+        let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
+        assert_eq!(
+            (started.len(), started[PER_CHANNEL_MAX].0),
+            (PER_CHANNEL_MAX + 1, NotificationHandle(100))
+        );
     }
 }

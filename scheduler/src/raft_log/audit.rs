@@ -3,9 +3,9 @@
 use std::fmt::Display;
 
 use berth_state::State;
-use berth_types::command::{Command, PauseRequest, Submit, TenantInTree, WindowSelector};
-use berth_types::id::RunId;
-use berth_types::model::{AuditEvent, AuditEventKind, PoolSpec, Retention};
+use berth_types::command::{Command, IdentityChange, PauseRequest, Submit, TenantInTree, WindowSelector};
+use berth_types::id::{RunId, TokenHash};
+use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
 use berth_types::time::Timestamp;
 
@@ -48,6 +48,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::PauseJob { tenant, job, pause: Some(PauseRequest { note, .. }) } => {
             as_work_event(audit_event(tenant, "pause job", job, quoted_note(note)))
         }
+        Command::KillRun { run } => run_event(state, "cancel run", *run, Some("force".to_owned())),
         Command::CancelRun { run, skip_finally } => {
             run_event(state, "cancel run", *run, skip_finally.then(|| "skip finally".to_owned()))
         }
@@ -76,11 +77,14 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let tenant = &state.tenant(batch.tenant).name;
             as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
         }
-        Command::DrainNode { node, drain: Some(_) } => cluster_event("drain node", node),
+        Command::DrainNode { node, drain: Some(drain) } => {
+            audit_event("", "drain node", node, drain.force.then(|| "force".to_owned()))
+        }
         Command::DrainNode { node, drain: None } => cluster_event("undrain node", node),
         Command::RemoveNode { node, dead: false } => cluster_event("remove node", node),
         Command::RemoveNode { node, dead: true } => cluster_event("declare node dead", node),
         Command::AdmitNode { node } => cluster_event("admit node", node),
+        Command::ChangeIdentity { node, change } => return identity_event(state, node, change),
         Command::ApplyPool(spec) => audit_event("", "apply pool", &spec.name, pool_diff(state, spec)),
         Command::DeletePool { pool } => cluster_event("delete pool", pool),
         Command::SetMaintenance { duration: Some(duration) } => {
@@ -109,6 +113,12 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 .chain(changed("bytes", bytes, change.bytes.unwrap_or(bytes)));
             audit_event("", "set retention", "", lines)
         }
+        Command::ResetClock(time) => {
+            audit_event("", "reset clock", "", changed("time", state.time().rfc3339(), time.rfc3339()))
+        }
+        Command::SetStateMemory { bytes } => {
+            audit_event("", "set state memory", "", changed("bytes", state.state_memory(), *bytes))
+        }
         Command::SetUserIds(ids) => {
             let before = state.user_ids();
             let lines =
@@ -121,9 +131,22 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::CreateToken(token) => {
             let end = token.lifetime.map(|lifetime| format!("expires after {lifetime}"));
             let lines = [format!("role {}", token.role)].into_iter().chain(end);
-            audit_event(&token.tenant, "create token", &token.name, lines)
+            let node = token.join.node.iter().map(|node| format!("node {node}"));
+            let lines = lines.chain(node).chain(token.join.binding.iter().flat_map(binding_lines));
+            match token.user {
+                Some(_) => as_work_event(audit_event(&token.tenant, "sign in", &token.name, lines)),
+                None => audit_event(&token.tenant, "create token", &token.name, lines),
+            }
         }
-        Command::RevokeToken { tenant, name } => audit_event(tenant, "revoke token", name, []),
+        Command::RevokeToken { tenant, name, keep_created } => {
+            let verb = if *keep_created { "keeps" } else { "also revokes" };
+            let created = tokens_created_by(state, tenant, name).into_iter();
+            audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
+        }
+        Command::ConfirmSkip { index } => {
+            state.tables().skipped_entries.get(index).filter(|skipped| skipped.confirmed.is_none())?;
+            cluster_event("skip log entry", &index.to_string())
+        }
         Command::RequireAuth => cluster_event("require auth", ""),
         Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, SET_SECRET, name, [])),
         Command::DeleteSecret { tenant, name } => as_work_event(audit_event(tenant, DELETE_SECRET, name, [])),
@@ -155,9 +178,41 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::AbandonAttempts { .. }
         | Command::Scale(_)
         | Command::Upload(_)
+        | Command::ReencryptSecrets(_)
         | Command::Emit(_)
+        | Command::RecordTokenUse(_)
         | Command::RecordDeliveries(_) => return None,
     })
+}
+
+fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<AuditEvent> {
+    Some(match change {
+        IdentityChange::Join(join) => {
+            let replaces = state.node_named(node).map(|_| "replaces the node's certificate".to_owned());
+            audit_event(
+                "",
+                "join node",
+                node,
+                replaces.into_iter().chain(join.binding.iter().flat_map(binding_lines)),
+            )
+        }
+        // Rotating the CA renews every node, which must not evict the record of operators' actions.
+        IdentityChange::Renew => {
+            AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "renew certificate of node", node, []) }
+        }
+        IdentityChange::Confirm { .. } => return None,
+        IdentityChange::Bind { binding: Some(binding) } => {
+            audit_event("", "bind node", node, binding_lines(binding))
+        }
+        IdentityChange::Bind { binding: None } => audit_event("", "unbind node", node, []),
+        IdentityChange::Revoke => audit_event("", "revoke node", node, []),
+    })
+}
+
+fn binding_lines(binding: &NodeBinding) -> impl Iterator<Item = String> {
+    let attributes = binding.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
+    let tenants = binding.tenants.iter().map(|tenant| format!("tenant {tenant}"));
+    [format!("pool {}", binding.pool)].into_iter().chain(tenants).chain(attributes)
 }
 
 /// Moves an audit event to the `Work` retention class, which holds changes to jobs and secrets.
@@ -205,6 +260,16 @@ fn windows_event(
 ) -> AuditEvent {
     let named = (!text.is_empty()).then(|| format!("window {text}"));
     as_work_event(audit_event(tenant, action, job, named.into_iter().chain(more)))
+}
+
+/// Returns the hashes and qualified names of a token's descendants.
+pub(crate) fn tokens_created_by(state: &State, tenant: &str, name: &str) -> Vec<(TokenHash, String)> {
+    let Some(root) = state.find_token(tenant, name) else { return Vec::new() };
+    let named = state.token_descendants(root).into_iter().filter_map(|hash| {
+        let token = state.tables().tokens.get(&hash)?;
+        Some((hash, state.token_name(token.tenant, &token.name)))
+    });
+    named.collect()
 }
 
 const SET_SECRET: &str = "set secret";

@@ -63,6 +63,7 @@ impl DiskSpace {
             | Command::MarkTask(_) => self < DiskSpace::Scarce,
             Command::StopJob { .. }
             | Command::CancelRun { .. }
+            | Command::KillRun { .. }
             | Command::RegisterNode(_)
             | Command::MarkNodeLost { .. }
             | Command::DrainNode { .. }
@@ -75,8 +76,11 @@ impl DiskSpace {
             | Command::SetIntervals(_)
             | Command::Advance
             | Command::CheckHash { .. }
+            | Command::ConfirmSkip { .. }
             | Command::AbandonAttempts { .. }
             | Command::AdmitNode { .. }
+            | Command::ChangeIdentity { .. }
+            | Command::ReencryptSecrets(_)
             | Command::ApplyPool(_)
             | Command::DeletePool { .. }
             | Command::Scale(_)
@@ -84,10 +88,13 @@ impl DiskSpace {
             | Command::SetStopAfter { .. }
             | Command::RaiseLevel(_)
             | Command::SetRetention(_)
+            | Command::SetStateMemory { .. }
             | Command::SetUserIds(_)
+            | Command::ResetClock(_)
             | Command::DeleteVolume { .. }
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
+            | Command::RecordTokenUse(_)
             | Command::RequireAuth
             | Command::RecordRecoveredAttempts(_)
             | Command::Resume { .. }

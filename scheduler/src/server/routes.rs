@@ -12,6 +12,7 @@ use berth_proto::v1::batches_server::BatchesServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::jobs_server::JobsServer;
 use berth_proto::v1::join_server::JoinServer;
+use berth_proto::v1::keys_server::KeysServer;
 use berth_proto::v1::lineage_server::LineageServer;
 use berth_proto::v1::log_segments_server::LogSegmentsServer;
 use berth_proto::v1::logs_server::LogsServer;
@@ -24,6 +25,7 @@ use berth_proto::v1::recovery_server::RecoveryServer;
 use berth_proto::v1::runs_server::RunsServer;
 use berth_proto::v1::search_server::SearchServer;
 use berth_proto::v1::secrets_server::SecretsServer;
+use berth_proto::v1::sso_server::SsoServer;
 use berth_proto::v1::tasks_server::TasksServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
@@ -34,21 +36,31 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower_layer::Stack;
 
-use crate::api::{Api, RequestSpanLayer, Subsystems};
-use crate::auth::{AccessLayer, EpochLayer, Identify, LeaderProxyLayer};
+use crate::api::{Api, RequestSpanLayer, SharesLayer, Subsystems};
+use crate::auth::{AccessLayer, EpochLayer, LeaderProxyLayer, PUBLIC_MESSAGE_BYTES_MAX};
 
 /// The router with its middleware stack.
 pub(super) type ApiRouter = Router<
     Stack<
-        LeaderProxyLayer,
-        Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
+        SharesLayer,
+        Stack<
+            LeaderProxyLayer,
+            Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
+        >,
     >,
 >;
+
+/// Maximum size of a message to the `Tasks` service, in bytes. A server buffers several for each `exec` stream.
+const TASKS_MESSAGE_BYTES_MAX: usize = 256 << 10;
+
+/// Maximum number of streams on one connection. It is several times a tenant's share of requests, because a gateway
+/// carries those of all tenants on one connection.
+const STREAMS_PER_CONNECTION_MAX: u32 = 8_192;
 
 pub(super) fn routes(
     subsystems: Subsystems,
     health: &Health,
-    identify: Arc<dyn Identify>,
+    access: AccessLayer,
     leader_proxy: LeaderProxyLayer,
 ) -> ApiRouter {
     let Subsystems { log, tasks, .. } = &subsystems;
@@ -59,23 +71,31 @@ pub(super) fn routes(
         .build_v1()
         .expect("the services were generated from these descriptors");
     let epoch = EpochLayer::new(subsystems.keys.clone());
+    let shares = SharesLayer::new(log.views(), tasks.clone());
     let api = Arc::new(Api::new(subsystems));
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .layer(RequestSpanLayer)
         .layer(epoch)
-        .layer(AccessLayer::new(identify))
+        .layer(access)
         .layer(leader_proxy)
-        .add_service(health_service)
-        .add_service(reflection)
+        .layer(shares)
+        .add_service(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
+        .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
         .add_service(BatchesServer::from_arc(Arc::clone(&api)))
         .add_service(LineageServer::from_arc(Arc::clone(&api)))
-        .add_service(EventsServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            EventsServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),
+        )
         .add_service(TenantsServer::from_arc(Arc::clone(&api)))
         .add_service(TokensServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            SsoServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),
+        )
         .add_service(AuditServer::from_arc(Arc::clone(&api)))
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
         .add_service(NotificationsServer::from_arc(Arc::clone(&api)))
@@ -86,10 +106,13 @@ pub(super) fn routes(
         .add_service(LogSegmentsServer::from_arc(Arc::clone(&api)))
         .add_service(SearchServer::from_arc(Arc::clone(&api)))
         .add_service(UpgradesServer::from_arc(Arc::clone(&api)))
-        .add_service(TasksServer::from_arc(Arc::clone(&api)))
+        .add_service(
+            TasksServer::from_arc(Arc::clone(&api)).max_decoding_message_size(TASKS_MESSAGE_BYTES_MAX),
+        )
         .add_service(OperatorServer::from_arc(Arc::clone(&api)))
         .add_service(RecoveryServer::from_arc(Arc::clone(&api)))
         .add_service(JoinServer::from_arc(Arc::clone(&api)))
+        .add_service(KeysServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::from_arc(api).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

@@ -3,38 +3,48 @@
 //! `apply` is total: every well-formed command yields a result or a rejection. It is also deterministic,
 //! because IDs come from counters in the state and the time comes from the command. Assertions fail only if
 //! the state is corrupt.
+//!
+//! The cost of an entry is bounded: no function recurses over a graph that users define, and work beyond the entry's
+//! budget continues in later entries (`docs/adr/0076`).
 
 mod access;
 mod advance;
+mod budget;
+mod clock;
 mod data;
 mod job;
 mod level;
 mod node;
 mod notification;
+pub mod poison;
 mod restore;
 mod retention;
 mod run;
 mod task;
 mod tenant;
 mod trigger;
+mod work;
 #[cfg(test)]
 mod tests;
 
 pub use job::after;
 pub use trigger::backfill;
 
+use std::collections::BTreeSet;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope};
 use berth_types::encoding::hash;
-use berth_types::id::{EntryId, RequestId, StepHandle};
+use berth_types::id::{EntryId, RequestId, StepHandle, TenantHandle};
 use berth_types::model::RequestRecord;
 use berth_types::time::Timestamp;
 
-use crate::{State, metering};
+use crate::State;
+use budget::Budget;
 
 /// Applies the command in one log entry. The state is left unchanged if the command's term or cluster epoch
-/// is stale, or if its idempotency key has already been processed.
+/// is stale, if its idempotency key has already been processed, or if it repeats a skipped entry.
 pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     let at = state.tables.header.time;
     let rejected = |rejection| Applied { reply: Reply::Rejected(rejection), events: Vec::new(), at };
@@ -47,30 +57,39 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     if let Some(reply) = envelope.request.and_then(|key| cached_reply(state, key, &envelope.command)) {
         return Applied { reply, events: Vec::new(), at };
     }
+    if let Err(rejection) = poison::check(state, &envelope) {
+        return rejected(rejection);
+    }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
+    let payer = state.payer(envelope.origin, &envelope.command);
 
-    metering::meter_until(state, envelope.time);
-    state.tables.header.time = state.tables.header.time.max(envelope.time);
     let mut change = Change {
         now: state.tables.header.time,
         entry,
         actor: envelope.actor,
-        budget: state.limits.transitions,
+        budget: Budget::new(state.limits.transitions),
+        queues: BTreeSet::new(),
+        serving: None,
         to_open: Vec::new(),
         suppress_notifications: false,
         is_adopting: matches!(envelope.command, Command::Adopt),
         events: Vec::new(),
         state,
     };
+    change.advance_clock(envelope.time);
+    let compaction = change.state.next_to_compact().map(|(at, _)| at);
     match change.dispatch(envelope.command) {
         Ok(reply) => {
-            change.open_steps();
             change.process_work_items();
+            change.rearm_compaction(compaction);
             if let Some(audit_event) = envelope.audit_event {
-                change.record_audit_event(audit_event, envelope.from);
+                change.record_audit_event(audit_event, envelope.from, payer);
             }
             if let Some((key, fingerprint)) = envelope.request.zip(fingerprint) {
-                change.cache_reply(key, fingerprint, &reply);
+                change.cache_reply(
+                    key,
+                    RequestRecord { fingerprint, reply: reply.clone(), at: change.now, payer },
+                );
             }
             Applied { reply, events: change.events, at: change.now }
         }
@@ -98,9 +117,11 @@ struct Change<'a> {
     entry: EntryId,
     now: Timestamp,
     actor: String,
-    /// Number of state transitions that this Raft log entry may still perform. A timer resumes any work that
-    /// exceeds this budget.
-    budget: usize,
+    budget: Budget,
+    /// The tenants whose work queues are served at the end of the command.
+    queues: BTreeSet<TenantHandle>,
+    /// The tenant whose work item is being processed.
+    serving: Option<TenantHandle>,
     /// Steps to open (make available for placement) at the end of the command. They are opened in a loop
     /// instead of recursively, because a chain of empty steps can be long.
     to_open: Vec<StepHandle>,
@@ -121,6 +142,7 @@ impl Change<'_> {
             Command::Submit(submit) => self.submit(submit),
             Command::StopJob { tenant, job } => self.stop_job(&tenant, &job),
             Command::CancelRun { run, skip_finally } => self.cancel_run_with_id(run, skip_finally),
+            Command::KillRun { run } => self.kill_run(run),
             Command::RegisterNode(registration) => self.register_node(registration),
             Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
             Command::DrainNode { node, drain } => self.drain_node(&node, drain),
@@ -133,10 +155,13 @@ impl Change<'_> {
             Command::Advance => Ok(self.advance()),
             // The caller of `apply` compares the hash. The command changes nothing.
             Command::CheckHash { .. } => Ok(Reply::Done),
+            Command::ConfirmSkip { index } => Ok(self.confirm_skip(index)),
             Command::AbandonAttempts { node, epoch, disconnected_for: silent_for } => {
                 self.abandon_expired_attempts(node, epoch, silent_for)
             }
             Command::AdmitNode { node } => self.admit_node(&node),
+            Command::ChangeIdentity { node, change } => self.change_identity(&node, change),
+            Command::ReencryptSecrets(values) => Ok(self.reencrypt_secrets(values)),
             Command::ApplyPool(spec) => self.apply_pool(spec),
             Command::DeletePool { pool } => self.delete_pool(pool),
             Command::Scale(changes) => Ok(self.scale(changes)),
@@ -153,10 +178,18 @@ impl Change<'_> {
             Command::MarkTask(mark) => self.mark_task(&mark),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
+            Command::SetStateMemory { bytes } => self.set_state_memory(bytes),
             Command::SetUserIds(ids) => self.set_user_ids(ids),
+            Command::ResetClock(time) => Ok(self.reset_clock(time)),
             Command::Upload(part) => self.store_upload_part(part),
             Command::CreateToken(spec) => self.create_token(spec),
-            Command::RevokeToken { tenant, name } => self.revoke_token(&tenant, &name),
+            Command::RevokeToken { tenant, name, keep_created: false } => {
+                self.revoke_token_tree(&tenant, &name)
+            }
+            Command::RevokeToken { tenant, name, keep_created: true } => {
+                self.revoke_token_only(&tenant, &name)
+            }
+            Command::RecordTokenUse(tokens) => Ok(self.record_token_use(&tokens)),
             Command::RecordRecoveredAttempts(traces) => self.store_recovered_attempts(traces),
             Command::Resume { force } => self.resume(force),
             Command::Adopt => Ok(self.adopt_all()),
@@ -189,24 +222,5 @@ impl Change<'_> {
 
     fn emit(&mut self, event: StateEvent) {
         self.events.push(event);
-    }
-
-    /// Charges one transition to the Raft log entry's budget. Returns false if the budget was already
-    /// exhausted.
-    fn try_spend(&mut self) -> bool {
-        let has_budget = self.budget > 0;
-        self.budget = self.budget.saturating_sub(1);
-        has_budget
-    }
-
-    /// Charges `changes` transitions to the Raft log entry's budget, saturating at zero.
-    fn spend_saturating(&mut self, changes: usize) {
-        self.budget = self.budget.saturating_sub(changes);
-    }
-
-    fn cache_reply(&mut self, key: RequestId, fingerprint: u128, reply: &Reply) {
-        let record = RequestRecord { fingerprint, reply: reply.clone(), at: self.now };
-        self.state.tables.requests.insert(key, record);
-        self.retain_reply(key);
     }
 }

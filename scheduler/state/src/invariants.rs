@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{RunHandle, StepHandle};
 use berth_types::model::transition::Phased;
-use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer};
+use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem};
 
 use crate::State;
+use crate::shares::Memory;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +52,10 @@ pub fn check(state: &State) -> Check {
 /// Checks the invariants of a state transition.
 pub fn check_transition(before: &State, after: &State) -> Check {
     time_is_monotonic(before, after)?;
+    // A clock reset moves cursors back and changes the timestamps of finished records.
+    if after.time() < before.time() {
+        return Ok(());
+    }
     // Skip the limit check while a restored cluster is adopting the attempts found on its nodes. Those
     // attempts are already running, even if they exceed the limits in the backup.
     if !before.restore().is_some_and(|restore| restore.is_adopting()) {
@@ -218,6 +223,8 @@ fn steps_can_progress(state: &State) -> Check {
         let sweeps = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
         let retries =
             || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
+        let opens =
+            || state.tables.work_items.get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
         // The `finally` steps of a cancelled run progress like the steps of an active run.
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
@@ -225,7 +232,7 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => {
-                step.waits_for > 0 || state.unfinished_sources(step).next().is_some()
+                step.waits_for > 0 || state.unfinished_sources(step).next().is_some() || opens()
             }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),
@@ -280,17 +287,17 @@ fn outbox_is_bounded(state: &State) -> Check {
 
 fn audit_log_is_bounded(state: &State) -> Check {
     let tables = &state.tables;
-    let (limit, known) = (
-        state.limits.audit_events,
-        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log]
-            .map(crate::table::ColdTable::len),
-    );
+    let limit = state.limits.audit_bytes;
+    let known =
+        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log]
+            .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
     let fits = known.iter().all(|known| *known <= limit);
     ensure("the audit log is bounded", fits, || format!("{known:?}, limit {limit}"))
 }
 
 fn time_is_monotonic(before: &State, after: &State) -> Check {
-    ensure("time is monotonic", before.time() <= after.time(), || {
+    let stamp = |state: &State| state.entry_time(state.time());
+    ensure("only a reset moves time back", stamp(before) <= stamp(after), || {
         format!("{:?} {:?}", before.time(), after.time())
     })
 }

@@ -1,6 +1,8 @@
 //! The cluster state: replicated tables, and an index derived from them.
 
+mod clock;
 mod history;
+mod identity;
 mod index;
 mod intern;
 mod quota_tree;
@@ -10,6 +12,7 @@ mod pools;
 mod restored;
 mod shares;
 mod tables;
+mod tokens;
 mod affinity;
 
 pub mod snapshot;
@@ -24,18 +27,19 @@ use berth_types::id::{
 use berth_types::job_spec::{JobSpec, OnDisconnect, ProgramSpec, TaskSpec};
 use berth_types::model::{
     Attempt, DEFAULT_TENANT, DoneTask, Job, Node, Outputs, RequestClass, Retention, Run, RunState,
-    SpecRecord, Step, Task, TaskState, Tenant, Token, UserIds,
+    SpecRecord, Step, Task, TaskState, Tenant, TimeGap, Token, UserIds,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 pub use affinity::Affinity;
-pub(crate) use history::RunEnd;
+pub(crate) use history::{ATTEMPT_BYTES, RunEnd, TASK_BYTES};
 pub use history::{Details, History};
+pub use identity::CertificateStatus;
 pub(crate) use index::tenant_of;
 pub use index::{Index, NodeAllocation, QueueKey};
 pub(crate) use limits::Limits;
-pub(crate) use links::Links;
+pub(crate) use links::{Addresses, Links};
 pub use quota_tree::{Account, Balance, Party, QuotaTree};
 pub use tables::Tables;
 
@@ -68,6 +72,11 @@ impl State {
         State { tables, index, limits: Limits::PRODUCTION }
     }
 
+    /// Derives the index again, after the tables were changed without it.
+    pub(crate) fn rebuild_index(&mut self) {
+        self.index = Index::of(&self.tables);
+    }
+
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -76,17 +85,9 @@ impl State {
         &self.index
     }
 
-    /// Returns the latest timestamp of any applied command.
+    /// Returns the cluster time of the latest applied command.
     pub fn time(&self) -> Timestamp {
         self.tables.header.time
-    }
-
-    /// Returns the number of steps, tasks and attempts in unfinished runs.
-    pub(crate) fn active_records(&self) -> u64 {
-        let all = self.tables.steps.len() + self.tables.tasks.len() + self.tables.attempts.len();
-        // Sixteen scheduled times take about as much memory as one record.
-        let all = all + self.index.interval_times / 16;
-        (all as u64).saturating_sub(self.index.history.total().records)
     }
 
     /// Returns the retention settings for finished runs.
@@ -100,16 +101,16 @@ impl State {
     }
 
     /// Returns the next finished run to compact to a summary, and when to do so. If finished runs exceed
-    /// their memory limit, the oldest successful runs are compacted first.
+    /// their memory limit, the tenant that holds the most loses its oldest successful runs first.
     pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
         let (retention, history) = (self.retention(), &self.index.history);
+        let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
         let by_age = [(false, retention.succeeded), (true, retention.failed)];
         let by_age = by_age.into_iter().filter_map(|(failed, duration)| {
-            history.first(failed).map(|(ended, run)| (ended + duration, run))
+            history.first(failed).map(|(ended, run)| (held_until.max(ended + duration), run))
         });
-        let over_limit = history.total().bytes > retention.bytes;
-        let by_size = over_limit.then(|| history.first(false).or_else(|| history.first(true))).flatten();
-        by_age.chain(by_size.map(|(ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
+        let by_size = self.index.ledger.finished.victim(retention.bytes);
+        by_age.chain(by_size.map(|(_, ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
     }
 
     /// Returns a hash of all tables, which is identical on all members after the same entry.
@@ -208,6 +209,16 @@ impl State {
             }
             OnDisconnect::KeepRunning => None,
         }
+    }
+
+    /// Returns a job's tenant, or `None` if the job no longer exists.
+    pub(crate) fn owner_of_job(&self, job: JobHandle) -> Option<TenantHandle> {
+        self.tables.jobs.get(job).map(|job| job.tenant)
+    }
+
+    /// Returns a run's tenant, or `None` if the run no longer exists.
+    pub(crate) fn owner_of_run(&self, run: RunHandle) -> Option<TenantHandle> {
+        self.owner_of_job(self.tables.runs.get(run)?.job)
     }
 
     pub fn task_spec(&self, step: &Step) -> &TaskSpec {
@@ -314,9 +325,27 @@ impl State {
 
     /// Looks up a token by name. A `tenant` of `None` selects cluster-wide tokens.
     pub fn token_named(&self, tenant: Option<TenantHandle>, name: &str) -> Option<(TokenHash, &Token)> {
-        let mut tokens = self.tables.tokens.iter();
-        let found = tokens.find(|(_, token)| token.tenant == tenant && token.name == name);
-        found.map(|(hash, token)| (*hash, token))
+        let hash = self.index.tokens.named(tenant, name)?;
+        Some((hash, self.tables.tokens.get(&hash)?))
+    }
+
+    /// Like [`State::token_named`], for the tenant with this name, or for the cluster if the name is empty.
+    pub fn find_token(&self, tenant: &str, name: &str) -> Option<TokenHash> {
+        let tenant = if tenant.is_empty() { None } else { Some(self.tenant_named(tenant)?) };
+        self.token_named(tenant, name).map(|(hash, _)| hash)
+    }
+
+    /// Returns the tokens that were created with `root`, directly or through other tokens.
+    pub fn token_descendants(&self, root: TokenHash) -> Vec<TokenHash> {
+        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
+        while let Some(parent) = parents.pop() {
+            let mut found = self.index.tokens.children_of(parent);
+            // A token has one parent, so any cycle that the search can reach passes through the root.
+            found.retain(|child| *child != root);
+            descendants.extend(&found);
+            parents.extend(found);
+        }
+        descendants
     }
 
     /// Returns a token's qualified name, which identifies its bearer: `acme/nightly`, or `ann` for a

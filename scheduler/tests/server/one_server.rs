@@ -2,6 +2,8 @@
 //! reports results.
 
 mod access;
+mod bounds;
+mod fuzz;
 mod rejections;
 
 use std::sync::Arc;
@@ -59,6 +61,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         channels: None,
         providers: None,
         ui_url: None,
+        sso: None,
         logs: Default::default(),
     }
 }
@@ -107,13 +110,13 @@ async fn interrupted_first_start_is_retried() {
 }
 
 /// A fake agent, driven by the test.
-struct FakeAgent {
+pub(crate) struct FakeAgent {
     sender: mpsc::Sender<agent::FromAgent>,
-    inbound: Streaming<agent::ToAgent>,
+    pub(crate) inbound: Streaming<agent::ToAgent>,
 }
 
 impl FakeAgent {
-    async fn connect(channel: &Channel, name: &str) -> FakeAgent {
+    pub(crate) async fn connect(channel: &Channel, name: &str) -> FakeAgent {
         let (sender, receiver) = mpsc::channel(16);
         let capacity = [("cpu".to_owned(), 1000), ("memory".to_owned(), 1 << 30)].into();
         let facts = NodeFacts { capacity, run_dirs: "/tmp/runs".into(), ..test_node(name).facts };
@@ -138,7 +141,7 @@ impl FakeAgent {
 
     /// Waits for `count` assignments that start an attempt. Returns them along with the node epoch that they
     /// carry.
-    async fn assignments(&mut self, count: usize) -> (Vec<agent::Assignment>, u64) {
+    pub(crate) async fn assignments(&mut self, count: usize) -> (Vec<agent::Assignment>, u64) {
         let mut assignments: Vec<agent::Assignment> = Vec::new();
         loop {
             let received = self.next().await;
@@ -189,7 +192,9 @@ async fn submit(cluster: &Cluster, spec: &JobSpec, key: u8) -> v1::SubmitReply {
 fn check_metrics(text: &str) {
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(
-            ["berth_raft_", "berth_scheduler_", "berth_logs_"].iter().any(|part| name.starts_with(part)),
+            ["berth_raft_", "berth_scheduler_", "berth_logs_", "berth_auth_"]
+                .iter()
+                .any(|part| name.starts_with(part)),
             "{name}"
         );
         assert!(text.contains(&format!("# HELP {name} ")), "{name} has no help");

@@ -9,7 +9,7 @@ use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::tokens_client::TokensClient;
 use berth_proto::v1::{
     AuditEventView, CreateTokenRequest, DeleteSecretRequest, ListAuditEventsRequest, ListSecretsRequest,
-    ListTokensRequest, RevokeTokenRequest, SecretView, SetSecretRequest, TokenView, WhoAmIReply,
+    ListTokensRequest, NodeBinding, RevokeTokenRequest, SecretView, SetSecretRequest, TokenView, WhoAmIReply,
     WhoAmIRequest,
 };
 use berth_types::id::TokenHash;
@@ -28,8 +28,25 @@ pub struct TokenOptions {
     /// The name recorded in the audit log.
     pub name: String,
     pub role: Role,
-    /// Time until the token expires. `None` means that it never expires.
+    /// Time until the token expires. `None` means that it expires with the caller's own token, if that does.
     pub lifetime: Option<Duration>,
+}
+
+/// What an agent join token grants besides the right to join under an unused name.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct JoinTerms {
+    /// The only name under which the token can join. It may be that of an existing node, whose certificate is
+    /// then replaced.
+    pub node: Option<String>,
+    /// The binding of the nodes that join with the token.
+    pub binding: Option<NodeBinding>,
+}
+
+/// What happens to the tokens that were created with a token when it is revoked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CreatedTokens {
+    Revoke,
+    Keep,
 }
 
 /// Generates a token secret. Returns the secret and the hash to send to the servers.
@@ -47,6 +64,14 @@ impl Client {
     /// Returns [`Error::Conflict`] if a token with this name exists, or [`Error::Denied`] if it would exceed
     /// the caller's own permissions.
     pub async fn create_token(&self, options: TokenOptions) -> Result<String, Error> {
+        self.create_join_token(options, JoinTerms::default()).await
+    }
+
+    /// Like [`Client::create_token`], for a token with the node role that names or binds its nodes.
+    ///
+    /// # Errors
+    /// Also returns [`Error::NotFound`] if the binding names an unknown tenant.
+    pub async fn create_join_token(&self, options: TokenOptions, terms: JoinTerms) -> Result<String, Error> {
         let (token, hash) = generate_token();
         let key = IdempotencyKey::random();
         let request = CreateTokenRequest {
@@ -58,6 +83,8 @@ impl Client {
                 .lifetime
                 .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
             idempotency_key: key.wire(),
+            node: terms.node,
+            binding: terms.binding,
         };
         let reply = self.write(key, call!(TokensClient::create, request)).await?;
         Ok(bearer::with_fingerprint(&token, &reply.ca_fingerprint))
@@ -69,18 +96,25 @@ impl Client {
         Ok(self.read(call!(TokensClient::list, request)).await?.tokens)
     }
 
-    /// Revokes a token. `tenant` is empty for a cluster-wide token.
+    /// Revokes a token. `tenant` is empty for a cluster-wide token. Returns the names of the other tokens that were
+    /// revoked with it.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the token does not exist.
-    pub async fn revoke_token(&self, tenant: &str, name: &str) -> Result<(), Error> {
+    pub async fn revoke_token(
+        &self,
+        tenant: &str,
+        name: &str,
+        created: CreatedTokens,
+    ) -> Result<Vec<String>, Error> {
         let key = IdempotencyKey::random();
         let request = RevokeTokenRequest {
+            keep_created: created == CreatedTokens::Keep,
             tenant: tenant.to_owned(),
             name: name.to_owned(),
             idempotency_key: key.wire(),
         };
-        self.write(key, call!(TokensClient::revoke, request)).await.map(drop)
+        Ok(self.write(key, call!(TokensClient::revoke, request)).await?.also_revoked)
     }
 
     /// Returns the identity that the servers associate with this client.

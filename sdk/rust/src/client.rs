@@ -20,7 +20,7 @@ use tonic::{Response, Status};
 use crate::client::config::Config;
 use crate::client::endpoint::{Connection, Endpoint};
 use crate::client::endpoint_pool::EndpointPool;
-use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::status::{Failover, Verdict, classify};
 use crate::error::{Error, Rejection, ServerFailure};
 use crate::retry::{Candidates, Failure, GiveUp, RetryState};
@@ -79,18 +79,17 @@ impl Client {
     }
 
     /// Returns a client that sends requests on behalf of a caller at address `from`, using the caller's
-    /// token. Intended for a gateway on the same host as a server. Requests have only the token's
+    /// token if it has one. Intended for a gateway on the same host as a server. Requests have only the token's
     /// permissions, not this process's.
     ///
     /// # Errors
-    /// Returns [`Error::Token`] if the token is malformed, or if any endpoint is not a Unix socket.
-    pub fn relaying(&self, token: &str, from: IpAddr) -> Result<Client, Error> {
-        let token_error = |message: String| Error::Token(Rejection { code: String::new(), message });
+    /// Returns [`Error::Token`] if any endpoint is not a Unix socket.
+    pub fn relaying(&self, token: Option<&str>, from: IpAddr) -> Result<Client, Error> {
         if !self.pool.configured().iter().all(|endpoint| endpoint.is_local()) {
-            return Err(token_error("tokens can only be forwarded over a server's Unix socket".to_owned()));
+            let message = "tokens can only be forwarded over a server's Unix socket".to_owned();
+            return Err(Error::Token(Rejection { code: String::new(), message }));
         }
-        let bearer = Bearer::relayed(token, from).map_err(|error| token_error(error.to_string()))?;
-        Ok(Client { relayed: Some(Arc::new(bearer)), ..self.clone() })
+        Ok(Client { relayed: Some(Arc::new(Bearer::relayed(token, from))), ..self.clone() })
     }
 
     /// Returns a connection to `endpoint` that sends this client's token.
@@ -143,12 +142,24 @@ impl Client {
     }
 
     /// Sends a write, retrying with the same idempotency key.
-    pub(crate) async fn write<R, F, A>(&self, key: IdempotencyKey, request: F) -> Result<R, Error>
+    pub(crate) async fn write<R, F, A>(&self, key: impl Into<WriteKey>, request: F) -> Result<R, Error>
     where
         F: Fn(Connection) -> A,
         A: Future<Output = Result<Response<R>, Status>>,
     {
-        self.send_with_failover(Some(key), request).await.map(|(reply, _)| reply)
+        let WriteKey { key, may_be_repeated } = key.into();
+        let sent = self.send_with_failover(Some(key), request).await;
+        sent.map(|(reply, _)| reply).map_err(|error| match error {
+            // These say only that this call was not applied.
+            Error::Unreachable { tried } | Error::NoLeader { tried, .. } if may_be_repeated => {
+                Error::OutcomeUnknown { key, tried }
+            }
+            Error::Overloaded { message, .. } if may_be_repeated => {
+                let tried = vec![ServerFailure { endpoint: self.preferred(), reason: message }];
+                Error::OutcomeUnknown { key, tried }
+            }
+            error => error,
+        })
     }
 
     /// Sends a request with failover. Returns the response and the server that sent it.

@@ -49,10 +49,11 @@ mod nodes;
 mod notifications;
 mod operator;
 mod runs;
+mod sso;
 mod tasks;
 mod tenants;
 
-pub use access::{TokenOptions, generate_token};
+pub use access::{CreatedTokens, JoinTerms, TokenOptions, generate_token};
 pub use client::Client;
 pub use client::config::Config;
 pub use client::encoded::RetryMode;
@@ -67,13 +68,14 @@ pub use jobs::{Submit, Submitted};
 pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogItem, LogQuery, LogStream, Logs};
 pub use notifications::NotificationFilter;
-pub use operator::join::JoinedServer;
+pub use operator::join::{JoinedNode, JoinedServer};
 pub use operator::recovery::Snapshot;
 pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};
 pub use runs::{Cancel, Retry, RunFilter, TaskFilter};
+pub use sso::{SsoRedirect, SsoToken};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
 
 /// The type of [`Config::epoch`].

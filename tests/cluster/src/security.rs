@@ -1,4 +1,6 @@
 //! Authentication, authorization, secrets and mTLS.
 
 mod access;
+mod certificates;
 mod joining;
+mod noisy_neighbor;

@@ -43,6 +43,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_nearly_full_tenants{cluster="healthy"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_nearly_full_tenants{cluster="faulty"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthTenantNearShare",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_disk_shortage_level{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_disk_shortage_level{cluster="faulty"}', values: 1x60 }
     promql_expr_test:
@@ -83,10 +92,70 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_auth_failed_requests_total{cluster="healthy"}', values: 0+2x60 }
+      - { series: 'berth_auth_denied_requests_total{cluster="healthy"}', values: 0+2x60 }
+      - { series: 'berth_auth_failed_requests_total{cluster="faulty"}', values: 0+0x55 300x4 }
+      - { series: 'berth_auth_denied_requests_total{cluster="faulty"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthRejectedRequests",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_auth_dropped_connections_total{cluster="healthy"}', values: 0+0x55 900x4 }
+      - { series: 'berth_auth_dropped_connections_total{cluster="faulty"}', values: 0+900x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthConnectionFlood",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_skewed_clocks{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_skewed_clocks{cluster="faulty"}', values: 1x60 }
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertname="BerthClockSkew",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_scheduler_leading_servers{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_scheduler_time_ahead_seconds{cluster="healthy"}', values: 5x60 }
+      - { series: 'berth_scheduler_leading_servers{cluster="faulty"}', values: 1x60 }
+      - { series: 'berth_scheduler_time_ahead_seconds{cluster="faulty"}', values: 3600x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthClusterTimeAhead",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_election_backoff_level{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_election_backoff_level{cluster="faulty"}', values: 3x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthElectionsFailing",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_unhealthy_members{cluster="healthy"}', values: 0+0x57 1x2 }
+      - { series: 'berth_raft_unhealthy_members{cluster="faulty"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthMemberUnhealthy",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_raft_unreachable_peers{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_unhealthy_members{cluster="healthy"}', values: 1x60 }
+      - { series: 'berth_raft_unreachable_peers{cluster="faulty"}', values: 1x60 }
+      - { series: 'berth_raft_unhealthy_members{cluster="faulty"}', values: 0+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthPeerUnreachable",alertstate="firing"})
         eval_time: 1h
         exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
 
@@ -221,6 +290,17 @@ tests:
       - { series: 'berth_scheduler_schedulable_nodes{cluster="faulty"}', values: 0+0x60 }
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertname="BerthNoNodes",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'berth_scheduler_certificate_expiry_timestamp_seconds{cluster="healthy"}', values: 2592000+0x60 }
+      - { series: 'berth_scheduler_node_certificate_expiry_timestamp_seconds{cluster="healthy"}', values: 0+0x60 }
+      - { series: 'berth_scheduler_certificate_expiry_timestamp_seconds{cluster="faulty"}', values: 2592000+0x60 }
+      - { series: 'berth_scheduler_node_certificate_expiry_timestamp_seconds{cluster="faulty"}', values: 1728000+0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthCertificateExpiring",alertstate="firing"})
         eval_time: 1h
         exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
 

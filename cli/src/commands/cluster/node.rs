@@ -1,9 +1,9 @@
-//! `berth node list | show | cordon | drain | undrain | remove | admit`
+//! `berth node list | show | cordon | drain | undrain | remove | revoke | admit | bind | unbind`
 
 use std::pin::pin;
 use std::time::Duration;
 
-use berth_client::api::NodeView;
+use berth_client::api::{NodeBinding, NodeView};
 use berth_client::{Client, Error};
 use berth_spec::Code;
 use berth_types::name::pluralize;
@@ -11,6 +11,7 @@ use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
+use super::binding::BindingFlags;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
@@ -48,6 +49,9 @@ pub(crate) enum Node {
         /// Stop tasks that are still running after this long, and reschedule them on other nodes
         #[arg(long, value_name = "DURATION")]
         deadline: Option<DurationArg>,
+        /// Kill tasks without waiting for their `stop_grace`: at the deadline, or immediately if there is none
+        #[arg(long)]
+        force: bool,
         /// Wait until the node has no running tasks
         #[arg(long)]
         wait: bool,
@@ -61,8 +65,7 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
-    /// Remove a lost or drained node that has no tasks; its agent cannot rejoin until you run `berth node
-    /// admit`
+    /// Remove a lost or drained node that has no tasks, and revoke its certificate
     Remove {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
@@ -70,8 +73,31 @@ pub(crate) enum Node {
         #[arg(long)]
         dead: bool,
     },
-    /// Allow the agent of a removed node to rejoin
+    /// Revoke the certificate of a compromised node at once, even if it is running tasks
+    Revoke {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+    },
+    /// Allow the agent of a removed or revoked node to reconnect with its certificate
     Admit {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+    },
+    /// Set a node's pool, attributes and tenants, overriding its agent; what is not given stays as it is bound
+    Bind {
+        #[arg(add = ArgValueCandidates::new(completion::nodes))]
+        name: String,
+        #[command(flatten)]
+        flags: BindingFlags,
+        /// Remove the bound attributes
+        #[arg(long, conflicts_with = "attributes")]
+        no_attributes: bool,
+        /// Run the tasks of all tenants
+        #[arg(long, conflicts_with = "tenants")]
+        all_tenants: bool,
+    },
+    /// Let a node's agent choose its pool and attributes, and run the tasks of all tenants
+    Unbind {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
@@ -99,8 +125,13 @@ impl Node {
                 warn_about_volumes(session, &client, &name).await;
                 print_status(session, &client.node(&name).await?)
             }
-            Node::Drain { name, deadline, wait, wait_timeout } => {
-                client.drain(&name, deadline.map(DurationArg::get)).await?;
+            Node::Drain { name, deadline, force, wait, wait_timeout } => {
+                let deadline = deadline.map(DurationArg::get);
+                if force {
+                    client.force_drain(&name, deadline.unwrap_or_default()).await?;
+                } else {
+                    client.drain(&name, deadline).await?;
+                }
                 warn_about_volumes(session, &client, &name).await;
                 if wait {
                     return Box::pin(wait_until_drained(session, &client, &name, wait_timeout)).await;
@@ -109,8 +140,36 @@ impl Node {
             }
             Node::Undrain { name } => {
                 client.undrain(&name).await?;
-                print_status(session, &client.node(&name).await?)
+                let node = client.node(&name).await?;
+                if view::is_revoked(&node) {
+                    session.output.warn(&format!(
+                        "the node cannot connect, because its certificate is revoked; run `berth node admit {}`",
+                        berth_spec::escape(&name)
+                    ));
+                }
+                print_status(session, &node)
             }
+            Node::Revoke { name } => {
+                client.revoke_node(&name).await?;
+                let escaped = berth_spec::escape(&name);
+                session.output.info(&format!(
+                    "once the host is off, run `berth node remove --dead {escaped}` to reschedule its tasks"
+                ));
+                session
+                    .output
+                    .data(|| format!("{escaped}: revoked\n"), || json!({ "name": name, "revoked": true }))
+            }
+            Node::Bind { name, flags, no_attributes, all_tenants } => {
+                let mut binding = flags.apply_to(current_binding(&client.node(&name).await?));
+                if no_attributes {
+                    binding.attributes.clear();
+                }
+                if all_tenants {
+                    binding.tenants.clear();
+                }
+                bind(session, &client, &name, Some(binding)).await
+            }
+            Node::Unbind { name } => bind(session, &client, &name, None).await,
             Node::Admit { name } => {
                 client.admit_node(&name).await?;
                 let text = format!("{}: admitted\n", berth_spec::escape(&name));
@@ -123,6 +182,29 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns a node's binding. An unbound node stays in its pool, but the attributes that it claims are not trusted.
+fn current_binding(node: &NodeView) -> NodeBinding {
+    let unbound = || NodeBinding { pool: view::pool(node).to_owned(), ..NodeBinding::default() };
+    node.binding.clone().unwrap_or_else(unbound)
+}
+
+async fn bind(
+    session: &Session,
+    client: &Client,
+    name: &str,
+    binding: Option<NodeBinding>,
+) -> Result<Exit, Failure> {
+    client.bind_node(name, binding).await?;
+    let node = client.node(name).await?;
+    let status = node
+        .binding
+        .as_ref()
+        .map_or("unbound".to_owned(), |binding| format!("bound to {}", view::binding(binding)));
+    session
+        .output
+        .data(|| format!("{}\n", berth_spec::escape(&format!("{name}: {status}"))), || json::render(&node))
 }
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.

@@ -3,21 +3,24 @@
 mod upgrade;
 
 mod diagnostics;
+mod join_token;
+mod keys;
 mod restore;
 mod resume;
 mod saved_logs;
+mod skip_entry;
 mod snapshot;
 mod transfer_leader;
 
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{AddedMember, Client, Error, IdempotencyKey, RetentionUpdate, Role, TokenOptions};
-use clap::{Subcommand, ValueEnum};
+use berth_client::{AddedMember, Client, Error, RetentionUpdate};
+use berth_types::time::Timestamp;
+use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::args::duration::DurationArg;
-use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -29,21 +32,17 @@ pub(crate) enum Operator {
     /// List cluster members
     Members,
     /// Create a join token for a new server or agent, and print the command to run on its host
-    JoinToken {
-        /// Kind of daemon that will join
-        #[arg(value_enum)]
-        role: JoinRole,
-        /// Token lifetime; autoscaled pools need a long one (e.g. 90d)
-        #[arg(long, value_name = "DURATION", default_value = "1h")]
-        expires: DurationArg,
-    },
+    JoinToken(join_token::CreateJoinToken),
+    /// Rotate the cluster's CA and the key that encrypts secrets
+    #[command(subcommand)]
+    Keys(keys::Keys),
     /// Add a member to a cluster without TLS; it joins as a learner and becomes a voter once it has caught up
     Add {
         /// Peer address of the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
-    /// Remove a member
+    /// Remove a member, which revokes its certificate
     Remove {
         /// ID of the member to remove
         id: u64,
@@ -56,6 +55,8 @@ pub(crate) enum Operator {
     /// Recover from permanent loss of quorum using one surviving server; stop that server and run this on its
     /// host
     Recover(restore::Recover),
+    /// Make a server skip a log entry that crashes the servers; stop them all and run this on each host
+    SkipEntry(skip_entry::SkipEntry),
     /// Show what will run, then resume scheduling after a restore or recovery
     Resume(resume::Resume),
     /// Require authentication for all requests, even on servers started with --insecure
@@ -95,6 +96,12 @@ pub(crate) enum Operator {
         #[arg(long, group = "retention", value_name = "BYTES", value_parser = parse_bytes)]
         memory: Option<u64>,
     },
+    /// Set the memory that jobs and unfinished runs may use on each server; tenants' shares derive from it
+    StateMemory {
+        /// Memory for all tenants together (e.g. 4Gi); use at most a third of the smallest server's memory
+        #[arg(value_name = "BYTES", value_parser = parse_bytes)]
+        bytes: u64,
+    },
     /// Set the range from which each new run is assigned its own user ID
     UserIds {
         /// First user ID in the range
@@ -104,6 +111,8 @@ pub(crate) enum Operator {
         #[arg(long, value_name = "N")]
         count: u32,
     },
+    /// Set cluster time to the servers' wall-clock time, after a clock was wrong; no scheduled time fires twice
+    ResetClock,
     /// Show the status of each server given with --server
     Status,
     /// Diagnose cluster problems and suggest fixes; exits with code 11 if it finds a problem
@@ -112,43 +121,19 @@ pub(crate) enum Operator {
     Debug(diagnostics::DebugBundle),
 }
 
-/// The kind of daemon that a join token admits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum JoinRole {
-    Server,
-    Agent,
-}
-
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
-async fn create_join_token(
-    session: &Session,
-    client: &Client,
-    kind: JoinRole,
-    expires: DurationArg,
-) -> Result<Exit, Failure> {
-    let members = client.members().await?;
-    let servers: Vec<String> = members.into_iter().map(|member| member.client_address).collect();
-    let servers: Vec<String> = servers.into_iter().filter(|address| !address.is_empty()).collect();
-    let role = if kind == JoinRole::Server { Role::Server } else { Role::Node };
-    let name = format!("join-{}", &IdempotencyKey::random().to_string()[18..]);
-    let access = TokenOptions { tenant: String::new(), name, role, lifetime: Some(expires.get()) };
-    let join_token = JoinToken { servers, token: client.create_token(access).await? };
-    // Pass the token in the environment: other users on the host can read a process's arguments.
-    let command = match kind {
-        JoinRole::Server => format!("BERTH_SERVER_JOIN={} berth server --address IP", join_token.text()),
-        JoinRole::Agent => format!("BERTH_AGENT_JOIN={} berth agent", join_token.text()),
-    };
-    let is_local = |server: &String| server.starts_with("127.") || server.starts_with("localhost");
-    if join_token.servers.iter().all(is_local) {
-        session.output.warn(
-            "the servers listen on loopback only; start them with `--address IP` to make them \
-             reachable from other hosts",
-        );
+
+async fn reset_clock(session: &Session, client: &Client) -> Result<Exit, Failure> {
+    let reset = client.reset_clock().await?;
+    for job in &reset.held_jobs {
+        session.output.warn(&format!(
+            "the schedule of {job} stays in the future, because too many of its times fired early; to restart it \
+             now and let those times fire again, run `berth job pause {job}` and `berth job resume {job}`"
+        ));
     }
-    session.output.info(&format!("run this on the new host within {}:", expires.millis()));
-    let json = || json!({ "join": join_token.text(), "command": command });
-    session.output.data(|| format!("{command}\n"), json)
+    let [from, to] = [reset.from_ms, reset.to_ms].map(|time| Timestamp(time).rfc3339());
+    session.output.data(|| format!("cluster time reset from {from} to {to}\n"), || json::render(&reset))
 }
 
 impl Operator {
@@ -164,7 +149,8 @@ impl Operator {
                 let json = || json!({ "members": json::render_all(&members) });
                 session.output.data(|| view::members(&members), json)
             }
-            Operator::JoinToken { role, expires } => create_join_token(session, &client, role, expires).await,
+            Operator::JoinToken(command) => command.run(session, &client).await,
+            Operator::Keys(command) => command.run(session, &client).await,
             Operator::Add { address } => {
                 let added = client.add_member(&address).await?;
                 let id = added.id;
@@ -180,11 +166,16 @@ impl Operator {
             }
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
+                session.output.info(
+                    "its `keys` directory still holds the cluster's keys; destroy it, or rotate them with `berth \
+                     operator keys`",
+                );
                 session.output.data(|| format!("member {id} removed\n"), || json!({ "removed": id }))
             }
             Operator::TransferLeader(command) => command.run(session).await,
             Operator::Snapshot(command) => command.run(session).await,
             Operator::Recover(command) => command.run(session).await,
+            Operator::SkipEntry(command) => command.run(session),
             Operator::Resume(command) => command.run(session).await,
             Operator::RequireAuth { force } => {
                 client.require_auth(force).await?;
@@ -226,12 +217,18 @@ impl Operator {
                 };
                 session.output.data(|| "retention updated; see `berth operator status`\n".to_owned(), json)
             }
+            Operator::StateMemory { bytes } => {
+                client.set_state_memory(bytes).await?;
+                let text = "state memory updated; `berth tenant show` lists a tenant's shares\n";
+                session.output.data(|| text.to_owned(), || json!({ "bytes": bytes }))
+            }
             Operator::UserIds { first, count } => {
                 client.set_user_ids(first, count).await?;
                 let last = u64::from(first) + u64::from(count) - 1;
                 let text = format!("new runs are assigned user IDs from {first} to {last}\n");
                 session.output.data(|| text, || json!({ "first": first, "count": count }))
             }
+            Operator::ResetClock => reset_clock(session, &client).await,
             Operator::Doctor => diagnostics::run_doctor(session).await,
             Operator::Debug(command) => command.run(session).await,
             Operator::Status => {

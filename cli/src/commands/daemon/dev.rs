@@ -9,6 +9,7 @@ use berth_client::api::{NodeState, RunView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
+use berth_executors::policy::{ImageGrant, PortRange};
 use berth_web::{Listener, LoginMethods};
 use clap::Args;
 
@@ -108,13 +109,17 @@ impl Dev {
         let server = daemons::start_server(&config, tasks).await?;
         // Run tasks even where sandboxes and network namespaces are unavailable.
         let mounted = self.mounted_dir()?;
-        let create_dir = |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let create_dir =
+            |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize()).map(Into::into);
         let policy = config::Policy {
             writable_paths: self.writable.iter().map(create_dir).collect::<Result<_, _>>()?,
             image_dir: Some(mounted.join("images")),
-            host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).collect(),
+            host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).map(Into::into).collect(),
             host_network: true,
             no_sandbox: true,
+            // The only user is the host's own, who builds images locally.
+            images: vec![ImageGrant { name: "*".to_owned(), tenants: None }],
+            static_ports: vec![PortRange(1..=u16::MAX)],
             ..config::Policy::default()
         };
         let agent = agent(dir, cgroup, socket.clone());
@@ -136,7 +141,8 @@ impl Dev {
         match &self.run {
             Some(file) => Box::pin(run_once(session, &client, file)).await,
             None => {
-                let login_methods = LoginMethods { by_link: Some(client.clone()), by_token: Some(client) };
+                let login_methods =
+                    LoginMethods { by_link: Some(client.clone()), by_token: Some(client), by_sso: false };
                 let link = ui.map(|ui| ui.serve(login_methods, tasks).link("/")).unwrap_or_default();
                 let is_default = session
                     .config()

@@ -1,6 +1,6 @@
 use berth_client::api::{
-    AlarmKind, DrainView, ExecutorStatus, MemberView, NodeFacts, NodeRelease, PoolSpec, Release,
-    RetentionView, Scaling, TokenView, UnhealthyView, UpgradeStatusReply,
+    AlarmKind, CertificateView, DrainView, ExecutorStatus, MemberView, NodeBinding, NodeFacts, NodeRelease,
+    PoolSpec, Release, RetentionView, Scaling, TokenView, UnhealthyView, UpgradeStatusReply,
 };
 
 use super::*;
@@ -43,6 +43,7 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(49_000)), "");
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(7)), "server_lags");
     assert_eq!(checks(|survey| survey.members[1].reachable = Some(false)), "server_unreachable");
+    assert_eq!(checks(|survey| survey.members[1].healthy = Some(false)), "server_stalled");
     assert_eq!(checks(|survey| survey.members[1].set_role(MemberRole::Learner)), "few_servers");
     assert_eq!(checks(|survey| survey.servers.truncate(2)), "server_unreachable");
     assert_eq!(checks(|survey| survey.has_leader = false), "no_leader");
@@ -50,9 +51,12 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
 
 #[test]
 fn groups_identical_alarms_into_one_finding() {
-    for (kinds, check) in
-        [(vec![AlarmKind::ClockSkew.into()], "clock_skew"), (vec![99], "alarm"), (vec![], "alarm")]
-    {
+    for (kinds, check) in [
+        (vec![AlarmKind::ClockSkew.into()], "clock_skew"),
+        (vec![AlarmKind::TimeAhead.into()], "time_ahead"),
+        (vec![99], "alarm"),
+        (vec![], "alarm"),
+    ] {
         let raise = |one: &mut Server| {
             (one.status.alarms, one.status.alarm_kinds) = (vec!["alarm text".into()], kinds.clone())
         };
@@ -68,6 +72,9 @@ fn checks_metrics_of_each_server() {
         ("berth_logs_unindexed_bytes 90000000", "search_index_lag"),
         ("berth_scheduler_timer_lag_seconds 90", ""),
         ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
+        ("berth_raft_recent_fsync_milliseconds 600", "disk_slow"),
+        ("berth_raft_election_backoff_level 3", "elections_failing"),
+        ("berth_raft_unreachable_peers 1", "peer_unreachable"),
         ("berth_raft_unreadable_snapshots_total 1", "snapshot_unreadable"),
     ] {
         assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics.into())), check);
@@ -79,12 +86,38 @@ fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
     let drained = NodeView { drain: Some(DrainView::default()), ..lost("b") };
     assert_eq!(with(drained.clone()), "node_drained");
+    let certificate = Some(CertificateView { revoked: true, ..CertificateView::default() });
+    assert_eq!(with(NodeView { attempts: 1, certificate, ..drained.clone() }), "node_revoked");
     assert_eq!(with(NodeView { attempts: 1, ..drained }), "node_lost node_drained");
     assert_eq!(with(NodeView { unhealthy: Some(UnhealthyView::default()), ..node("b") }), "node_unhealthy");
     assert_eq!(with(NodeView { over_quota_tenants: 1, ..node("b") }), "tenant_over_disk_quota");
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");
+}
+
+#[test]
+fn reports_certificates_before_and_after_they_expire() {
+    for (expires_ms, check) in
+        [(NOW + 29 * DAY, ""), (NOW + 20 * DAY, "certificate_expiring"), (NOW - DAY, "certificate_expired")]
+    {
+        let certificate = Some(CertificateView { expires_ms, ..CertificateView::default() });
+        assert_eq!(checks(|survey| survey.nodes = Some(vec![NodeView { certificate, ..node("a") }])), check);
+    }
+    let expiry = |ms: u64| format!("berth_scheduler_certificate_expiry_timestamp_seconds {}", ms / 1000);
+    for (metrics, check) in [
+        (expiry(NOW + 29 * DAY), ""),
+        (expiry(NOW + 20 * DAY), "certificate_expiring"),
+        ("berth_scheduler_trusted_authorities 2".to_owned(), "ca_not_retired"),
+    ] {
+        assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics)), check);
+    }
+}
+
+#[test]
+fn notes_unbound_nodes_next_to_bound_ones() {
+    let bound = NodeView { binding: Some(NodeBinding::default()), ..node("b") };
+    assert_eq!(checks(|survey| survey.nodes = Some(vec![node("a"), bound])), "node_unbound");
 }
 
 #[test]

@@ -2,16 +2,15 @@
 
 use berth_types::job_spec::SecurityOptions;
 
-use super::DAY;
 use crate::reader::Slot;
 use crate::reader::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::collection::OneOrMore;
-use crate::shape::duration::DurationIn;
-use crate::shape::number::IntIn;
 use crate::shape::program::{Checksum, Command, Ports, VolumePath};
+use crate::shape::secret::SecretName;
 use crate::shape::template::{AnyText, TemplateText};
 use crate::shape::text::{Flag, FreeText, Name};
+use crate::shape::{integer, millis};
 
 object! {
     /// Runs a command on the node.
@@ -29,6 +28,9 @@ object! {
     DockerFields, "docker" {
         /// Image name and tag.
         required image: TemplateText, aka "img", aka "container";
+        /// Name of a secret with credentials for the image's registry: `USER:PASSWORD`, or the contents of the
+        /// `config.json` that `docker login` writes.
+        optional pull_secret: SecretName, aka "image_pull_secret", aka "imagepullsecrets", aka "auth";
         /// Overrides the image's command.
         optional command: Command, aka "cmd", aka "args", aka "argv";
         /// Overrides the image's entrypoint.
@@ -42,8 +44,8 @@ object! {
         /// Makes the container's root file system writable.
         optional writable: Flag = "false", aka "read_write";
         /// Named ports to publish on the node. `http: 80` uses any free host port, and `http: "8080:80"` uses
-        /// host port 8080. The assigned ports are shown by `berth run show RUN --tasks` and passed to the
-        /// task in variables like `BERTH_PORT_HTTP`.
+        /// host port 8080 if the node's policy allows it. The assigned ports are shown by
+        /// `berth run show RUN --tasks` and passed to the task in variables like `BERTH_PORT_HTTP`.
         optional ports: Ports, aka "port", aka "publish", aka "expose";
     }
 }
@@ -52,11 +54,11 @@ object! {
     /// Simulates work, for testing.
     FakeFields, "fake" {
         /// Duration of each attempt.
-        optional runs_for: DurationIn<0, { 366 * DAY }> = "0s", aka "duration", aka "sleep";
+        optional runs_for: millis!(FAKE_DURATION) = "0s", aka "duration", aka "sleep";
         /// Number of initial attempts that fail with exit code 1.
-        optional fail_first: IntIn<0, 1_000_000> = "0";
+        optional fail_first: integer!(FAKE_FAILURES) = "0";
         /// Exit code of the attempts after the first `fail_first` attempts.
-        optional exit_code: IntIn<0, 255> = "0", aka "exit";
+        optional exit_code: integer!(FAKE_EXIT_CODE) = "0", aka "exit";
         /// Contents of the output file, as `key=value` lines.
         optional output: FreeText, aka "outputs";
     }
@@ -67,7 +69,7 @@ object! {
     /// policy.
     RightsFields, "security" {
         /// User ID to run as, instead of the ID allocated to the run. `0` is root.
-        optional user: IntIn<0, { u32::MAX as u64 - 1 }>, aka "uid", aka "run_as_user", aka "runasuser";
+        optional user: integer!(USER), aka "uid", aka "run_as_user", aka "runasuser";
         /// Linux capabilities to grant, such as `NET_BIND_SERVICE`.
         optional capabilities: OneOrMore<FreeText>, aka "cap_add", aka "caps";
         /// Host devices to expose, such as `/dev/fuse`.

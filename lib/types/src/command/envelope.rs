@@ -20,7 +20,7 @@ pub struct Envelope {
     pub cluster_epoch: u64,
     /// The proposer's term. The command is a no-op if the log entry has a different term.
     pub term: u64,
-    /// The proposer's wall-clock time.
+    /// The proposer's cluster time, plus [`crate::model::ClockHistory::rewound`].
     pub time: Timestamp,
     /// The idempotency key: a second request with the same key receives the first one's reply. `None` for
     /// commands that are inherently idempotent.
@@ -86,11 +86,13 @@ impl Envelope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// A client, through the public API.
+    /// A client other than an operator, through the public API.
     Client,
+    /// An operator, through the public API. Its commands use capacity that tenants cannot take.
+    Operator,
     Agent,
     /// One of the leader's background tasks.
     Leader,
 }
 
-canonical!(enum Origin { 1: Client, 2: Agent, 3: Leader });
+canonical!(enum Origin { 1: Client, 2: Agent, 3: Leader, 4: Operator });

@@ -3,6 +3,7 @@
 use crate::command::event::StateEvent;
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeEpoch, NodeHandle, NotificationHandle, RunId};
+use crate::model::CertificateSerial;
 use crate::time::Timestamp;
 
 /// The result of applying a command: its reply and the events that it emitted.
@@ -42,6 +43,8 @@ pub enum Reply {
     Emitted { jobs: Vec<String>, duplicates: Vec<String> },
     /// The notification was added to the outbox.
     Enqueued { notification: NotificationHandle },
+    /// A host has joined as a node, and its certificate must carry this serial.
+    Joined { serial: CertificateSerial },
 }
 
 canonical!(enum Reply {
@@ -55,6 +58,7 @@ canonical!(enum Reply {
     30: Enqueued { 1: notification },
     40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },
+    79: Joined { 1: serial },
 });
 
 /// The reason a command was rejected. Each one maps to an error code that clients can act on.
@@ -86,6 +90,12 @@ pub enum Rejection {
     Invalid(String),
     #[error("{what}: the limit is {limit}")]
     Full { what: String, limit: u64 },
+    /// The tenant holds as much of a shared resource as it may. The amounts are formatted for display.
+    #[error(
+        "cannot allocate {resource}: tenant `{tenant}` holds {held} and its share is {share}; delete what it \
+         no longer needs, or ask an operator for more capacity"
+    )]
+    OverShare { tenant: String, resource: String, held: String, share: String },
     #[error("the node has registered again with a newer epoch")]
     StaleEpoch,
     #[error("gap in the report sequence: expected report {expected}")]
@@ -175,6 +185,7 @@ canonical!(enum Rejection {
     20: NodeRemoved(name),
     21: JobBusy { 1: job, 2: runs },
     22: JobHasDownstream(what),
+    25: OverShare { 1: tenant, 2: resource, 3: held, 4: share },
     30: RunNotFinished(id),
     31: NothingFailed(id),
     32: FilesUnavailable { 1: run, 2: node, 3: from },

@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::encoding::canonical::canonical;
-use crate::id::TenantHandle;
+use crate::id::{TenantHandle, TokenHash};
 use crate::job_spec::upload::Bytes;
+use crate::model::JoinTerms;
 use crate::time::Timestamp;
 
 /// A token's metadata. The servers store only a hash of its secret.
@@ -21,9 +22,29 @@ pub struct Token {
     pub expires: Option<Timestamp>,
     /// The user who created the token.
     pub by: String,
+    /// Applies only to a token with the node role.
+    pub join: JoinTerms,
+    /// The token whose revocation also revokes this one, and which does not expire earlier. That is the token that
+    /// created it, if any.
+    pub parent: Option<TokenHash>,
+    /// When a server last reported that the token was used. It can lag by a few minutes.
+    pub last_used: Option<Timestamp>,
+    /// The user who got the token through single sign-on. Requests are attributed to this name.
+    pub user: Option<String>,
 }
 
-canonical!(Token { 1: name, 2: role, 3: tenant, 4: created, 5: expires, 6: by });
+canonical!(Token {
+    1: name,
+    2: role,
+    3: tenant,
+    4: created,
+    5: expires,
+    6: by,
+    7: parent,
+    8: last_used,
+    9: user,
+    12: join,
+});
 
 /// An RBAC role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +57,7 @@ pub enum Role {
     Admin,
     /// Full access.
     Operator,
-    /// Can only act as a node's agent.
+    /// With a token, can only join as a node. With a certificate, can only act as that node's agent.
     Node,
     /// Can only join as a server.
     Server,
@@ -56,6 +77,22 @@ impl Role {
             Role::Operator => "operator",
             Role::Node => "node",
             Role::Server => "server",
+        }
+    }
+
+    /// Checks whether a token can have this role with a tenant, or without one.
+    ///
+    /// # Errors
+    /// Returns the reason why it cannot.
+    pub fn check_scope(self, has_tenant: bool) -> Result<(), String> {
+        match self {
+            Role::Operator | Role::Node | Role::Server if has_tenant => {
+                Err(format!("the {self} role is cluster-wide and cannot be scoped to a tenant"))
+            }
+            Role::Admin if !has_tenant => {
+                Err("the admin role requires a tenant; use the operator role for cluster-wide access".into())
+            }
+            _ => Ok(()),
         }
     }
 
@@ -142,9 +179,11 @@ pub enum AuditEventKind {
     Work,
     /// Starting, cancelling and retrying runs.
     Run,
+    /// Requests that failed authentication or were denied.
+    Rejection,
 }
 
-canonical!(enum AuditEventKind { 1: Rule, 2: Work, 3: Run });
+canonical!(enum AuditEventKind { 1: Rule, 2: Work, 3: Run, 4: Rejection });
 
 /// An audit event with its time and actor.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,9 +193,11 @@ pub struct AuditRecord {
     /// The client's address, or `local`. Empty if unknown.
     pub from: String,
     pub audit_event: AuditEvent,
+    /// The tenant whose share of the audit log holds the record, or `None` for the operators' share.
+    pub payer: Option<TenantHandle>,
 }
 
-canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event });
+canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event, 5: payer });
 
 #[cfg(test)]
 mod tests {

@@ -5,14 +5,15 @@ use std::ops::Range;
 
 use crate::command::reply::Reply;
 use crate::encoding::canonical::canonical;
-use crate::id::{AttemptHandle, TenantHandle};
+use crate::id::{AttemptHandle, RequestId, TenantHandle};
 use crate::time::{Millis, Timestamp};
 
 /// The scalar fields of the state, which are not part of any table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Header {
-    /// The latest timestamp of any applied command.
+    /// The cluster time of the latest applied command. Only [`crate::command::Command::ResetClock`] moves it back.
     pub time: Timestamp,
+    pub clock: ClockHistory,
     /// Incremented when the cluster is restored from a backup.
     pub cluster_epoch: u64,
     /// The cluster's feature level. Every member supports it, and the log contains nothing that needs a
@@ -31,7 +32,13 @@ pub struct Header {
     pub auth_required: bool,
     pub restore: Option<Restore>,
     /// The most recent timestamp that was assigned to a dataset's time window record or to a trigger event.
+    /// These timestamps order changes, so a clock reset does not move them back.
     pub data_time: Timestamp,
+    /// The most recent logical date that was assigned to an ad hoc run of a job with downstream jobs.
+    pub ad_hoc_date: Timestamp,
+    /// The memory in bytes that all tenants' jobs and unfinished runs may use on each server. `None` until an operator
+    /// sets it.
+    pub state_memory: Option<u64>,
 }
 
 canonical!(Header {
@@ -42,11 +49,42 @@ canonical!(Header {
     5: stop_after_s,
     6: maintenance,
     7: restore,
+    20: clock,
+    21: ad_hoc_date,
     40: data_time,
+    45: state_memory,
     50: retention,
     60: user_ids,
     61: auth_required,
 });
+
+/// The discontinuities of cluster time (`docs/adr/0081`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClockHistory {
+    /// The total by which resets have moved cluster time back. Log entries carry cluster time plus this value,
+    /// so an entry that is in flight during a reset does not undo it.
+    pub rewound: Millis,
+    /// The latest long gap between two commands, unless an operator has reset the clock since.
+    pub gap: Option<TimeGap>,
+}
+
+canonical!(ClockHistory { 1: rewound, 2: gap });
+
+/// A long span of cluster time without a command. Either no server was running, or a clock was wrong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeGap {
+    pub from: Timestamp,
+    pub to: Timestamp,
+}
+
+canonical!(TimeGap { 1: from, 2: to });
+
+impl TimeGap {
+    /// Returns the time until which nothing is deleted because of its age, in case a clock was wrong.
+    pub fn held_until(self) -> Timestamp {
+        self.to + Millis::from_secs(7 * DAY)
+    }
+}
 
 /// A planned outage, during which disconnected nodes are treated as connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +100,10 @@ pub struct MaintenanceWindow {
 }
 
 canonical!(MaintenanceWindow { 1: until, 2: announced, 3: started });
+
+impl MaintenanceWindow {
+    pub const LENGTH_MAX: Millis = Millis::from_secs(30 * 86_400);
+}
 
 /// The default disconnect timeout of a new cluster, in seconds. It is long enough to reboot a single server,
 /// and short enough that overnight work can still finish on another node.
@@ -112,9 +154,34 @@ pub struct RequestRecord {
     pub reply: Reply,
     /// The state machine's time when the command was applied.
     pub at: Timestamp,
+    /// The tenant whose share of the cache holds the record, or `None` for the operators' share.
+    pub payer: Option<TenantHandle>,
 }
 
-canonical!(RequestRecord { 1: fingerprint, 2: reply, 3: at });
+canonical!(RequestRecord { 1: fingerprint, 2: reply, 3: at, 4: payer });
+
+/// A log entry that an operator had the members skip because it crashed them. Commands like it are rejected for a
+/// while, because its sender would otherwise repeat it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedEntry {
+    /// A hash that is equal for all commands that count as a repetition.
+    pub fingerprint: u128,
+    /// The entry's idempotency key.
+    pub request: Option<RequestId>,
+    /// How long repetitions are rejected after `confirmed`.
+    pub hold: Millis,
+    /// When the members were running again. Repetitions are also rejected until then.
+    pub confirmed: Option<Timestamp>,
+}
+
+canonical!(SkippedEntry { 1: fingerprint, 2: request, 3: hold, 4: confirmed });
+
+impl SkippedEntry {
+    /// Returns true if repetitions of the entry are still rejected at the time `now`.
+    pub fn is_held(&self, now: Timestamp) -> bool {
+        self.confirmed.is_none_or(|confirmed| now < confirmed + self.hold)
+    }
+}
 
 /// The cluster-wide retention policy for the details of finished runs: their steps, tasks, attempts, outputs
 /// and parameters. Only a summary remains afterwards.
@@ -124,8 +191,8 @@ pub struct Retention {
     pub succeeded: Millis,
     /// The retention period for unsuccessful runs.
     pub failed: Millis,
-    /// The memory budget for the details of all finished runs, in bytes. Successful runs are evicted first,
-    /// oldest first.
+    /// The memory budget for the details of all finished runs, in bytes. Above it, runs of the tenant that uses
+    /// the most are evicted: successful runs first, oldest first.
     pub bytes: u64,
 }
 
@@ -137,7 +204,7 @@ impl Retention {
     pub const DEFAULT: Retention = Retention {
         succeeded: Millis::from_secs(7 * DAY),
         failed: Millis::from_secs(30 * DAY),
-        bytes: 1 << 30,
+        bytes: 256 << 20,
     };
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
-use crate::encoding::stored::{Error, Reader, Stored, Writer};
+use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Recurrence};
+use crate::job_spec::{Count, JobSpec, Recurrence, TaskSpec};
 use crate::model::FailureStreak;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -195,28 +195,72 @@ pub struct SpecRecord {
     pub users: u64,
     /// For each task, the positions in the spec of the tasks that directly depend on it. Derived from `spec`.
     pub dependents: Arc<Vec<Vec<u16>>>,
-    /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs. Derived
-    /// from `spec`.
-    pub output_edges: Arc<[(u16, u16)]>,
+    /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs, in
+    /// ascending order. Derived from `spec`.
+    output_edges: Arc<[(u16, u16)]>,
+    /// The same pairs as `(reader, source)`, in ascending order.
+    input_edges: Arc<[(u16, u16)]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
     /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
     pub key: u128,
+    /// The result of [`SpecRecord::memory_of`]. Derived from `spec`.
+    pub memory: u64,
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, input_edges, memory });
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
-        let output_edges = output_edges_of(&spec).into_iter().collect();
-        SpecRecord { spec, users, dependents, output_edges, classes: classes.into(), key }
+        let edges = output_edges_of(&spec);
+        let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
+        let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
+        let memory = SpecRecord::memory_of(&spec);
+        SpecRecord {
+            spec,
+            users,
+            dependents,
+            output_edges,
+            input_edges,
+            classes: classes.into(),
+            key,
+            memory,
+        }
+    }
+
+    /// Returns the positions of the tasks that read the outputs of the task at `source`.
+    pub fn output_readers(&self, source: u16) -> impl Iterator<Item = u16> {
+        neighbors(&self.output_edges, source)
+    }
+
+    /// Returns the positions of the tasks whose outputs the task at `reader` reads.
+    pub fn output_sources(&self, reader: u16) -> impl Iterator<Item = u16> {
+        neighbors(&self.input_edges, reader)
+    }
+
+    /// Estimates the memory in bytes that a server needs for a spec, including the request classes and resource
+    /// names that are interned for it.
+    pub fn memory_of(spec: &JobSpec) -> u64 {
+        const SPEC_BYTES: u64 = 1024;
+        const TASK_BYTES: u64 = 1536;
+        // A class is stored in its table and in an index, and so is a resource name.
+        let interned =
+            |task: &TaskSpec| 2 * (stored::footprint(&task.resources) + stored::footprint(&task.constraints));
+        let tasks = spec.tasks.iter().map(|task| TASK_BYTES + interned(task));
+        SPEC_BYTES + stored::footprint(spec) + tasks.sum::<u64>()
     }
 }
 
-/// `dependents`, `output_edges` and `key` are not stored, because they are derived from the spec.
+/// Returns the second element of each sorted pair whose first element is `position`.
+fn neighbors(edges: &[(u16, u16)], position: u16) -> impl Iterator<Item = u16> {
+    let rest = &edges[edges.partition_point(|(first, _)| *first < position)..];
+    rest.iter().take_while(move |(first, _)| *first == position).map(|(_, second)| *second)
+}
+
+/// `dependents`, the edges, `key` and `memory` are not stored, because they are derived from the spec.
 impl Stored for SpecRecord {
     fn write(&self, to: &mut Writer) {
         self.spec.write(to);
@@ -240,8 +284,8 @@ impl Stored for SpecRecord {
 }
 
 #[cfg(any(test, feature = "fixtures"))]
-impl crate::encoding::stored::sampled::Sampled for SpecRecord {
-    fn sample(from: &mut crate::encoding::stored::sampled::Random) -> SpecRecord {
+impl stored::sampled::Sampled for SpecRecord {
+    fn sample(from: &mut stored::sampled::Random) -> SpecRecord {
         let mut spec = JobSpec::sample(from);
         for (position, task) in (0u16..).zip(&mut spec.tasks) {
             task.after.retain(|upstream| *upstream < position);
@@ -322,12 +366,14 @@ pub struct TriggerEvent {
     pub id: String,
     /// The one-line payload passed to the run. It is truncated once a run has consumed the event.
     pub data: String,
+    /// Identifies the event and the run that it starts. Strictly increasing, so it can be ahead of `received`.
     pub at: Timestamp,
+    pub received: Timestamp,
     /// The run that consumed the event, or `None` while it is queued.
     pub run: Option<RunId>,
 }
 
-canonical!(TriggerEvent { 1: name, 2: id, 3: data, 4: at, 5: run });
+canonical!(TriggerEvent { 1: name, 2: id, 3: data, 4: at, 5: run, 6: received });
 
 /// The metadata of an upload. Its parts are stored in a separate table.
 #[derive(Debug, Clone, PartialEq, Eq)]

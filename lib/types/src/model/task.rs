@@ -26,7 +26,10 @@ pub struct Task {
     pub latest: AttemptHandle,
     /// The number of attempts that failed because the node lacked the binary or image. It is reset when the
     /// task is retried.
-    pub missing_program_failures: u32,
+    pub missing_program_failures: u16,
+    /// The number of attempts that were requeued because their node reported the failure as its own. It is
+    /// reset when the task is retried.
+    pub node_failures: u16,
 }
 
 canonical!(Task {
@@ -36,8 +39,16 @@ canonical!(Task {
     4: uncounted,
     5: state,
     6: latest,
-    7: missing_program_failures
+    7: missing_program_failures,
+    8: node_failures,
 });
+
+impl Task {
+    /// Gives the task's next counted attempt a full allowance of uncounted failures.
+    pub fn reset_uncounted_failures(&mut self) {
+        (self.missing_program_failures, self.node_failures) = (0, 0);
+    }
+}
 
 /// The state of a task. See [`crate::model::transition`] for the valid transitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -299,9 +310,7 @@ impl Outputs {
             }
             let (key, value) = line
                 .split_once('=')
-                .filter(|(key, _)| {
-                    !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
-                })
+                .filter(|(key, _)| crate::name::is_output_key(key))
                 .ok_or_else(|| format!("line {number} of the output is not key=value"))?;
             outputs.0.entry(key.to_owned()).or_default().push(value.to_owned());
         }
@@ -313,6 +322,13 @@ impl Outputs {
         let lines =
             self.0.iter().flat_map(|(key, values)| values.iter().map(|value| key.len() + value.len()));
         u32::try_from(lines.map(|text| text + "=\n".len()).sum::<usize>()).unwrap_or(u32::MAX)
+    }
+
+    /// Estimates the memory that the outputs use, in bytes. For short values, it is many times [`Outputs::bytes`].
+    pub fn memory(&self) -> u64 {
+        const MAP_BYTES: u64 = 640;
+        const KEY_BYTES: u64 = 96;
+        MAP_BYTES + self.0.len() as u64 * KEY_BYTES + crate::encoding::stored::footprint(self)
     }
 
     /// Returns the values of `key`, or `None` if the task did not write it. A single empty value, written as

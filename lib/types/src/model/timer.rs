@@ -2,6 +2,7 @@
 
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use crate::model::PostponedWork;
 use crate::time::Timestamp;
 
 /// A deferred action. The timer table is ordered by `(due time, timer)`.
@@ -26,9 +27,6 @@ pub enum Timer {
     ExpireRun(RunId),
     /// Deletes the cached reply for an idempotency key.
     ExpireRequest(RequestId),
-    /// Clears the unhealthy mark that a failed attempt put on a node, unless its agent also reports it as
-    /// unhealthy.
-    ClearUnhealthy(NodeHandle),
     /// Starts a run whose start was delayed until this time.
     Start(RunHandle),
     /// Resumes a paused job.
@@ -54,6 +52,10 @@ pub enum Timer {
     CompactArray { step: StepHandle, from: u32 },
     /// Compacts finished runs that are past their retention. At most one such timer exists.
     ExpireDetails,
+    /// Continues killing the attempts of a run when there were too many for one log entry.
+    Kill(RunHandle),
+    /// Enqueues a work item again that could not create runs because its tenant had used up its share.
+    Postponed(PostponedWork),
 }
 
 canonical!(enum Timer {
@@ -66,17 +68,18 @@ canonical!(enum Timer {
     7: CompactRun(run),
     8: ExpireRun(id),
     9: ExpireRequest(key),
-    10: ClearUnhealthy(node),
     11: Start(run),
     12: Resume(job),
     20: RetryStep(step),
     21: Timeout(run),
     22: QueueTimeout(run),
     23: GangTimeout { 1: step, 2: attempts, 3: retried },
+    27: Kill(run),
     30: Deadline(run),
     31: Missing { 1: job, 2: logical_date },
     40: WorkItems,
     41: EventQueue(job),
+    45: Postponed(work),
     50: ExpireDetails,
     51: CompactArray { 1: step, 2: from },
 });

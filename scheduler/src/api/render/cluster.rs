@@ -6,6 +6,8 @@ use berth_proto::convert::tenant::policy_to_proto;
 use berth_proto::convert::{self, ProtoEnum, facts, notify};
 use berth_proto::v1;
 use berth_state::State;
+use berth_state::shares::SharedResource;
+use berth_tls::Fingerprint;
 use berth_types::id::{NodeHandle, NotificationHandle, ResourceHandle, TenantHandle};
 use berth_types::model::{
     InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec, TenantDay,
@@ -113,6 +115,14 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
             .map(|unhealthy| v1::UnhealthyView { text: unhealthy.text.clone(), since_ms: unhealthy.since.0 }),
         over_quota_tenants: node.facts.over_disk_quota.len() as u64,
         previous_host_attempts: before.map(|before| state.index().attempts_on(before).count() as u64).sum(),
+        binding: state.binding(&node.name).map(convert::binding::to_proto),
+        certificate: state.identity(&node.name).and_then(|identity| {
+            identity.certificate.map(|certificate| v1::CertificateView {
+                expires_ms: certificate.expires.0,
+                revoked: identity.revoked,
+                ca_fingerprint: Fingerprint(certificate.authority).to_string(),
+            })
+        }),
     }
 }
 
@@ -133,8 +143,19 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
         policy: Some(policy_to_proto(&tenant.policy)),
         running: state.index().quotas.account(handle).tree.running,
         queued: state.queued_in_subtree(handle),
+        shares: Vec::new(),
         notify: notify::to_proto(&tenant.notify),
     }
+}
+
+/// Renders a tenant with its current usage and its shares.
+pub(in crate::api) fn tenant_with_shares(state: &State, handle: TenantHandle) -> v1::TenantView {
+    let shares = SharedResource::ALL.map(|resource| {
+        let share = state.share(handle, resource);
+        let (resource, is_bytes) = (resource.as_str().to_owned(), resource.is_bytes());
+        v1::ShareView { resource, held: share.held, limit: share.limit(), is_bytes }
+    });
+    v1::TenantView { shares: shares.into(), ..tenant(state, handle) }
 }
 
 pub(in crate::api) fn tenant_usage(state: &State, handle: TenantHandle, sum: &TenantDay) -> v1::TenantUsage {

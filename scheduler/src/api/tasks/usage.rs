@@ -1,6 +1,7 @@
 //! Resource usage and progress of running tasks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_proto::agent::inspection_frame::Message as NodeMessage;
@@ -17,9 +18,11 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::broker::ExecBroker;
+use crate::api::agents::masking::Masks;
 use crate::api::can_see_job;
 use crate::api::runs::list::{FoundRun, find_run_by_prefix};
 use crate::auth::Scope;
+use crate::auth::vault::Vault;
 
 /// Maximum number of tasks per response.
 const TASKS_MAX: usize = 5_000;
@@ -33,6 +36,7 @@ pub(super) async fn collect(
     request: &v1::UsageRequest,
     scope: &Scope,
     broker: &ExecBroker,
+    vault: Option<Arc<Vault>>,
 ) -> Result<v1::UsageReply, Status> {
     let (mut tasks, truncated) = running(state, request, scope)?;
     let mut by_node: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -49,7 +53,9 @@ pub(super) async fn collect(
             None => disconnected_nodes.push(node),
             Some(measured) => {
                 for Measurement { attempt, usage, progress } in measured {
-                    if let Some(task) = tasks.get_mut(&AttemptHandle(attempt)) {
+                    if let Some(task) =
+                        tasks.get_mut(&AttemptHandle(attempt)).filter(|task| task.node == node)
+                    {
                         (task.usage, task.progress) = (usage, progress);
                     }
                 }
@@ -58,7 +64,20 @@ pub(super) async fn collect(
     }
     // Omit tasks that have not started, unless they report progress while being prepared.
     tasks.retain(|_, task| task.started_ms > 0 || task.progress.is_some());
+    if let Some(vault) = vault.filter(|_| tasks.values().any(|task| task.progress.is_some())) {
+        mask_progress(state, &vault, &mut tasks);
+    }
     Ok(v1::UsageReply { tasks: tasks.into_values().collect(), disconnected_nodes, truncated })
+}
+
+/// Masks the secrets of each task's run. Its node knows only those of the task itself.
+///
+/// This runs on the caller's own threads, which bounds the number of masks that it has at a time.
+fn mask_progress(state: &State, vault: &Vault, tasks: &mut BTreeMap<AttemptHandle, v1::TaskUsage>) {
+    let mut masks = Masks::new(state, vault);
+    for (attempt, task) in tasks {
+        task.progress.iter_mut().for_each(|progress| masks.mask_progress(*attempt, progress));
+    }
 }
 
 /// Returns the matching running tasks in the scope, and whether the list was truncated.
@@ -115,9 +134,12 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
 /// Returns the usage and progress of attempts on a node, or `None` if the node does not respond.
 async fn measure(broker: &ExecBroker, node: &str, attempts: Vec<u64>) -> Option<Vec<Measurement>> {
     let all = async {
+        let requested = attempts.len();
         let mut inspection = broker.open(node, Purpose::Measure(Measure { attempts })).await?;
         let mut measured = Vec::new();
-        while let Some(NodeMessage::Measurement(one)) = inspection.next().await {
+        while measured.len() < requested
+            && let Some(NodeMessage::Measurement(one)) = inspection.next().await
+        {
             measured.push(one);
         }
         Some(measured)

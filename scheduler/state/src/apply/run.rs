@@ -4,6 +4,7 @@
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 
 mod admit;
+mod kill;
 mod outcome;
 mod retry;
 mod step;
@@ -15,12 +16,13 @@ use std::sync::Arc;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult, Values};
-use berth_types::model::{FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState};
+use berth_types::job_spec::{JobSpec, Values};
+use berth_types::model::{
+    FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, WorkItem,
+};
 use berth_types::reason::{EndReason, SkipReason};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
 use crate::State;
@@ -69,24 +71,12 @@ impl RunRequest {
 }
 
 impl Change<'_> {
-    pub(super) fn check_run_limits(&self) -> Result<(), Rejection> {
-        let limits = self.state.limits;
-        let full = |what: &str, limit: u64| Err(Rejection::Full { what: what.into(), limit });
-        if self.state.index.active_runs.len() >= limits.active_runs {
-            return full("active runs per cluster", limits.active_runs as u64);
-        }
-        if self.state.active_records() >= limits.records {
-            return full("steps, tasks and attempts of active runs", limits.records);
-        }
-        Ok(())
-    }
-
-    /// Like [`Change::check_run_limits`], but also checks the job's limit of waiting runs.
+    /// Checks that a job may have another run: it is below its limit of waiting runs, and its tenant within its share.
     pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
         if self.state.has_too_many_waiting(job) {
             return Err(Rejection::Full { what: "waiting runs per job".into(), limit: WAITING_MAX as u64 });
         }
-        self.check_run_limits()
+        self.state.check_room_for_run(self.state.job(job).tenant)
     }
 
     /// Returns a request for `logical_date`, or an ad hoc request for the present if that is `None`.
@@ -100,10 +90,10 @@ impl Change<'_> {
         // Downstream jobs run once per logical date, so an ad hoc date must differ from every other one, and from
         // scheduled times, which are whole seconds.
         if logical_date.is_none() && self.state.downstream_of(job).next().is_some() {
-            date = self.unique_timestamp();
-            if date.0.is_multiple_of(1000) {
-                date = self.unique_timestamp();
-            }
+            let last = &mut self.state.tables.header.ad_hoc_date;
+            date = date.max(*last + Millis(1));
+            *last = date + Millis(date.0.is_multiple_of(1000).into());
+            date = *last;
         }
         RunRequest { ad_hoc: logical_date.is_none(), ..RunRequest::new(cause, date) }
     }
@@ -111,22 +101,20 @@ impl Change<'_> {
     /// Creates a run of a job's current version, submits it to admission, and returns its ID. Does nothing if a
     /// run or summary with that ID already exists.
     pub(super) fn request_run(&mut self, job: JobHandle, request: RunRequest) -> RunId {
+        let id = run_id(self.state, job, request.cause, request.logical_date);
+        self.request_run_with_id(id, job, request);
+        id
+    }
+
+    /// Like [`Change::request_run`], for a run whose ID is already known.
+    pub(super) fn request_run_with_id(&mut self, id: RunId, job: JobHandle, request: RunRequest) {
         let record = self.state.job(job);
-        // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result.
-        let after = self.state.spec(record.spec).after.as_ref();
-        let is_per_result = after
-            .is_some_and(|after| after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest);
-        let id = match request.upstream.filter(|_| is_per_result) {
-            Some(upstream) => self.downstream_run_id(job, upstream),
-            None => run_id(self.state, job, request.cause, request.logical_date),
-        };
         if let Some(handle) = self.create_run(id, job, record.spec, record.version, request) {
             self.admit(handle);
             if let RunState::Waiting(_) = self.state.run(handle).state {
                 self.record_waiting_run(handle);
             }
         }
-        id
     }
 
     /// Creates a waiting run, which the caller must admit or start. Returns `None` if the ID is taken.
@@ -156,7 +144,7 @@ impl Change<'_> {
             version,
             cause,
             logical_date,
-            timezone: self.state.timezone_of(job, request.timezone),
+            timezone: self.timezone_for(job, request.timezone),
             created: self.now,
             first_step,
             steps,
@@ -165,6 +153,7 @@ impl Change<'_> {
             compacting: false,
             files: None,
             output_bytes: 0,
+            output_memory: 0,
             params: (!params.is_empty()).then(|| Arc::new(params)),
             outdated: false,
             retries: None,
@@ -183,10 +172,18 @@ impl Change<'_> {
         self.state.index.active_runs.insert((job, handle));
         self.state.index.links.runs.extend(target.map(|target| (target.window, handle)));
         self.state.tables.runs.insert(handle, run);
+        self.state.index.charge_run(&self.state.tables, handle);
         self.emit(StateEvent::RunCreated { run: handle, id });
         self.arm_queue_timeout(handle);
         self.arm_deadline(handle);
         Some(handle)
+    }
+
+    /// Makes a change that affects what a run is charged: whether it has finished, its spec or its steps.
+    fn recharge_run(&mut self, handle: RunHandle, change: impl FnOnce(&mut Self)) {
+        self.state.index.refund_run(&self.state.tables, handle);
+        change(self);
+        self.state.index.charge_run(&self.state.tables, handle);
     }
 
     /// Creates a step for each task of a spec. Returns the first handle and the number of steps.
@@ -202,12 +199,16 @@ impl Change<'_> {
         (StepHandle(first), count(spec.tasks.len()))
     }
 
-    /// Derives the ID of a run triggered by an upstream run's result. The ID depends on the upstream run's
-    /// retry count, because a retried run finishes more than once.
-    fn downstream_run_id(&self, job: JobHandle, earlier: RunHandle) -> RunId {
-        let run = self.state.run(earlier);
-        let retry_count = run.retries.as_ref().map_or(0, |retries| retries.count);
-        RunId(hash::of(&(job, (run.id, retry_count))))
+    fn timezone_for(&mut self, job: JobHandle, fallback: Timezone) -> Option<Arc<String>> {
+        let mut reads = 0;
+        let timezone = self.state.timezone_of(job, fallback, &mut reads);
+        self.spend_on_reads(reads);
+        timezone
+    }
+
+    /// Charges for a scan of a run's steps.
+    pub(super) fn spend_on_steps(&mut self, run: RunHandle) {
+        self.spend_on_reads(self.state.tables.runs.get(run).map_or(0, |run| run.steps.into()));
     }
 
     pub(super) fn cancel_run_with_id(&mut self, id: RunId, skip_finally: bool) -> Result<Reply, Rejection> {
@@ -267,11 +268,15 @@ impl Change<'_> {
 
     /// Finishes a run after all of its steps have finished.
     pub(super) fn end_run(&mut self, handle: RunHandle) {
+        // The outcome, the timeouts, the window and the history each scan the steps.
+        self.spend_on_reads(4 * usize::from(self.state.run(handle).steps));
         let run = self.state.run(handle);
         let (job, id, logical_date, files) = (run.job, run.id, run.logical_date, run.files.clone());
         let reason = self.state.outcome_of(run, run.step_handles(), self.now);
         let at = self.now;
-        self.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
+        self.recharge_run(handle, |change| {
+            change.set_run_state(handle, RunState::Ended { reason: reason.clone(), at });
+        });
         self.state.index.active_runs.remove(&(job, handle));
         self.disarm_timeouts(handle);
         if let Some(FileLocation::Node(node)) = files {
@@ -300,9 +305,9 @@ impl Change<'_> {
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);
         self.track_backfill_run(handle);
-        self.retain_run(handle);
+        self.schedule_array_compaction(handle);
         if self.state.tables.runs.get(handle).is_some_and(|run| run.retry_pending) {
-            self.retry_downstream(id);
+            self.enqueue_work(WorkItem::Retry(handle));
         }
     }
 }

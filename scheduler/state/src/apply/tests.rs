@@ -1,6 +1,8 @@
 //! State machine tests: unit tests for each rule, and property tests that check the invariants under random
 //! commands.
 
+mod cascades;
+mod clock;
 mod control;
 mod jobs;
 mod lineage;
@@ -10,5 +12,6 @@ mod random;
 mod restore;
 mod retention;
 mod run;
+mod shares;
 mod tokens;
 mod trigger;

@@ -11,10 +11,10 @@ use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     Attempt, AuditRecord, Batch, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
-    LatestJoin, Materialization, Node, Notification, Outcome, Outputs, Pool, Preemption, Progress,
-    PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
-    STOP_AFTER_S, Secret, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent,
-    Upload, Usage, Volume, Window, WorkItem,
+    LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool, Preemption,
+    Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
+    STOP_AFTER_S, Secret, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token,
+    TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::window::Offset;
@@ -161,6 +161,8 @@ tables! {
     63: upload_parts: ColdTable<(String, u32), Arc<Bytes>>,
     /// Node ports that are published for running containers.
     61: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
+    /// The stopping attempts that are to be killed without a grace period.
+    67: killed: ColdTable<AttemptHandle, ()>,
     /// The last progress report of each finished attempt.
     64: progress: ColdTable<AttemptHandle, Arc<Progress>>,
     70: tokens: ColdTable<TokenHash, Token>,
@@ -169,6 +171,9 @@ tables! {
     72: admin_audit_log: ColdTable<u64, AuditRecord>,
     73: job_audit_log: ColdTable<u64, AuditRecord>,
     74: run_audit_log: ColdTable<u64, AuditRecord>,
+    77: rejection_audit_log: ColdTable<u64, AuditRecord>,
+    /// The certificate and binding of each node name.
+    79: identities: ColdTable<String, NodeIdentity>,
     /// Attempts that nodes reported after a restore and that the cluster has not adopted yet, each with its
     /// node. For each task, only the latest attempt in each retry of the run is stored.
     80: recovered: ColdTable<AttemptHandle, (NodeHandle, Arc<RecoveredAttempt>)>,
@@ -180,6 +185,8 @@ tables! {
     /// Job versions that were replaced after a restore, before the cluster was resumed. They are kept because
     /// the attempts that nodes report may still refer to them.
     83: previous_specs: ColdTable<(JobHandle, u64), Arc<JobSpec>>,
+    /// Log entries that an operator had the members skip, by index.
+    89: skipped_entries: ColdTable<u64, SkippedEntry>,
     110: pools: ColdTable<String, Pool>,
     /// Instances requested by pools, by node name.
     111: instances: ColdTable<String, Instance>,
@@ -193,7 +200,8 @@ tables! {
     /// Pages of materialization records, each sorted by window and then by time.
     124: materializations: ColdTable<(DatasetHandle, u32), Arc<Vec<Materialization>>>,
     125: stale: ColdTable<Window, Stale>,
-    126: work_items: ColdTable<WorkItem, ()>,
+    /// Each tenant's work queue.
+    126: work_items: ColdTable<(TenantHandle, WorkItem), ()>,
     128: rebuilds: ColdTable<(Window, u64), Rebuild>,
     /// Time windows that are waiting until their job can start another run.
     129: queued_windows: ColdTable<Window, ()>,

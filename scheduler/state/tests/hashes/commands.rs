@@ -7,6 +7,7 @@ use berth_types::command::{
 };
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RunHandle, TaskHandle,
+    TokenHash,
 };
 use berth_types::model::UserIds;
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -19,7 +20,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let [tenant, job, node] = ["acme", "orders", "n1"].map(str::to_owned);
     let limit = [("cpu".into(), 3), ("memory".into(), 4)].into();
     let spec = Some(Arc::new(specs::a_job()));
-    let drain = DrainRequest { stop_after: Some(Millis(5)) };
+    let drain = DrainRequest { stop_after: Some(Millis(5)), force: false };
     let commands = [
         (
             "apply-tenant",
@@ -57,6 +58,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),
         ("stop-job", Command::StopJob { tenant, job }),
+        ("kill-run", Command::KillRun { run: RUN_ID }),
         ("cancel-run", Command::CancelRun { run: RUN_ID, skip_finally: false }),
         (
             "register-node",
@@ -94,7 +96,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 bytes: Some(3),
             }),
         ),
+        ("record-token-use", Command::RecordTokenUse(vec![TokenHash(1), TokenHash(2)])),
         ("raise-level", Command::RaiseLevel(2)),
+        ("reset-clock", Command::ResetClock(Timestamp(7))),
+        ("set-state-memory", Command::SetStateMemory { bytes: 1 << 30 }),
         ("set-user-ids", Command::SetUserIds(UserIds { first: 70_000, count: 10_000 })),
         ("set-stop-after", Command::SetStopAfter { seconds: 60 }),
         (

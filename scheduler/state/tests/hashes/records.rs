@@ -9,11 +9,12 @@ use berth_types::id::{
 };
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
-    Attempt, AttemptState, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header, Interval,
-    Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome, OutcomeKind, Outputs,
-    PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass, RequestRecord, Retention,
-    RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait, SpecRecord, Step, StepRetries,
-    StepState, Stopping, Task, TaskState, Tenant, Timer, Unhealthy, Usage,
+    Attempt, AttemptState, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header,
+    Interval, Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome,
+    OutcomeKind, Outputs, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass,
+    RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait,
+    SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer, Unhealthy,
+    Usage,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::resources::Resources;
@@ -85,6 +86,7 @@ fn add_work(hashes: &mut Hashes) {
         [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
     hashes.add_all("step-state", &states);
     hashes.add("task", &a_task());
+    hashes.add("task after node failures", &Task { node_failures: 1, ..a_task() });
     hashes.add("task lacked", &Task { missing_program_failures: 1, ..a_task() });
     let backoff = TaskState::Backoff { until: Timestamp(9) };
     let ended = TaskState::Ended(EndReason::Succeeded);
@@ -181,6 +183,12 @@ fn add_replies(hashes: &mut Hashes) {
         },
         Rejection::Invalid("what".into()),
         Rejection::Full { what: "jobs".into(), limit: 3 },
+        Rejection::OverShare {
+            tenant: "a".into(),
+            resource: "b".into(),
+            held: "1".into(),
+            share: "2".into(),
+        },
         Rejection::StaleEpoch,
         Rejection::ReportMissing { expected: 4 },
         Rejection::NodeUnschedulable("lost".into()),
@@ -294,6 +302,7 @@ fn a_run() -> Run {
         compacting: true,
         files: Some(FileLocation::Shared("nfs".into())),
         output_bytes: 9,
+        output_memory: 900,
         params: Some(Arc::new([("day".into(), "2026-01-31".into())].into())),
         outdated: true,
         retries: None,
@@ -345,8 +354,6 @@ fn a_step() -> Step {
         first_failure: Some(EndReason::OomKilled),
         missing_on: Some(Arc::new(vec![NodeHandle(1)])),
         missing_everywhere: false,
-        started: false,
-        marked_node_unhealthy: false,
         cleanup_until: None,
         retries: None,
         attempts: 0,
@@ -380,6 +387,7 @@ fn a_task() -> Task {
         state: TaskState::Backoff { until: Timestamp(5) },
         latest: AttemptHandle(6),
         missing_program_failures: 0,
+        node_failures: 0,
     }
 }
 
@@ -424,6 +432,7 @@ fn a_class() -> RequestClass {
         executor: ExecutorKind::Docker,
         uses_run_dir: true,
         constraints: Vec::new(),
+        burst: 7,
     }
 }
 
@@ -460,11 +469,12 @@ pub(crate) fn facts() -> NodeFacts {
         shared: Some("nfs".into()),
         unhealthy: Some("no room on /var/lib/berth".into()),
         over_disk_quota: [].into(),
+        tenants: [].into(),
     }
 }
 
 fn a_drain() -> Drain {
-    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)) }
+    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)), force: false }
 }
 
 fn timers() -> [Timer; 10] {
@@ -472,19 +482,19 @@ fn timers() -> [Timer; 10] {
         Timer::Fire(JobHandle(1)),
         Timer::Retry(TaskHandle(1)),
         Timer::Cancel(RunHandle(1)),
+        Timer::Kill(RunHandle(1)),
         Timer::Evacuate(NodeHandle(1)),
         Timer::DrainDeadline(NodeHandle(1)),
         Timer::StopJob(JobHandle(1)),
         Timer::CompactRun(RunHandle(1)),
         Timer::ExpireRun(RunId(1)),
         Timer::ExpireRequest(RequestId(1)),
-        Timer::ClearUnhealthy(NodeHandle(1)),
     ]
 }
 
 fn a_request() -> RequestRecord {
     let reply = Reply::Submitted { job: JobHandle(1), version: 2, changed: true, run: Some(RUN_ID) };
-    RequestRecord { fingerprint: 1 << 100, reply, at: Timestamp(3) }
+    RequestRecord { fingerprint: 1 << 100, reply, at: Timestamp(3), payer: Some(TenantHandle(1)) }
 }
 
 fn a_header() -> Header {
@@ -517,5 +527,11 @@ fn a_header() -> Header {
         user_ids: None,
         auth_required: false,
         data_time: Timestamp(0),
+        ad_hoc_date: Timestamp(4),
+        clock: ClockHistory {
+            rewound: Millis(5),
+            gap: Some(TimeGap { from: Timestamp(6), to: Timestamp(7) }),
+        },
+        state_memory: None,
     }
 }

@@ -1,11 +1,14 @@
 //! End-to-end access control tests. Every method is called through the middleware and its handler, with each
 //! role.
 
+mod shares;
+
 use std::collections::BTreeMap;
 
 use berth_proto::v1::logs_client::LogsClient;
 use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::operator_client::OperatorClient;
+use berth_proto::v1::tasks_client::TasksClient;
 use berth_proto::v1::tenants_client::TenantsClient;
 use berth_proto::v1::{ErrorCode, TenantSpec};
 use berth_scheduler::auth::AuthError;
@@ -33,7 +36,7 @@ struct TrustHeaders;
 impl Identify for TrustHeaders {
     fn identify(&self, headers: &HeaderMap, from: Peer) -> Result<Caller, AuthError> {
         let header = |name| headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-        let role: Role = header("role").expect("a role").parse().unwrap();
+        let role: Role = header("role").ok_or(AuthError::NoToken)?.parse().unwrap();
         let Peer::Remote(caller) = from else { panic!("expected a remote peer: {from:?}") };
         assert!(caller.is_private());
         let scope = header("scope").map_or(Scope::Everything, Scope::Tenant);
@@ -175,10 +178,18 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Tokens/List", None),
         ("berth.v1.Tokens/Revoke", Some(ErrorCode::UnknownToken)),
         ("berth.v1.Tokens/WhoAmI", None),
+        ("berth.v1.Sso/Begin", Some(ErrorCode::NotReady)),
+        ("berth.v1.Sso/Finish", Some(ErrorCode::NotReady)),
         ("berth.v1.Audit/List", None),
         ("berth.v1.Join/JoinNode", Some(Invalid)),
+        ("berth.v1.Join/RenewNode", Some(Invalid)),
         ("berth.v1.Join/JoinServer", Some(Invalid)),
         ("berth.v1.Join/ServerKeys", Some(ErrorCode::Denied)),
+        ("berth.v1.Keys/Status", None),
+        ("berth.v1.Keys/RotateAuthority", None),
+        ("berth.v1.Keys/RetireAuthorities", None),
+        ("berth.v1.Keys/RotateSecretsKey", None),
+        ("berth.v1.Keys/ReencryptSecrets", None),
         ("berth.v1.Secrets/Set", Some(Invalid)),
         ("berth.v1.Secrets/List", None),
         ("berth.v1.Secrets/Delete", Some(UnknownTenant)),
@@ -192,6 +203,8 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Nodes/Undrain", Some(UnknownNode)),
         ("berth.v1.Nodes/Remove", Some(UnknownNode)),
         ("berth.v1.Nodes/Admit", Some(UnknownNode)),
+        ("berth.v1.Nodes/Revoke", Some(UnknownNode)),
+        ("berth.v1.Nodes/Bind", Some(UnknownNode)),
         ("berth.v1.Pools/Apply", Some(Invalid)),
         ("berth.v1.Pools/List", None),
         ("berth.v1.Pools/Get", Some(ErrorCode::UnknownPool)),
@@ -213,7 +226,9 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SetMaintenance", None),
         ("berth.v1.Operator/SetStopAfter", Some(Invalid)),
         ("berth.v1.Operator/SetRetention", None),
+        ("berth.v1.Operator/SetStateMemory", Some(Invalid)),
         ("berth.v1.Operator/SetUserIds", Some(Invalid)),
+        ("berth.v1.Operator/ResetClock", None),
         ("berth.v1.Operator/RequireAuth", None),
         ("berth.agent.v1.Agents/Session", None),
         ("berth.v1.Recovery/SaveSnapshot", None),
@@ -257,14 +272,22 @@ async fn every_method_enforces_its_role() {
             ("admin", &[Action::Read, Action::Submit, Action::Manage]),
             (
                 "operator",
-                &[Action::Read, Action::Submit, Action::Manage, Action::Operate, Action::Serve, Action::Join],
+                &[
+                    Action::Read,
+                    Action::Submit,
+                    Action::Manage,
+                    Action::Operate,
+                    Action::Serve,
+                    Action::JoinNode,
+                    Action::JoinServer,
+                ],
             ),
-            ("node", &[Action::Serve]),
-            ("server", &[Action::Join]),
+            ("node", &[Action::Serve, Action::JoinNode]),
+            ("server", &[Action::JoinServer]),
         ] {
             let result = cluster.call(TestCaller { role, scope: None }, method).await;
-            // Signed webhooks are authorized by their signature, so they have no entry in `actions` and
-            // ignore roles.
+            // The handlers of signed webhooks and sign-ins authenticate their callers, so these methods have
+            // no entry in `actions` and ignore roles.
             if actions.get(method).is_some_and(|action| !allowed.contains(action)) {
                 assert_eq!(failure(result), denied(), "{method} for a {role}");
                 continue;
@@ -334,6 +357,24 @@ async fn caller_cannot_see_other_tenants() {
         assert_eq!(failure(runs.cancel(cancel).await), result);
     }
     assert_own_run_visible(&cluster, &own).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn caller_cannot_inspect_tasks_of_other_tenants() {
+    let cluster = cluster_with_test_auth().await;
+    for tenant in ["acme", "other"] {
+        cluster.add_tenant(tenant).await;
+    }
+    let run = cluster.start(OPERATOR, "other", 1).await.unwrap();
+    let mut tasks = TasksClient::new(cluster.channel_as(ANN));
+    for (tenant, files_result) in [("", no_such_run()), ("other", denied())] {
+        let task = Some(v1::TaskRef { run: run.clone(), tenant: tenant.into(), ..Default::default() });
+        let files = v1::ReadFilesRequest { task: task.clone(), ..Default::default() };
+        assert_eq!(failure(tasks.read_files(files).await.map(drop)), files_result);
+        let open = v1::ExecOpen { task, command: vec!["true".into()], ..Default::default() };
+        let input = v1::ExecInput { message: Some(v1::exec_input::Message::Open(open)) };
+        assert_eq!(failure(tasks.exec(tokio_stream::iter([input])).await.map(drop)), no_such_run());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

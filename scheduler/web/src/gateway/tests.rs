@@ -7,21 +7,21 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::request::Builder;
 use berth_client::{Client, Config};
+use berth_listener::Limiter;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 use tower_service::Service;
 
 use super::*;
 use crate::auth::LoginMethods;
-use crate::listener::connections::Connections;
+use crate::listener::LIMITS;
 use crate::rest::routes::ROUTES;
 
 const FORWARDED: u16 = 503;
 
 struct Fixture {
     router: Router,
-    connection: Arc<Connection>,
+    connection: Connection,
     cookie: String,
     csrf_token: String,
 }
@@ -32,11 +32,14 @@ impl Fixture {
         let address = "127.0.0.1:7080".parse().unwrap();
         let config = Config::new(["unix:/nonexistent/berth.sock"]).deadline(Duration::from_millis(1));
         let client = Client::connect(config).unwrap();
-        let (authenticator, code) =
-            Authenticator::new(LoginMethods { by_link: Some(client.clone()), by_token: Some(client) });
+        let (authenticator, code) = Authenticator::new(LoginMethods {
+            by_link: Some(client.clone()),
+            by_token: Some(client),
+            by_sso: true,
+        });
         let mut fixture = Fixture {
             router: router(Origins::new(None, address, false), Arc::new(authenticator)),
-            connection: Connections::default().admit(address.ip(), CancellationToken::new()).unwrap(),
+            connection: Limiter::new("test", LIMITS).admit(address.ip().into()),
             cookie: String::new(),
             csrf_token: String::new(),
         };
@@ -52,7 +55,7 @@ impl Fixture {
 
     /// Sends a request to the router, and asserts that the response has the security headers.
     async fn send(&self, request: Builder, body: impl Into<Body>) -> Response {
-        let request = request.extension(Arc::clone(&self.connection)).body(body.into()).unwrap();
+        let request = request.extension(self.connection.clone()).body(body.into()).unwrap();
         let response = self.router.clone().call(request).await.unwrap();
         assert!(header(&response, "content-security-policy").starts_with("default-src 'none'"));
         assert!(["no-store", "no-cache"].contains(&header(&response, "cache-control")));
@@ -184,7 +187,7 @@ async fn a_session_requires_both_the_cookie_and_the_csrf_token() {
 async fn bodies_have_size_limits() {
     let fixture = Fixture::new().await;
     for (line, limit, status_at_limit) in [
-        ("POST /v1/session", 1 << 10, 400),
+        ("POST /v1/session", 8 << 10, 400),
         ("POST /v1/hooks/acme/order", 4 << 10, FORWARDED),
         ("POST /v1/jobs/a/b", 2 << 20, 400),
         ("POST /v1/live", 2 << 20, 400),
@@ -239,6 +242,8 @@ async fn public_routes_need_no_authentication() {
         ("GET /docs/none.html", 404, "application/json"),
         ("GET /v1/openapi.json", 200, "application/json"),
         ("GET /v1/session", 200, "application/json"),
+        ("GET /sso?code=a&state=b", 200, "text/html"),
+        ("POST /v1/session/sso", FORWARDED, "application/json"),
         ("POST /v1/hooks/", 400, "application/json"),
         ("POST /v1/hooks/acme", 400, "application/json"),
     ] {

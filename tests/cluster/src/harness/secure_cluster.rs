@@ -4,7 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT};
@@ -17,7 +18,7 @@ pub(crate) struct SecureServer {
     pub(crate) dir: PathBuf,
     pub(crate) socket: String,
     pub(crate) port: String,
-    _server: Daemon,
+    pub(crate) daemon: Daemon,
 }
 
 impl SecureServer {
@@ -30,7 +31,7 @@ impl SecureServer {
         command.arg("--data-dir").arg(dir.join("server")).stdout(Stdio::null());
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
         let socket = format!("unix:{}", socket.display());
-        let secure = SecureServer { dir, socket, port, _server: server };
+        let secure = SecureServer { dir, socket, port, daemon: server };
         until("a leader", READY_TIMEOUT, async || {
             Ok(secure.local(&["tenant", "list"])?.status.success().then_some(()))
         })
@@ -75,10 +76,22 @@ impl SecureServer {
 
     /// Starts an agent with settings from environment variables.
     pub(crate) async fn node_with(&self, name: &str, variables: &[(&str, &str)]) -> Result<Node> {
+        self.start_node(name, &["--server", &self.socket], variables).await
+    }
+
+    /// Starts an agent that connects over mTLS, with a new join token that has these options.
+    pub(crate) async fn joined_node(&self, name: &str, options: &[&str]) -> Result<Node> {
+        let output = self.local(&[&["operator", "join-token", "agent", "-o", "json"], options].concat())?;
+        check_output(&output, 0, &[])?;
+        let output: Value = serde_json::from_slice(&output.stdout)?;
+        self.start_node(name, &["--join", output["join"].as_str().context("no join token")?], &[]).await
+    }
+
+    async fn start_node(&self, name: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Node> {
         let data_dir = self.dir.join(format!("agent-{name}"));
         let cgroup = format!("berth-test-{}-secure-{name}", std::process::id());
         let mut agent = programs::command("berth");
-        agent.args(["agent", "--name", name, "--server", &self.socket, "--metrics-listen", "127.0.0.1:0"]);
+        agent.args(["agent", "--name", name, "--metrics-listen", "127.0.0.1:0"]).args(flags);
         agent.arg("--data-dir").arg(&data_dir).stdout(Stdio::null());
         agent.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         agent.env("BERTH_POLICY_HOST_NETWORK", "true").env("BERTH_POLICY_WRITABLE_PATHS", &self.dir);
@@ -96,7 +109,7 @@ impl SecureServer {
 pub(crate) struct Node {
     pub(crate) data_dir: PathBuf,
     cgroup: String,
-    daemon: Daemon,
+    pub(crate) daemon: Daemon,
 }
 
 impl Node {

@@ -1,20 +1,18 @@
 //! Access control for local users, token holders and agents.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, JobSpec};
+use berth_client::JobSpec;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
-use crate::harness::daemon::Daemon;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, cgroups, programs, specs};
+use crate::harness::{programs, specs};
 
 /// The unprivileged user ID.
 const NOBODY: u32 = 65_534;
@@ -121,51 +119,6 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
 }
 
 #[test]
-fn node_token_admits_agent_and_nothing_else() {
-    with_cluster(0, async |cluster| {
-        let secure = SecureServer::start(cluster).await?;
-        let token = secure.token(&["rack", "--role", "node"])?;
-        check_output(&secure.with_token(&token, &["run", "list"])?, 5, &["viewer"])?;
-        let file = secure.dir.join("token");
-        fs::write(&file, &token)?;
-        let cgroup = format!("berth-test-{}-guarded", std::process::id());
-        let data_dir = secure.dir.join("agent");
-        let agent = || {
-            let mut command = programs::command("berth");
-            command.args([
-                "agent",
-                "--name",
-                "a",
-                "--server",
-                &secure.port,
-                "--metrics-listen",
-                "127.0.0.1:0",
-            ]);
-            command.arg("--data-dir").arg(&data_dir).arg("--token-file").arg(&file).stdout(Stdio::null());
-            command.env("BERTH_AGENT_CGROUP", &cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
-            command
-        };
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
-        check_output(&agent().output()?, 3, &["readable by other users", "chmod 600"])?;
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
-        let running = Daemon::start("the agent", &mut agent(), &secure.dir.join("agent.log"))?;
-        let client = Client::connect(Config::new([&secure.socket]))?;
-        let spec = specs::shell("hello", 1, "100m", "true")?;
-        let ended = until("a node", READY_TIMEOUT, async || {
-            client.node("a").await?;
-            let submitted = client.submit(berth_client::Submit::spec(spec.clone()).start()).await?;
-            Ok(submitted.run)
-        });
-        let result = client.wait(&ended.await?).await?;
-        drop(running);
-        attempts::kill_all(&data_dir);
-        cgroups::remove(&cgroup);
-        ensure!(result.reason.is_success(), "{}", result.reason);
-        Ok(())
-    });
-}
-
-#[test]
 fn secrets_reach_task_and_leak_nowhere_else() {
     with_cluster(0, async |cluster| {
         const VALUE: &str = "geheim-4711";
@@ -240,6 +193,39 @@ fn secrets_reach_task_and_leak_nowhere_else() {
             fs::remove_dir_all(log)?;
         }
         ensure!(!contains_text(&secure.dir, VALUE)?, "the secret is on the disk of a server or node");
+        Ok(())
+    });
+}
+
+#[test]
+fn secret_in_an_output_or_progress_reaches_neither_viewers_nor_the_raft_log() {
+    with_cluster(0, async |cluster| {
+        const VALUE: &str = "geheim-4712";
+        let secure = SecureServer::start(cluster).await?;
+        fs::write(secure.dir.join("value"), VALUE)?;
+        check_output(&secure.local(&["secret", "set", "pw", "--file", "value"])?, 0, &[])?;
+        let _node = secure.node("a").await?;
+        // The second task has no secrets of its own, so its node cannot mask anything.
+        let spec = r#"
+apiVersion: berth/v1
+kind: Job
+name: leak
+tasks:
+  - name: save
+    env: { P: { secret: pw } }
+    exec: { command: [sh, -c, 'echo $P > ${run.dir}/pw'] }
+    resources: { cpu: 100m, memory: 16Mi }
+  - name: leak
+    after: [save]
+    exec: { command: [sh, -c, 'read P < ${run.dir}/pw; echo "::berth progress 1/2 $P::"; echo tok=$P >> $BERTH_OUTPUT'] }
+    resources: { cpu: 100m, memory: 16Mi }
+"#;
+        fs::write(secure.dir.join("leak.yaml"), spec)?;
+        check_output(&secure.local(&["job", "run", "leak.yaml", "--wait"])?, 20, &["the value of a secret"])?;
+        let shown = secure.local(&["run", "show", "leak", "--tasks", "-o", "json"])?;
+        check_output(&shown, 0, &["postcondition_failed"])?;
+        ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
+        ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
         Ok(())
     });
 }

@@ -21,9 +21,6 @@ use berth_types::time::Millis;
 use crate::apply::Change;
 use crate::injected_bugs::{Bug, is_injected};
 
-/// Maximum length of a maintenance window.
-const MAINTENANCE_MAX: Millis = Millis::from_secs(30 * 86_400);
-
 impl Change<'_> {
     /// Marks a node as lost because its lease has expired.
     pub(in crate::apply) fn lose_node(
@@ -90,22 +87,21 @@ impl Change<'_> {
     /// for `disconnected_for`. If that is `None`, abandons all attempts. Returns false if the Raft log
     /// entry's budget ran out first.
     fn abandon_attempts(&mut self, handle: NodeHandle, disconnected_for: Option<Millis>) -> bool {
-        let (state, budget) = (&*self.state, self.budget);
+        let state = &*self.state;
         let is_gone = |attempt: &AttemptHandle| {
             let duration = || state.abandon_after(state.attempt(*attempt));
             disconnected_for.is_none_or(|disconnected_for| {
                 duration().is_some_and(|duration| duration <= disconnected_for)
             })
         };
-        let mut attempts: Vec<AttemptHandle> =
-            state.index.attempts_on(handle).filter(is_gone).take(budget.saturating_add(1)).collect();
-        let done = attempts.len() <= budget;
-        attempts.truncate(budget);
-        self.spend_saturating(attempts.len());
+        let attempts: Vec<AttemptHandle> = state.index.attempts_on(handle).filter(is_gone).collect();
         for attempt in attempts {
+            if !self.try_spend() {
+                return false;
+            }
             self.lose_attempt(attempt);
         }
-        done
+        true
     }
 
     fn in_maintenance(&self) -> bool {
@@ -165,15 +161,17 @@ impl Change<'_> {
         }
         self.state.index.remove_node(handle, &node);
         self.state.tables.nodes.remove(handle);
-        self.state.tables.unknown_volumes.remove(&handle);
+        self.state.release_resources(&node.capacity);
+        self.state.take_unknown_volumes(handle);
         self.emit(StateEvent::NodeRemoved(handle));
     }
 
     /// Starts a maintenance window of the given duration, or ends the current one if `duration` is `None`.
     pub(in crate::apply) fn set_maintenance(&mut self, duration: Option<Millis>) -> Result<Reply, Rejection> {
-        if duration.is_some_and(|duration| duration > MAINTENANCE_MAX) {
+        if duration.is_some_and(|duration| duration > MaintenanceWindow::LENGTH_MAX) {
             return Err(Rejection::Invalid(format!(
-                "a maintenance window cannot be longer than {MAINTENANCE_MAX}"
+                "a maintenance window cannot be longer than {}",
+                MaintenanceWindow::LENGTH_MAX
             )));
         }
         let until = self.now + duration.unwrap_or_default();

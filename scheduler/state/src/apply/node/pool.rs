@@ -107,7 +107,8 @@ impl Change<'_> {
         self.set_instance_state(name, InstanceState::Terminating);
         self.update_instance(name, |instance| instance.reason = reason);
         if self.state.node_named(name).is_some_and(|node| self.state.node(node).drain.is_none()) {
-            self.drain_node(name, Some(DrainRequest { stop_after: None })).expect("the node exists");
+            self.drain_node(name, Some(DrainRequest { stop_after: None, force: false }))
+                .expect("the node exists");
         }
     }
 
@@ -146,8 +147,10 @@ impl Change<'_> {
         }
     }
 
-    /// Declares an instance's node dead, so that its tasks are rescheduled immediately.
+    /// Declares an instance's node dead, so that its tasks are rescheduled immediately, and revokes its
+    /// certificate.
     fn abandon_instance(&mut self, name: &str) {
+        self.revoke_certificate(name);
         let Some(node) = self.state.node_named(name) else { return };
         if self.state.index.attempts_on(node).next().is_none() && !self.state.has_files(node) {
             return self.delete_node(node);
@@ -198,6 +201,7 @@ impl Change<'_> {
         off.sort_unstable();
         for (_, name) in off.iter().rev().skip(retained) {
             self.state.tables.instances.remove(name);
+            self.forget_identity(name);
         }
     }
 

@@ -22,8 +22,8 @@ impl Change<'_> {
     /// Takes one step toward adopting a recovered attempt. Task records must be created in index order, so
     /// this call may handle a lower index of the same array instead.
     pub(in crate::apply) fn adopt(&mut self, restore: &Restore, attempt: AttemptHandle) {
-        let Some((node, recovered)) = self.state.tables.recovered.remove(&attempt) else { return };
-        if self.state.tables.nodes.get(node).is_none() {
+        let Some((node, recovered)) = self.state.remove_recovered(attempt) else { return };
+        if !self.may_have_run(node, &recovered) {
             return;
         }
         // Replay the attempt at its original time, because by now the run may be past its `timeout`.
@@ -45,6 +45,7 @@ impl Change<'_> {
             self.cancel_run(run, RecoveredAttempt::CANCELLED_BY);
         }
         self.open_steps();
+        self.propagate_results();
         (self.now, self.suppress_notifications) = (now, false);
     }
 
@@ -65,7 +66,7 @@ impl Change<'_> {
                 Some(lower) => self.adopt(restore, lower),
                 None => self.lose_next_index(handle, node),
             }
-            self.state.tables.recovered.insert(recovered.attempt, (node, recovered));
+            self.state.insert_recovered(node, recovered);
             return;
         }
         let task = step.task(index);
@@ -133,7 +134,9 @@ impl Change<'_> {
                     && recovered.retries() > record.times_retried()
                     && at <= self.now.max(restore.as_of) =>
             {
-                self.retry_for(step, recovered)
+                // The retry must be complete before the next recovered attempt is processed, and no timer can run
+                // in between.
+                self.with_separate_budget(usize::MAX, |change| change.retry_for(step, recovered));
             }
             RunState::Waiting(_)
             | RunState::Active
@@ -190,9 +193,6 @@ impl Change<'_> {
     /// Replays a user's retry of the run. `recovered` is the first attempt after that retry.
     fn retry_for(&mut self, handle: StepHandle, recovered: &RecoveredAttempt) {
         let (step, run) = (self.state.step(handle).clone(), recovered.labels.run);
-        // Remove the work budget limit, because the retry must be complete before the next recovered attempt
-        // is processed, and no timer can run in between.
-        let budget = std::mem::replace(&mut self.budget, usize::MAX);
         // If the retry is rejected, the run stays finished and the recovered attempt is dropped.
         if step.first_failure == Some(EndReason::UpstreamFailed) {
             let spec = Arc::clone(self.state.spec(self.state.run(step.run).spec));
@@ -218,7 +218,6 @@ impl Change<'_> {
             let from = names.filter(is_recovered).collect();
             let _ = self.retry_run(&RetryRun { run, from, current: false, downstream: false, repair: None });
         }
-        self.budget = budget;
         self.state.tables.runs.update(step.run, |run| {
             if let Some(retries) = run.retries.as_mut().map(Arc::make_mut) {
                 retries.count = retries.count.max(recovered.retries());

@@ -23,6 +23,7 @@ use berth_types::model::{PreviousTasks, RunRetries, RunState, RunWait, Step, Ste
 use berth_types::reason::EndReason;
 
 use crate::apply::Change;
+use crate::state::RunEnd;
 use plan::{DirAction, Plan, StepAction};
 
 /// Maximum number of manual retries per run.
@@ -49,7 +50,9 @@ impl Change<'_> {
 
     /// Retries all tasks of a run because its upstream run was retried. If that is not possible, the run
     /// stays marked as outdated.
-    pub(in crate::apply) fn retry_downstream(&mut self, run: RunId) {
+    pub(in crate::apply) fn retry_downstream(&mut self, handle: RunHandle) {
+        self.spend_on_steps(handle);
+        let Some(run) = self.state.tables.runs.get(handle).map(|run| run.id) else { return };
         let Ok(handle) = self.retryable_run(run) else { return };
         let record = self.state.run(handle);
         let first = self.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
@@ -89,7 +92,10 @@ impl Change<'_> {
     }
 
     fn restart_run(&mut self, handle: RunHandle, plan: &Plan, automatic: bool) {
-        self.revert_run_end(handle);
+        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
+            self.revoke_success(handle);
+        }
+        self.state.index.refund_run(&self.state.tables, handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
         let retried = plan.actions.iter().filter(|action| **action != StepAction::Keep).count();
@@ -104,7 +110,7 @@ impl Change<'_> {
             }
             let before = run.retries.as_deref();
             run.retries = Some(Arc::new(RunRetries {
-                count: before.map_or(0, |before| before.count) + 1,
+                count: before.map_or(0, |before| before.count).saturating_add(1),
                 at,
                 by,
                 new_dirs: before.map_or(0, |before| before.new_dirs)
@@ -116,6 +122,7 @@ impl Change<'_> {
             run.outdated &= !plan.from_start;
             run.retry_pending = false;
         });
+        self.state.index.charge_run(&self.state.tables, handle);
         let run = self.state.run(handle).clone();
         self.state.index.active_runs.insert((run.job, handle));
         self.state.index.bind_run(handle, &run);
@@ -132,14 +139,6 @@ impl Change<'_> {
         self.track_backfill_run(handle);
         // A run whose result was only marked has nothing to execute, so it needs no admission.
         if retried == 0 { self.start_run(handle) } else { self.admit(handle) }
-    }
-
-    /// Undoes the bookkeeping that was done when a run finished.
-    fn revert_run_end(&mut self, handle: RunHandle) {
-        self.remove_from_history(handle);
-        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
-            self.revoke_success(handle);
-        }
     }
 
     /// Reopens a step that has failed tasks.
@@ -192,20 +191,27 @@ impl Change<'_> {
     /// Deletes the outputs of a step's tasks from before the retry. Returns false if the Raft log entry's
     /// budget ran out first.
     fn remove_earlier_outputs(&mut self, run: RunHandle, handle: StepHandle) -> bool {
-        while let Some(task) = self.earlier_output(handle) {
-            if !self.try_spend() {
-                return false;
+        let mut has_removed = false;
+        while let Some(task) = self.earlier_output(handle)
+            && self.try_spend()
+        {
+            let Some(outputs) = self.state.tables.outputs.remove(&task) else { break };
+            let record = self.state.run(run);
+            let (tenant, has_ended) = (self.state.job(record.job).tenant, RunEnd::of(record).is_some());
+            self.state.tables.runs.update(run, |run| {
+                run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
+                run.output_memory = run.output_memory.saturating_sub(outputs.memory());
+            });
+            if !has_ended {
+                self.state.index.refund(tenant, outputs.memory());
             }
-            let bytes = self.state.tables.outputs.remove(&task).map_or(0, |outputs| outputs.bytes());
-            self.state
-                .tables
-                .runs
-                .update(run, |run| run.output_bytes = run.output_bytes.saturating_sub(bytes));
-            // Update the size of the run's retained records, in case the run was cancelled and has finished
-            // in the meantime.
+            has_removed = true;
+        }
+        // The run may have been cancelled and have finished in the meantime.
+        if has_removed {
             self.recount_details(run);
         }
-        true
+        self.earlier_output(handle).is_none()
     }
 
     /// Returns a task from before the retry that still has outputs.
@@ -247,7 +253,8 @@ impl Change<'_> {
     fn retry_failed_task(&mut self, handle: TaskHandle) {
         self.state.tables.tasks.update(handle, |task| {
             task.state.transition_to(TaskState::Ready);
-            (task.uncounted, task.missing_program_failures) = (task.attempts, 0);
+            task.uncounted = task.attempts;
+            task.reset_uncounted_failures();
         });
         self.state.index.ready_tasks.insert(handle);
         self.state.index.open_tasks.insert(handle);

@@ -45,6 +45,7 @@ impl Change<'_> {
     }
 
     pub(in crate::apply) fn check_queue_timeout(&mut self, handle: RunHandle) {
+        self.spend_on_steps(handle);
         let Some(run) = self.state.tables.runs.get(handle) else { return };
         let waits = match run.state {
             RunState::Waiting(_) => true,
@@ -65,7 +66,7 @@ impl State {
         self.times_out_at(run).is_some_and(|at| at <= now)
     }
 
-    fn times_out_at(&self, run: &Run) -> Option<Timestamp> {
+    pub(in crate::apply) fn times_out_at(&self, run: &Run) -> Option<Timestamp> {
         Some(run.started? + self.spec(run.spec).timeout?)
     }
 }

@@ -7,7 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::{ExecutorKind, GANG_MAX};
+use berth_types::job_spec::GANG_MAX;
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
     Step, StepState, TaskState, Timer,
@@ -19,11 +19,16 @@ use crate::apply::Change;
 use crate::quota::Quota;
 use crate::{QuotaTree, assignment, metering};
 
+/// The work that one log entry spends on the launch specs of one top-level tenant, in the units of
+/// [`assignment::Trial::work`]. Its other placements are left to later passes.
+const LAUNCH_WORK_PER_TENANT: usize = 8 << 20;
+
 impl Change<'_> {
     /// Applies placements in order. A rejected placement affects only the other members of its gang.
     pub(in crate::apply) fn place_all(&mut self, placements: &[Placement]) -> Reply {
         let mut rejected = Vec::new();
         let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+        let mut launch_work: BTreeMap<TenantHandle, usize> = BTreeMap::new();
         let mut rest = placements;
         let mut at = 0;
         while let Some(first) = rest.first() {
@@ -35,33 +40,46 @@ impl Change<'_> {
             let count =
                 (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
             let (together, later) = rest.split_at(count as usize);
-            match self.place_together(together, size) {
-                Ok(tenant) => *grants.entry(tenant).or_default() += u64::from(count),
-                Err(rejection) => rejected.extend((at..at + count).map(|at| (at, rejection.clone()))),
+            let tenant = step.map(|step| self.state.job(self.state.run(step.run).job).tenant);
+            let spent =
+                tenant.map(|tenant| launch_work.entry(self.state.index.quotas.top(tenant)).or_default());
+            let placed = match tenant.zip(spent) {
+                Some((tenant, spent)) if *spent < LAUNCH_WORK_PER_TENANT => {
+                    self.place_together(together, size).map(|work| {
+                        *grants.entry(tenant).or_default() += u64::from(count);
+                        *spent += work;
+                    })
+                }
+                Some(_) | None => Err(Rejection::NotReady),
+            };
+            if let Err(rejection) = placed {
+                rejected.extend((at..at + count).map(|at| (at, rejection.clone())));
             }
             (rest, at) = (later, at + count);
         }
         // Update each tenant once, because the record is large and there may be thousands of placements.
-        for (tenant, granted) in grants {
-            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += granted);
+        for (tenant, tasks) in grants {
+            self.state.tables.tenants.update(&tenant, |tenant| tenant.grants += tasks);
         }
         Reply::Placed { rejected }
     }
 
     /// Applies a group of placements for one step atomically. `size` is the number of tasks that must be
-    /// placed together. Returns the step's tenant.
-    fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<TenantHandle, Rejection> {
+    /// placed together. Returns the work that their launch specs took.
+    fn place_together(&mut self, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
         match placements {
+            // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
+            _ if !self.has_budget() => Err(Rejection::NotReady),
             [only] if size <= 1 => self.place(only),
-            [first, others @ ..] if placements.len() == size as usize => self.atomically(|change| {
-                others.iter().try_fold(change.place(first)?, |_, other| change.place(other))
-            }),
+            [_, ..] if placements.len() == size as usize => {
+                self.atomically(|change| placements.iter().map(|placement| change.place(placement)).sum())
+            }
             _ => Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned())),
         }
     }
 
-    /// Creates an attempt for one placement. Returns the task's tenant.
-    fn place(&mut self, placement: &Placement) -> Result<TenantHandle, Rejection> {
+    /// Creates an attempt for one placement. Returns the work that its launch spec took.
+    fn place(&mut self, placement: &Placement) -> Result<usize, Rejection> {
         let handle = placement.task;
         let step_handle = self.state.step_of(handle).ok_or(Rejection::NotReady)?;
         let step = self.state.step(step_handle);
@@ -69,11 +87,6 @@ impl Change<'_> {
         self.check_ready(placement, step)?;
         let (spec, position) = (self.state.spec_record(run.spec), usize::from(step.position));
         let class = self.state.class(spec.classes[position]);
-        // The values of an array can be invalid in the settings of a transfer or a remote job.
-        let may_lack_values = spec.spec.tasks[position].uses_outputs()
-            || class.executor == ExecutorKind::Transfer
-            || !spec.spec.params.is_empty()
-            || spec.spec.upload.is_some();
         self.check_node(placement, class, step)?;
         if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&placement.node)) {
             return Err(Rejection::DoesNotFit(
@@ -87,7 +100,7 @@ impl Change<'_> {
             return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
         }
         let tenant = self.state.job(run.job).tenant;
-        if let Some(excess) = Quota::of(self.state, tenant).excess(&class.resources, 1) {
+        if let Some(excess) = Quota::of(self.state, tenant).excess(class.claim(), 1) {
             let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
             return Err(Rejection::OverLimit { tenant, resource });
         }
@@ -96,13 +109,15 @@ impl Change<'_> {
         let new_volumes: Vec<String> =
             volumes.filter(|name| self.state.volume(tenant, name).is_none()).collect();
         let attempt = self.allocate_attempt_handle();
-        self.create_volumes(tenant, new_volumes, attempt, placement.node);
+        let volumes = self.create_volumes(tenant, new_volumes, attempt, placement.node);
         self.create_attempt(attempt, step_handle, handle, placement.node);
         self.use_reservation(step_handle, placement.node);
-        if may_lack_values {
-            self.fail_if_unresolvable(attempt);
+        if let Err(cause) = volumes {
+            let reason = EndReason::StartFailed(cause.to_string().into());
+            self.attempt_ended(attempt, AttemptResult { at: self.now, ..AttemptResult::from_reason(reason) });
+            return Ok(0);
         }
-        Ok(tenant)
+        Ok(self.fail_if_unresolvable(attempt))
     }
 
     pub(in crate::apply) fn allocate_attempt_handle(&mut self) -> AttemptHandle {
@@ -144,13 +159,14 @@ impl Change<'_> {
         self.emit(StateEvent::AttemptPlaced { attempt, node });
     }
 
-    /// Fails an attempt whose assignment cannot be built, because a referenced output, a parameter value or
-    /// the upload is missing.
-    fn fail_if_unresolvable(&mut self, attempt: AttemptHandle) {
-        if let Err(cause) = assignment::resolve(self.state, attempt, assignment::date_in_utc) {
-            let reason = EndReason::StartFailed(cause.to_string().into());
-            self.attempt_ended(attempt, AttemptResult { at: self.now, ..AttemptResult::from_reason(reason) });
+    /// Fails an attempt whose launch spec is too large or lacks a value. Returns the work that this took.
+    fn fail_if_unresolvable(&mut self, attempt: AttemptHandle) -> usize {
+        let assignment::Trial { error, work } = assignment::try_launch(self.state, attempt);
+        if let Some(cause) = error {
+            let result = AttemptResult { at: self.now, ..AttemptResult::from_reason(cause.end_reason()) };
+            self.attempt_ended(attempt, result);
         }
+        work
     }
 
     fn check_ready(&self, placement: &Placement, step: &Step) -> Result<(), Rejection> {
@@ -172,6 +188,9 @@ impl Change<'_> {
         }
         if let Some(reason) = node.unschedulable_reason() {
             return Err(Rejection::NodeUnschedulable(reason.to_owned()));
+        }
+        if !self.state.may_run_on(self.state.tenant_of_step(step), node) {
+            return Err(Rejection::DoesNotFit("the node is bound to other tenants".to_owned()));
         }
         if !node.facts.executors.get(&class.executor).is_some_and(|executor| executor.ready) {
             return Err(Rejection::DoesNotFit(format!(
@@ -246,7 +265,7 @@ impl Change<'_> {
             let step = self.state.step_of_attempt(*victim);
             let (tenant, request) = (self.state.tenant_of_step(step), self.state.request_of(step));
             request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
-            quotas.release(tenant, request, 1);
+            quotas.release(tenant, self.state.claim_of(step));
         }
         Some(quotas)
     }

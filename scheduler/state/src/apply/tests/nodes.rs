@@ -1,5 +1,6 @@
 mod disconnect;
 mod failures;
+mod identity;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptReport, AttemptUpdate, Command, DrainRequest, NodeReport, Placement};
@@ -11,7 +12,7 @@ use berth_types::model::{FileLocation, NodeState, TaskState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
-use crate::testing::{Cluster, submit};
+use crate::testing::Cluster;
 
 #[test]
 fn lost_node_requeues_its_tasks() {
@@ -97,6 +98,28 @@ fn rejects_report_batch_with_sequence_gap() {
 }
 
 #[test]
+fn ignores_report_about_an_attempt_on_another_node() {
+    let mut cluster = Cluster::new();
+    let (owner, other) = (cluster.node("n1"), cluster.node("n2"));
+    let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), owner).unwrap();
+    let update = AttemptUpdate::Ended {
+        reason: EndReason::Succeeded,
+        started: None,
+        at: cluster.now,
+        output: vec![],
+        usage: berth_types::model::Usage::default(),
+        failure_source: FailureSource::Task,
+        stopped: false,
+        progress: None,
+    };
+    let forged = vec![AttemptReport { sequence: 1, attempt, update }];
+    assert_eq!(cluster.report_all(other, forged), Reply::Reported { up_to: 1 });
+    assert!(cluster.state.attempt(attempt).is_live());
+    assert_eq!(cluster.result_of(run), None);
+}
+
+#[test]
 fn new_journal_restarts_report_sequence() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
@@ -160,7 +183,7 @@ fn draining_node_rejects_placements_and_preempts_at_deadline() {
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[])]));
     let task = cluster.task(run, 0, 0);
     let attempt = cluster.place(task, node).unwrap();
-    let drain = Some(DrainRequest { stop_after: Some(Millis(1000)) });
+    let drain = Some(DrainRequest { stop_after: Some(Millis(1000)), force: false });
     cluster.execute(Command::DrainNode { node: "n1".into(), drain });
     assert_eq!(cluster.place(cluster.task(run, 1, 0), node), None);
     cluster.sleep(Millis(1000));
@@ -180,7 +203,10 @@ fn removes_only_drained_empty_node_and_allows_readmission() {
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     let remove = Command::RemoveNode { node: "n1".into(), dead: false };
     assert_eq!(cluster.execute(remove.clone()), Reply::Rejected(Rejection::NodeInService("n1".into())));
-    cluster.execute(Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after: None }) });
+    cluster.execute(Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after: None, force: false }),
+    });
     assert!(matches!(
         cluster.execute(remove.clone()),
         Reply::Rejected(Rejection::NodeBusy { attempts: 1, .. })
@@ -210,14 +236,16 @@ fn run_directory_pins_tasks_to_node() {
 #[test]
 fn cancelled_drain_does_not_affect_later_graceful_drain() {
     let mut cluster = Cluster::new();
-    cluster.state.limits.transitions = 2;
     let node = cluster.node("n1");
     let run =
         cluster.run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
     let attempts: Vec<_> =
         (0..4).map(|position| cluster.place(cluster.task(run, position, 0), node).unwrap()).collect();
-    let drain =
-        |stop_after| Command::DrainNode { node: "n1".into(), drain: Some(DrainRequest { stop_after }) };
+    cluster.state.limits.transitions = 2;
+    let drain = |stop_after| Command::DrainNode {
+        node: "n1".into(),
+        drain: Some(DrainRequest { stop_after, force: false }),
+    };
     cluster.execute(drain(Some(Millis(0))));
     let stopped =
         |cluster: &Cluster| attempts.iter().filter(|attempt| !cluster.is_stoppable(**attempt)).count();
@@ -247,23 +275,4 @@ fn rejects_removing_node_with_files_of_active_run() {
     assert_eq!(cluster.execute(remove()), Reply::Rejected(rejected));
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.execute(remove()), Reply::Done);
-}
-
-#[test]
-fn resource_name_limit_rejects_registration_without_side_effects() {
-    let mut cluster = Cluster::new();
-    cluster.node("n1");
-    let known = cluster.state.tables().resources.len();
-    cluster.state.limits.resources = known + 1;
-    let mut wide = test_node("n2");
-    wide.facts.capacity.extend([("gpu".to_owned(), 1), ("tpu".to_owned(), 1)]);
-    assert!(matches!(cluster.execute(Command::RegisterNode(wide)), Reply::Rejected(Rejection::Full { .. })));
-    assert_eq!(cluster.state.tables().resources.len(), known);
-    cluster.node("n2");
-    let submit_requesting = |name: &str| {
-        let task = TaskSpec { resources: [(name.to_owned(), 1)].into(), ..test_task("a", &[]) };
-        submit(test_job(name, vec![task]), None)
-    };
-    assert!(matches!(cluster.execute(submit_requesting("gpu")), Reply::Submitted { .. }));
-    assert!(matches!(cluster.execute(submit_requesting("tpu")), Reply::Rejected(Rejection::Full { .. })));
 }

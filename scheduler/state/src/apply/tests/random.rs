@@ -49,6 +49,7 @@ pub(super) enum Step {
     Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
     Fire { job: u8, behind: u64, skip: bool },
     Advance,
+    ResetClock(u64),
 }
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
@@ -84,6 +85,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
         2 => (0u8..8, 0u64..3, any::<bool>()).prop_map(|(job, behind, skip)| Step::Fire { job, behind, skip }),
         3 => Just(Step::Advance),
+        1 => (0u64..200_000).prop_map(Step::ResetClock),
     ]
 }
 
@@ -218,7 +220,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Drain { node, drain } => Command::DrainNode {
             node: node_name(node),
-            drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis) }),
+            drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis), force: false }),
         },
         Step::Remove { node, dead } => Command::RemoveNode { node: node_name(node), dead: *dead },
         Step::Admit(node) => Command::AdmitNode { node: node_name(node) },
@@ -258,6 +260,11 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Fire { job, behind, skip } => Command::Fire(vec![make_fire(cluster, *job, *behind, *skip)?]),
         Step::Advance => Command::Advance,
+        Step::ResetClock(lead) => {
+            let reply = cluster.execute(Command::ResetClock(cluster.now - Millis(*lead)));
+            cluster.now = cluster.state.time();
+            return Some(reply);
+        }
     };
     Some(cluster.execute(command))
 }
@@ -420,10 +427,12 @@ proptest! {
     fn restored_member_matches_others_under_tiny_limits(
         steps in prop::collection::vec(tiny_step(), 1..120)
     ) {
-        let mut cluster = Cluster::new();
-        cluster.state.limits = TINY;
-        let mut twin = Cluster::new();
-        twin.state.limits = TINY;
+        let [mut cluster, mut twin] = [(); 2].map(|()| {
+            let mut cluster = Cluster::new();
+            cluster.state.limits = TINY;
+            cluster.state.tables.header.state_memory = Some(TINY_MEMORY);
+            cluster
+        });
         for step in &steps {
             let reply = perform(&mut cluster, step);
             prop_assert_eq!(reply, perform(&mut twin, step));
@@ -434,19 +443,18 @@ proptest! {
         cluster.sleep(Retention::DEFAULT.failed);
         cluster.advance_all();
         prop_assert!(cluster.state.tables().runs.is_empty());
-        prop_assert!(cluster.state.tables().summaries.len() <= TINY.summaries);
+        prop_assert!(cluster.state.tables().summaries.len() as u64 <= cluster.state.cache_capacity());
     }
 }
 
+const TINY_MEMORY: u64 = 96 << 10;
 const TINY: Limits = Limits {
+    time_gap: Millis(u64::MAX),
     transitions: 3,
-    records: 60,
     summaries_per_job: 2,
-    summaries: 3,
     outcomes_per_job: 2,
-    requests: 2,
     notifications: 3,
-    audit_events: 2,
+    audit_bytes: 1 << 10,
     ..Limits::PRODUCTION
 };
 

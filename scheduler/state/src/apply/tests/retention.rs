@@ -42,33 +42,6 @@ fn finished_run_is_compacted_to_summary_then_deleted() {
 }
 
 #[test]
-fn record_limit_counts_only_active_runs() {
-    let mut cluster = Cluster::new();
-    cluster.state.limits.records = 8;
-    let node = cluster.node("n1");
-    let submit_one = |cluster: &mut Cluster| {
-        let spec = test_job(
-            "j",
-            vec![test_task("a", &[]), test_task("b", &[0]), test_task("c", &[0]), test_task("d", &[0])],
-        );
-        cluster.apply(Some(RequestId(1)), submit(spec, Some(RequestId(cluster.now.0.into())))).reply
-    };
-    let run = cluster.run(test_job(
-        "j",
-        vec![test_task("a", &[]), test_task("b", &[0]), test_task("c", &[0]), test_task("d", &[0])],
-    ));
-    for step in 0..2 {
-        let attempt = cluster.place(cluster.task(run, step, 0), node).unwrap();
-        cluster.end(attempt, EndReason::Succeeded);
-    }
-    assert_eq!(cluster.state.active_records(), 8);
-    assert!(matches!(submit_one(&mut cluster), Reply::Rejected(Rejection::Full { limit: 8, .. })));
-    cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
-    assert_eq!(cluster.state.active_records(), 0);
-    assert!(matches!(submit_one(&mut cluster), Reply::Submitted { .. }));
-}
-
-#[test]
 fn job_retains_newest_summaries_up_to_limit() {
     let mut cluster = Cluster::new();
     let mut first = None;
@@ -93,7 +66,6 @@ fn cached_reply_expires_after_one_day() {
     cluster.sleep(REPLY_RETENTION);
     cluster.advance();
     assert!(cluster.state.tables().requests.is_empty());
-    assert!(cluster.state.index().requests_by_age.is_empty());
 }
 
 #[test]
@@ -103,9 +75,10 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     cluster.state.limits.summaries_per_job = 1;
     let node = cluster.node("n1");
     let run_once = |cluster: &mut Cluster| {
-        let array = TaskSpec { count: Count::Fixed(4), ..test_task("a", &[]) };
+        let array = TaskSpec { count: Count::Fixed(12), ..test_task("a", &[]) };
         let run = cluster.run(test_job("j", vec![array]));
-        for index in 0..4 {
+        cluster.advance_all();
+        for index in 0..12 {
             let attempt = cluster.place(cluster.task(run, 0, index), node).unwrap();
             cluster.end(attempt, EndReason::Succeeded);
         }
@@ -122,7 +95,9 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance();
     assert!(cluster.state.tables().summaries.get(&id).is_some());
-    cluster.advance();
+    while cluster.state.tables().summaries.get(&newer).is_none() {
+        cluster.advance();
+    }
     assert!(cluster.state.tables().summaries.get(&id).is_none(), "the newer summary evicted it");
     assert!(cluster.state.tables().runs.get(first).is_some(), "its records are still being deleted");
     cluster.restore();
@@ -174,7 +149,7 @@ fn compacts_successful_runs_before_failed_ones() {
     let mut cluster = Cluster::new();
     let (failed, succeeded) = (EndReason::FailedExit(1), EndReason::Succeeded);
     let runs = finish_runs(&mut cluster, &[failed, succeeded.clone(), succeeded.clone(), succeeded]);
-    let needed = cluster.state.index().history.total().bytes;
+    let needed = cluster.state.finished_run_memory();
     // Allow enough space for two and a half runs.
     set_retention(
         &mut cluster,
@@ -185,7 +160,7 @@ fn compacts_successful_runs_before_failed_ones() {
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
     assert_eq!(with_details(&cluster), [runs[0], runs[3]]);
-    assert_eq!(cluster.state.index().history.total().bytes, needed / 2);
+    assert_eq!(cluster.state.finished_run_memory(), needed / 2);
 }
 
 #[test]

@@ -3,18 +3,20 @@
 use berth_types::command::BatchAction;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Batch, BatchState, BatchWork, WorkItem};
+use berth_types::model::{Batch, BatchState, BatchWork, CancelCause, PostponedWork, WorkItem};
 
 use crate::apply::Change;
+use crate::apply::run::ALL_DATES;
+use crate::shares::FairCache;
 
 /// Maximum number of unfinished backfills per tenant.
 const BACKFILLS_MAX: usize = 100;
 /// Maximum number of unfinished repairs per tenant. It is lower because a repair can cover many more windows.
 const REPAIRS_MAX: usize = 16;
-/// Maximum number of batches retained. The oldest finished batches are evicted first.
-const RETAINED_MAX: usize = 1_000;
-/// Maximum total number of time windows in all retained repairs. Above this, finished batches are evicted.
-const REBUILDS_MAX: usize = 250_000;
+/// The weight of a finished batch itself. Each of its logical dates and time windows adds 1.
+const BATCH_WEIGHT: u64 = 250;
+/// Maximum total weight of the finished batches, which is enough for 2,000 small ones.
+const RETAINED_MAX: u64 = 500_000;
 
 impl Change<'_> {
     /// Adds a running batch for a job, and returns its ID.
@@ -66,13 +68,12 @@ impl Change<'_> {
                 self.set_batch_state(id, BatchState::Running);
                 self.requeue_failed_dates(id);
                 self.requeue_failed_windows(id);
-                self.runs_of_batch(id).into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+                self.wake_runs_of_batch(id);
                 self.enqueue_work(WorkItem::Batch(id));
             }
             (_, BatchAction::Cancel) => {
                 self.set_batch_state(id, BatchState::Cancelled);
-                let by = self.actor.clone();
-                self.runs_of_batch(id).into_iter().for_each(|run| self.cancel_run(run, &by));
+                self.cancel_runs_of_batch(id);
                 self.abandon_rebuilds(id);
             }
         }
@@ -85,6 +86,9 @@ impl Change<'_> {
             return;
         };
         let batch = batch.clone();
+        if self.postpone_if_full(batch.tenant, PostponedWork::Batch(id)) {
+            return;
+        }
         let state = match &batch.work {
             BatchWork::Backfill(backfill) => self.advance_backfill(id, &batch, backfill),
             BatchWork::Repair(_) => self.advance_repair(id, &batch),
@@ -109,29 +113,62 @@ impl Change<'_> {
         self.state.tables.batches.insert(id, batch);
     }
 
-    /// Returns the unfinished runs of a batch.
-    fn runs_of_batch(&self, id: u64) -> Vec<RunHandle> {
-        match self.state.tables.batches.get(&id).and_then(Batch::backfill) {
-            Some(backfill) => {
-                let runs = self.state.index.active_runs_of(backfill.job);
-                runs.filter(|run| self.state.run(*run).cause.batch() == Some(id)).collect()
-            }
-            None => self.state.runs_of_repair(id).collect(),
+    fn wake_runs_of_batch(&mut self, id: u64) {
+        if let Some(job) = self.job_of_backfill(id) {
+            return self.wake_runs(job, ALL_DATES, |run| run.cause.batch() == Some(id));
+        }
+        let runs: Vec<RunHandle> = self.state.runs_of_repair(id).collect();
+        runs.into_iter().for_each(|run| self.enqueue_work(WorkItem::Admit(run)));
+    }
+
+    fn cancel_runs_of_batch(&mut self, id: u64) {
+        let by = self.actor.clone();
+        if let Some(job) = self.job_of_backfill(id) {
+            return self.cancel_runs(job, self.existing_runs(), CancelCause::Backfill(id), Some(&by));
+        }
+        for run in self.state.runs_of_repair(id).collect::<Vec<_>>() {
+            let (job, only) = (self.state.run(run).job, run..RunHandle(run.0 + 1));
+            self.cancel_runs(job, only, CancelCause::Repair(id), Some(&by));
         }
     }
 
+    fn job_of_backfill(&self, id: u64) -> Option<JobHandle> {
+        self.state.tables.batches.get(&id).and_then(Batch::backfill).map(|backfill| backfill.job)
+    }
+
+    /// Evicts finished batches above the limit: the oldest ones of the tenant that has the most.
+    /// Once the budget is exhausted, the next new batch continues.
     fn evict_old_batches(&mut self) {
-        while self.state.tables.batches.len() >= RETAINED_MAX
-            || self.state.tables.rebuilds.len() > REBUILDS_MAX
+        let (tables, quotas) = (&self.state.tables, self.state.index.quotas.clone());
+        let finished = || tables.batches.iter().filter(|(_, batch)| batch.ended.is_some());
+        let weight =
+            |batch: &Batch| BATCH_WEIGHT + batch.backfill().map_or(0, |backfill| backfill.dates.len() as u64);
+        // This upper bound usually saves counting the windows of each repair.
+        if finished().map(|(_, batch)| weight(batch)).sum::<u64>() + tables.rebuilds.len() as u64
+            <= RETAINED_MAX
         {
-            let Some((&id, _)) = self.state.tables.batches.iter().find(|(_, batch)| batch.ended.is_some())
-            else {
-                return;
-            };
-            self.state.tables.batches.remove(&id);
+            return;
+        }
+        let mut cache = FairCache::default();
+        for (&id, batch) in finished() {
+            cache.insert(
+                &quotas,
+                Some(batch.tenant),
+                id,
+                weight(batch) + self.state.rebuilds(id).count() as u64,
+            );
+        }
+        while let Some(id) = cache.victim(RETAINED_MAX)
+            && let Some(batch) = self.state.tables.batches.remove(&id)
+        {
+            cache.remove(&quotas, Some(batch.tenant), &id);
             for (window, state) in self.state.rebuilds(id).collect::<Vec<_>>() {
                 self.state.tables.rebuilds.remove(&(window, id));
                 self.state.index.links.rebuilds.remove(&(id, state, window));
+                self.spend_on_reads(2);
+            }
+            if !self.has_budget() {
+                return;
             }
         }
     }

@@ -19,6 +19,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, run_id};
+use crate::shares::{Memory, SharedResource};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -74,6 +75,8 @@ impl Change<'_> {
                 limit: FULL_QUEUES_PER_TENANT * self.state.limits.trigger_events,
             });
         }
+        let bytes = new.len() as u64 * (name.len() + id.len() + data.len()) as u64;
+        self.state.check_share(owner, SharedResource::Memory, bytes)?;
         for &job in &new {
             self.add_trigger_event(job, &name, &id, &data);
         }
@@ -104,6 +107,7 @@ impl Change<'_> {
                 capacity -= 1;
             }
         }
+        self.spend_on_reads(listed.len() + self.event_queues_of(self.state.job(job).tenant).count());
         self.state.tables.known_files.insert(job, Arc::new(listed.into_iter().collect()));
     }
 
@@ -115,17 +119,17 @@ impl Change<'_> {
 
     /// Starts at most one run for the job's pending events, and enqueues a work item for the next batch.
     pub(in crate::apply) fn start_event_run(&mut self, job: JobHandle) {
+        self.spend_on_reads(self.state.event_queue(job).map_or(0, |_| self.state.busy_cost(job)));
         let Some(batch) =
             self.state.next_batch(job).filter(|_| self.state.event_queue_blocker(job).is_none())
         else {
             return;
         };
         // After a restore, wait until the attempts reported by agents show which runs already exist.
-        if self.state.is_frozen() || self.check_run_limits().is_err() {
+        if self.state.is_frozen() || self.state.check_room_for_run(self.state.job(job).tenant).is_err() {
             return self.set_due(job, Some(self.now + Millis::from_secs(1)));
         }
-        // Event timestamps are strictly increasing, so they can be slightly ahead of the clock.
-        if batch.due > self.now.max(self.state.tables.header.data_time) {
+        if batch.due > self.now {
             return self.set_due(job, Some(batch.due));
         }
         self.set_due(job, None);
@@ -141,7 +145,7 @@ impl Change<'_> {
             .restore()
             .filter(|_| self.state.has_run(id))
             .map_or(Timestamp::MAX, |restore| restore.as_of);
-        let later = events().skip(1).filter(|event| event.at > until).count() as u64;
+        let later = events().skip(1).filter(|event| event.received > until).count() as u64;
         let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
         let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
         self.request_run(job, RunRequest { params, ..request });
@@ -259,22 +263,26 @@ impl Change<'_> {
             .links
             .trigger_events
             .extend((!name.is_empty()).then(|| (job, name.clone(), id.clone())));
-        self.state
-            .tables
-            .trigger_events
-            .insert((job, number), TriggerEvent { name, id, data: data.to_owned(), at, run: None });
+        let tenant = self.state.job(job).tenant;
+        let event = TriggerEvent { name, id, data: data.to_owned(), at, received: self.now, run: None };
+        self.state.index.charge(tenant, event.memory());
+        self.state.tables.trigger_events.insert((job, number), event);
         self.recheck_event_queue(job);
     }
 
     fn mark_consumed(&mut self, job: JobHandle, numbers: Range<u64>, run: RunId) {
+        let tenant = self.state.job(job).tenant;
         for number in numbers.clone() {
             self.try_spend();
             self.state.tables.trigger_events.update(&(job, number), |event| {
+                let before = event.memory();
                 (event.run, event.data) = (Some(run), event.data.chars().take(DATA_CHARS_RETAINED).collect());
+                self.state.index.refund(tenant, before - event.memory());
             });
         }
-        let all: u64 =
-            self.event_queues_of(self.state.job(job).tenant).map(|(_, queue)| queue.next - queue.first).sum();
+        let tenant = self.state.job(job).tenant;
+        self.spend_on_reads(self.event_queues_of(tenant).count());
+        let all: u64 = self.event_queues_of(tenant).map(|(_, queue)| queue.next - queue.first).sum();
         let surplus = all.saturating_sub(RETAINED_PER_TENANT).min(numbers.end - numbers.start);
         let evicted = self.update_event_queue(job, |queue| {
             let first =
@@ -286,11 +294,11 @@ impl Change<'_> {
     }
 
     fn delete_events(&mut self, job: JobHandle, numbers: Range<u64>) {
+        let tenant = self.state.job(job).tenant;
         for number in numbers {
-            if let Some(TriggerEvent { name, id, .. }) =
-                self.state.tables.trigger_events.remove(&(job, number))
-            {
-                self.state.index.links.trigger_events.remove(&(job, name, id));
+            if let Some(event) = self.state.tables.trigger_events.remove(&(job, number)) {
+                self.state.index.refund(tenant, event.memory());
+                self.state.index.links.trigger_events.remove(&(job, event.name, event.id));
             }
         }
     }

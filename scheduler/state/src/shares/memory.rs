@@ -1,0 +1,104 @@
+//! Estimates of the memory that records use, including table and index overhead.
+//!
+//! The constants must never change, because members that run different releases must agree on what fits.
+
+use berth_types::command::RecoveredAttempt;
+use berth_types::encoding::stored::footprint;
+use berth_types::model::{
+    AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, NodeFacts, Outcome, Secret,
+    TriggerEvent, Upload,
+};
+
+/// A record that counts toward a share by its size.
+pub(crate) trait Memory {
+    /// Returns the estimated size in bytes.
+    fn memory(&self) -> u64;
+}
+
+/// Excludes the job's spec, which is charged once for all jobs and runs of a tenant that have it.
+impl Memory for Job {
+    fn memory(&self) -> u64 {
+        1024 + footprint(&self.past_schedules)
+    }
+}
+
+impl Memory for Interval {
+    fn memory(&self) -> u64 {
+        8 * self.count() as u64 + 24 * self.times.len() as u64
+    }
+}
+
+impl Memory for Outcome {
+    fn memory(&self) -> u64 {
+        96
+    }
+}
+
+impl Memory for Secret {
+    fn memory(&self) -> u64 {
+        let values = self.previous.iter().chain([&self.ciphertext]);
+        512 + values.map(|value| value.0.len() as u64).sum::<u64>()
+    }
+}
+
+impl Memory for TriggerEvent {
+    fn memory(&self) -> u64 {
+        // The name and the ID are also in the index that detects duplicates.
+        256 + (2 * (self.name.len() + self.id.len()) + self.data.len()) as u64
+    }
+}
+
+impl Memory for Dataset {
+    fn memory(&self) -> u64 {
+        1024
+    }
+}
+
+impl Memory for DatasetRevision {
+    fn memory(&self) -> u64 {
+        256 + 2 * footprint(self)
+    }
+}
+
+/// Returns the size of the record that holds the address of a connection's store.
+pub(crate) fn store_memory(address: &str) -> u64 {
+    256 + address.len() as u64
+}
+
+impl Memory for Upload {
+    fn memory(&self) -> u64 {
+        // The overhead is far above the real one, to limit the number of uploads that an eviction has to examine.
+        (16 << 10) + self.bytes
+    }
+}
+
+impl Memory for AuditRecord {
+    fn memory(&self) -> u64 {
+        256 + footprint(self)
+    }
+}
+
+/// A page of materialization records.
+impl Memory for [Materialization] {
+    fn memory(&self) -> u64 {
+        256 + 64 * self.len() as u64
+    }
+}
+
+/// A node with these facts. The minimum lets ordinary facts change even while the capacity for nodes is used up.
+impl Memory for NodeFacts {
+    fn memory(&self) -> u64 {
+        (1024 + footprint(self)).max(8 << 10)
+    }
+}
+
+impl Memory for RecoveredAttempt {
+    fn memory(&self) -> u64 {
+        256 + footprint(self)
+    }
+}
+
+/// Returns the size of a node's list of volume directories that the state does not know.
+pub(super) fn unknown_volumes_memory(dirs: &[String]) -> u64 {
+    dirs.iter().map(|dir| 48 + dir.len() as u64).sum()
+}
