@@ -3,8 +3,8 @@
 //! The index records what each tenant holds of everything that tenants have in common. Usage adds up along the
 //! tenant tree, so a tenant gains nothing by spreading over child tenants. There are two kinds of resources:
 //!
-//! - A [`SharedResource`] cannot be taken back, so its growth is limited by a [`Tally`].
-//! - A cache, such as the audit log, may fill up, and then evicts from whoever holds the most ([`FairCache`]).
+//! - A [`SharedResource`] cannot be taken back, so its growth is limited by a `Tally`.
+//! - A cache, such as the audit log, may fill up, and then evicts from whoever holds the most (`FairCache`).
 
 mod cache;
 mod ledger;
