@@ -41,14 +41,16 @@ impl<K: Handle> HandleSet<K> {
         }
     }
 
-    /// Iterates over the handles in a range, in order. Reads one word per 64 handles in the range.
+    /// Iterates over the handles in a range, in order. The cost does not depend on the width of the range.
     pub fn range(&self, handles: Range<K>) -> impl Iterator<Item = K> + '_ {
         let Range { start, end } = handles;
         let (start, end): (u64, u64) = (start.into(), end.into());
-        (start / BITS..end.div_ceil(BITS))
-            .flat_map(move |at| {
-                let word = self.words.get(at).copied().unwrap_or_default();
-                bits(word).map(move |bit| at * BITS + bit).filter(move |number| (start..end).contains(number))
+        self.words
+            .range(start / BITS..end.div_ceil(BITS))
+            .flat_map(move |(at, word)| {
+                bits(*word)
+                    .map(move |bit| at * BITS + bit)
+                    .filter(move |number| (start..end).contains(number))
             })
             .map(K::from_number)
     }
@@ -90,6 +92,13 @@ mod tests {
     use berth_types::id::TaskHandle;
 
     use super::*;
+
+    #[test]
+    fn range_skips_absent_handles() {
+        let (mut set, far) = (HandleSet::default(), TaskHandle(1 << 60));
+        set.insert(far);
+        assert!(set.range(TaskHandle(0)..TaskHandle(1 << 61)).eq([far]));
+    }
 
     proptest! {
         #[test]

@@ -9,6 +9,7 @@
 //! chunk in its node. The few branches are copied once per view. Keys are never reused, so a removed record
 //! leaves a hole, and empty blocks are freed.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 const CHUNK: usize = 16;
@@ -69,6 +70,14 @@ impl<T, const N: usize> Block<T, N> {
 
     fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &T)> {
         self.slots.iter().enumerate().filter_map(|(at, slot)| Some((at as u64, slot.as_ref()?)))
+    }
+
+    /// Iterates over the items of the block with this `number`, from the key `start` on, with their keys.
+    fn keyed(&self, number: u64, start: u64) -> impl Iterator<Item = (u64, &T)> {
+        let first = number * N as u64;
+        let skipped = usize::try_from(start.saturating_sub(first)).map_or(N, |skipped| skipped.min(N));
+        let slots = self.slots.iter().enumerate().skip(skipped);
+        slots.filter_map(move |(at, slot)| Some((first + at as u64, slot.as_ref()?)))
     }
 }
 
@@ -178,6 +187,18 @@ impl<V: Clone> Slab<V> {
         })
     }
 
+    /// Iterates over the records in a range of keys, in order. Skipping absent keys is nearly free.
+    pub(super) fn range(&self, keys: Range<u64>) -> impl Iterator<Item = (u64, &V)> {
+        const IN_NODE: u64 = (CHUNK * NODE) as u64;
+        const IN_ROOT: u64 = IN_NODE * BRANCH as u64;
+        let Range { start, end } = keys;
+        let branches = &self.roots[self.roots.partition_point(|(root, _)| *root < start / IN_ROOT)..];
+        let nodes = branches.iter().flat_map(move |(root, branch)| branch.keyed(*root, start / IN_NODE));
+        let chunks = nodes.flat_map(move |(number, node)| node.keyed(number, start / CHUNK as u64));
+        let records = chunks.flat_map(move |(number, chunk)| chunk.keyed(number, start));
+        records.take_while(move |(number, _)| *number < end)
+    }
+
     /// Iterates over the records with keys below `end`, in descending order. Skipping the higher keys is
     /// nearly free.
     pub(super) fn below(&self, end: u64) -> impl Iterator<Item = (u64, &V)> {
@@ -255,6 +276,10 @@ mod tests {
                 for end in [0, 1, 5_000, 39_999, 70_000] {
                     let highest_first = model.range(..end).rev().map(|(number, value)| (*number, value));
                     prop_assert!(slab.below(end).eq(highest_first));
+                    for keys in [end / 3..end, end..140_000] {
+                        let expected = model.range(keys.clone()).map(|(number, value)| (*number, value));
+                        prop_assert!(slab.range(keys).eq(expected));
+                    }
                 }
             }
         }
