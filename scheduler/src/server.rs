@@ -221,7 +221,7 @@ impl Server {
         let key_metrics = keys::Metrics::new(registry);
         if let Some(keyring) = keyring {
             epoch_fencing::watch(&tasks, Arc::clone(&keyring.keys), dialer.clone(), &config.data_dir);
-            let renewal = keys::renew(Arc::clone(&keyring.keys), key_metrics);
+            let renewal = keys::renew(Arc::clone(&keyring.keys), log.clone(), key_metrics);
             tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, renewal);
             tasks.spawn_until_stop("keyring", OnFailure::Log, keys::follow_rotations(keyring, log.clone()));
         }

@@ -33,15 +33,16 @@ impl NodeCredential {
         })
     }
 
-    pub(crate) fn is_expired(&self) -> bool {
-        self.certificate.expires <= timestamp(SystemTime::now())
+    /// Judges by the corrected time, so that one server with a wrong clock cannot lock out all nodes.
+    pub(crate) fn is_expired(&self, log: &Log) -> bool {
+        self.certificate.expires <= log.time().time
     }
 
     /// Checks that the certificate is neither revoked nor expired. One that is not yet valid is accepted, since
     /// that only shows that a clock was wrong, and its node needs it to get another.
     pub(crate) fn check(&self, log: &Log) -> Result<(), AuthError> {
         match log.latest().state.certificate_status(&self.name, self.certificate.serial) {
-            CertificateStatus::Valid if self.is_expired() => Err(AuthError::Expired),
+            CertificateStatus::Valid if self.is_expired(log) => Err(AuthError::Expired),
             CertificateStatus::Valid => Ok(()),
             CertificateStatus::Revoked => Err(AuthError::Revoked),
             CertificateStatus::Superseded => Err(AuthError::Superseded),

@@ -81,12 +81,21 @@ impl Metrics {
     }
 }
 
+/// Returns whether this server works with peers whose clocks differ from its own. They accept its current certificate,
+/// but might reject one that its clock has dated. A server that is cut off may instead need a new one to return.
+fn disagrees_with_peers(log: &Log) -> bool {
+    log.time().skew.is_some_and(|skew| skew.is_alarm())
+        && log.members().len() > 1
+        && log.node().status().borrow().leader.is_some()
+}
+
 /// Reissues the server's certificate before it expires, and whenever it is not yet valid.
-pub(super) async fn renew(keys: Arc<Credentials>, metrics: Metrics) {
+pub(super) async fn renew(keys: Arc<Credentials>, log: Log, metrics: Metrics) {
     let (mut changes, mut is_failing) = (keys.live(), false);
     loop {
-        let renewing = Arc::clone(&keys);
-        let Ok(renewed) = tokio::task::spawn_blocking(move || renewing.renew_server()).await else { return };
+        let (renewing, is_skewed) = (Arc::clone(&keys), disagrees_with_peers(&log));
+        let renew = move || if is_skewed { Ok(false) } else { renewing.renew_server() };
+        let Ok(renewed) = tokio::task::spawn_blocking(renew).await else { return };
         match &renewed {
             Ok(true) => tracing::info!("reissued the server's certificate"),
             Err(error) if !is_failing => tracing::error!(%error, "cannot renew the server's certificate"),

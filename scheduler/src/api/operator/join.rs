@@ -51,7 +51,7 @@ impl Join for Api {
                 && state.certificate_status(&own.name, own.certificate.serial) == CertificateStatus::Valid
         });
         let issued = match own {
-            Some(own) if !own.is_expired() => None,
+            Some(own) if !own.is_expired(&admitted.server.log) => None,
             expired => {
                 let terms = join_terms(&admitted, state, &request.node)?;
                 // A host that proves with its expired certificate to be the node keeps the node's binding.
@@ -176,7 +176,8 @@ impl<'a> Issuer<'a> {
             return Err(error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED));
         }
         admitted.require_encryption()?;
-        Ok(Issuer { keyring: admitted.server.credentials()?.keyring(), public_key, now: SystemTime::now() })
+        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(admitted.server.log.time().time.0);
+        Ok(Issuer { keyring: admitted.server.credentials()?.keyring(), public_key, now })
     }
 
     fn expiry(&self) -> SystemTime {
