@@ -10,6 +10,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+const TEMPORARY_SUFFIX: &str = ".new";
+
 /// Atomically creates or replaces a file with mode 0600. The parent directory must exist.
 ///
 /// # Errors
@@ -63,6 +65,23 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Removes the temporary files that interrupted writes of `path` have left. No write of it may be in progress.
+///
+/// # Errors
+/// Fails on I/O errors.
+pub fn remove_temporary_files(path: &Path) -> io::Result<()> {
+    let Some((dir, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
+    let prefix = format!("{}.", name.display());
+    for entry in fs::read_dir(dir)? {
+        let found = entry?.file_name();
+        if found.to_str().is_some_and(|found| found.starts_with(&prefix) && found.ends_with(TEMPORARY_SUFFIX))
+        {
+            remove_file(&dir.join(found))?;
+        }
+    }
+    Ok(())
+}
+
 /// Persists the creation, renaming or removal of `path`.
 ///
 /// # Errors
@@ -76,7 +95,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 fn temporary_path(path: &Path) -> PathBuf {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}-{}.new", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
+    name.push(format!(".{}-{}{TEMPORARY_SUFFIX}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
     name.into()
 }
 
@@ -86,6 +105,18 @@ mod tests {
     use std::thread;
 
     use super::*;
+
+    #[test]
+    fn removes_only_the_temporary_files_of_one_path() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, other) = (root.path().join("key"), root.path().join("keyring"));
+        let files = [temporary_path(&path), temporary_path(&other), path.clone()];
+        for file in &files {
+            fs::write(file, "").unwrap();
+        }
+        remove_temporary_files(&path).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, true, true]);
+    }
 
     #[test]
     fn concurrent_writers_never_expose_a_partial_file() {

@@ -329,7 +329,11 @@ impl Credentials {
 
     fn replace(&self, file: &CredentialsFile) -> Result<(), Error> {
         let current = file.parse()?;
-        write(&self.dir.join(CREDENTIALS), &file.encode_to_vec())?;
+        let path = self.dir.join(CREDENTIALS);
+        // They can hold keys that this write retires.
+        berth_durable::remove_temporary_files(&path)
+            .map_err(|source| Error::File { path: path.clone(), source })?;
+        write(&path, &file.encode_to_vec())?;
         self.current.send_replace(current);
         Ok(())
     }
