@@ -14,7 +14,7 @@ const WEB_UI_PORT: u16 = 7080;
 
 /// Images on the node that tenants may run without being able to pull them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with the key `name`")]
 pub struct ImageGrant {
     /// An image name with or without a tag, or a prefix followed by `*`.
     pub name: String,
@@ -24,7 +24,7 @@ pub struct ImageGrant {
 
 /// A registry that tenants may pull from, whatever its address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with the key `host`")]
 pub struct RegistryGrant {
     pub host: Registry,
     /// The tenants that get access, without their subtenants. `None` means all tenants.

@@ -51,7 +51,9 @@ pub enum AuthError {
          save the token with `berth login`"
     )]
     LocalUser(u32),
-    #[error("invalid token: it has expired, was revoked, or belongs to a different cluster")]
+    #[error(
+        "invalid token: it has expired, was revoked, or belongs to a different cluster; get a new one, or sign in again"
+    )]
     InvalidToken,
     /// The token crossed a network unencrypted, so it may have been intercepted.
     #[error(

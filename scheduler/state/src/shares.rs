@@ -75,7 +75,11 @@ impl SharedResource {
     }
 
     fn display(self, amount: u64) -> String {
-        if self.is_bytes() { resources::display(MEMORY, amount) } else { amount.to_string() }
+        if !self.is_bytes() {
+            return amount.to_string();
+        }
+        let text = resources::display(MEMORY, amount);
+        if text.ends_with(char::is_alphabetic) { text } else { format!("{text} bytes") }
     }
 }
 

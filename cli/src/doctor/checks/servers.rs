@@ -50,6 +50,15 @@ const METRIC_CHECKS: &[MetricCheck] = &[
         alert: "BerthSchedulesLate",
     },
     MetricCheck {
+        check: "tenant_near_share",
+        is_failing: |server| {
+            server.metric("berth_scheduler_nearly_full_tenants") > 0
+                && server.metric("berth_scheduler_leading_servers") == 1
+        },
+        text: "a tenant holds at least 80% of its share of the state memory",
+        alert: "BerthTenantNearShare",
+    },
+    MetricCheck {
         check: "snapshot_unreadable",
         is_failing: |server| server.metric("berth_raft_unreadable_snapshots_total") > 0,
         text: "a snapshot has failed verification since the server started",

@@ -73,6 +73,7 @@ fn checks_metrics_of_each_server() {
         ("berth_scheduler_timer_lag_seconds 90", ""),
         ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
         ("berth_raft_recent_fsync_milliseconds 600", "disk_slow"),
+        ("berth_scheduler_nearly_full_tenants 1\nberth_scheduler_leading_servers 1", "tenant_near_share"),
         ("berth_raft_election_backoff_level 3", "elections_failing"),
         ("berth_raft_unreachable_peers 1", "peer_unreachable"),
         ("berth_raft_unreadable_snapshots_total 1", "snapshot_unreadable"),

@@ -92,8 +92,8 @@ pub enum Rejection {
     Full { what: String, limit: u64 },
     /// The tenant holds as much of a shared resource as it may. The amounts are formatted for display.
     #[error(
-        "cannot allocate {resource}: tenant `{tenant}` holds {held} and its share is {share}; delete what it \
-         no longer needs, or ask an operator for more capacity"
+        "cannot allocate {resource}: tenant `{tenant}` holds {held} and its share is {share}, given what other \
+         tenants and its parent hold; delete what is no longer needed, or ask an operator for more capacity"
     )]
     OverShare { tenant: String, resource: String, held: String, share: String },
     #[error("the node has registered again with a newer epoch")]

@@ -43,6 +43,10 @@ impl Keys {
                 session.output.info(
                     "once `berth operator keys status` lists no nodes, run `berth operator keys retire-ca`",
                 );
+                session.output.info(
+                    "tokens and --ca-fingerprint values that are more than four rotations old no longer work; \
+                     create new tokens on a server's host, through its socket",
+                );
                 session.output.info(SAVE_KEYS);
                 session.output.data(
                     || format!("the new CA is {fingerprint}\n"),
