@@ -3,8 +3,8 @@
 //! The index records what each tenant holds of everything that tenants have in common. Usage adds up along the
 //! tenant tree, so a tenant gains nothing by spreading over child tenants. There are two kinds of resources:
 //!
-//! - A [`SharedResource`] cannot be taken back, so its growth is limited by a [`Tally`].
-//! - A cache, such as the audit log, may fill up, and then evicts from whoever holds the most ([`FairCache`]).
+//! - A [`SharedResource`] cannot be taken back, so its growth is limited by a `Tally`.
+//! - A cache, such as the audit log, may fill up, and then evicts from whoever holds the most (`FairCache`).
 
 mod cache;
 mod ledger;
@@ -75,7 +75,11 @@ impl SharedResource {
     }
 
     fn display(self, amount: u64) -> String {
-        if self.is_bytes() { resources::display(MEMORY, amount) } else { amount.to_string() }
+        if !self.is_bytes() {
+            return amount.to_string();
+        }
+        let text = resources::display(MEMORY, amount);
+        if text.ends_with(char::is_alphabetic) { text } else { format!("{text} bytes") }
     }
 }
 
