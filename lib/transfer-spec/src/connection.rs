@@ -92,7 +92,7 @@ const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
-const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search];
+const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr];
 
 #[rustfmt::skip]
 const PROVIDERS: [Provider; 18] = {
@@ -134,7 +134,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
             &["account", "endpoint", "tls", "ca", "client_cert"]
         }
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
-        Store::Gcs | Store::Search => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Gcs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
         Store::Disk | Store::Http | Store::Pipe => &[],
     }
@@ -239,7 +239,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
-        Store::Search => &["endpoint"],
+        Store::Search | Store::Solr => &["endpoint"],
         _ => &[],
     };
     if let Some(name) = required.iter().find(|name| get(settings, name).is_none()) {

@@ -19,7 +19,7 @@ impl Transfer<'_> {
 
     /// The destination stores rows or documents.
     fn loads_rows(&self) -> bool {
-        self.to.is_table() || self.to == Store::Search
+        self.to.is_table() || self.to.is_index()
     }
 
     /// Files are copied as they are, to a store of files.
@@ -44,7 +44,7 @@ impl Transfer<'_> {
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
-        !stores.contains(&Store::Pipe) && self.to != Store::Search && self.options.archive.is_none()
+        !stores.contains(&Store::Pipe) && !self.to.is_index() && self.options.archive.is_none()
     }
 }
 
@@ -117,7 +117,7 @@ const RULES: &[Rule] = &[
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
     rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql(), SQL_DESTINATION),
-    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to == Store::Search,
+    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to.is_index(),
         "a PostgreSQL or MySQL table or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
@@ -135,12 +135,16 @@ const RULES: &[Rule] = &[
         "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
 
     // Search indexes.
-    rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
+    rule("id", |o| o.id.is_some(), |t| t.to.is_index(), "a search index as the destination"),
     rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
-        "a search index as the destination, and `rows: append` or `rows: merge`"),
+        "Elasticsearch or OpenSearch as the destination, and `rows: append` or `rows: merge`"),
+    rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::Solr,
+        "a destination other than Solr, where a document replaces the one with its ID (`rows: merge`)"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::Solr,
+        "a destination other than Solr, which cannot store a watermark with the documents (select recent rows with `query`)"),
 
     // Verification.
-    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to == Store::Search,
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index(),
         "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
     rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
@@ -156,7 +160,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };
     let transfer = Transfer { from: store("from", from)?, to: store("to", to)?, options };
-    if transfer.from == Store::Search {
+    if transfer.from.is_index() {
         return Err(Error::new("from", "a search index can only be a destination"));
     }
     if transfer.to == Store::Http {
@@ -216,6 +220,7 @@ mod tests {
             ("/in.csv", "pg://b/t", "query", "SELECT 1"),
             ("/in/", "pipe:cat", "verify", "read_back"),
             ("mysql://a/t", "pg://b/t", "row_security", "true"),
+            ("/in.csv", "solr://b/c", "rows", "append"),
         ] {
             assert_eq!(rejected(from, to, &[]), None, "{from} {to}");
             assert_eq!(rejected(from, to, &[(name, value)]).as_deref(), Some(name), "{from} {to}");

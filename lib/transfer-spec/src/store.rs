@@ -16,12 +16,13 @@ pub enum Store {
     AzureTable,
     /// Elasticsearch or OpenSearch.
     Search,
+    Solr,
 }
 
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 8] = [
+    pub const SCHEMES: [(&str, Store); 9] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -30,6 +31,7 @@ impl Store {
         ("mysql", Store::Mysql),
         ("aztable", Store::AzureTable),
         ("es", Store::Search),
+        ("solr", Store::Solr),
     ];
 
     /// Returns the store of a location, or `None` if its URL scheme is unknown.
@@ -66,6 +68,11 @@ impl Store {
         matches!(self, Store::Postgres | Store::Mysql)
     }
 
+    /// Returns whether the store is a search index of any kind.
+    pub fn is_index(self) -> bool {
+        matches!(self, Store::Search | Store::Solr)
+    }
+
     /// Returns a noun phrase for messages.
     pub fn description(self) -> &'static str {
         match self {
@@ -80,6 +87,7 @@ impl Store {
             Store::Mysql => "MySQL",
             Store::AzureTable => "Azure Table Storage",
             Store::Search => "a search index",
+            Store::Solr => "Solr",
         }
     }
 }

@@ -105,6 +105,8 @@ pub(crate) enum Kind {
     Aztable,
     /// Elasticsearch or OpenSearch: es://
     Es,
+    /// Apache Solr: solr://
+    Solr,
 }
 
 /// The owner of a connection: a tenant or the local user.

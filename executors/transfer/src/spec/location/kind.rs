@@ -11,6 +11,7 @@ use crate::store::postgres::{self, Postgres};
 use crate::store::s3::S3;
 use crate::store::search::{self, Search};
 use crate::store::sftp::Sftp;
+use crate::store::solr::{self, Solr};
 use crate::store::{Sink, Source};
 use crate::table::Table;
 
@@ -41,7 +42,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 8] = [
+pub(super) static KINDS: [Kind; 9] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -99,6 +100,7 @@ pub(super) static KINDS: [Kind; 8] = [
         check: AzTable::check,
     },
     Kind { scheme: search::SCHEME, syntax: "CONNECTION/INDEX", open: Open::Index, check: Search::check },
+    Kind { scheme: solr::SCHEME, syntax: "CONNECTION/COLLECTION", open: Open::Index, check: Solr::check },
 ];
 
 impl Kind {
