@@ -1,7 +1,13 @@
 //! Session tests: fencing, status reports, loss of contact with the servers, and reconnecting.
 
 use super::*;
-use crate::protocol::{ElectionStatus, Rejection};
+use crate::protocol::{ElectionStatus, Launch, Program, Rejection};
+
+/// Returns the launch spec of a task that outlasts the test.
+fn long_launch() -> Launch {
+    let program = Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+    Launch { program, ..sample_launch() }
+}
 
 #[test]
 fn rejects_other_cluster_stale_term_and_other_registration() {
@@ -123,9 +129,7 @@ fn resends_unacknowledged_report_within_session() {
 #[test]
 fn disconnect_timeout_counts_from_last_acknowledged_heartbeat() {
     let mut harness = Harness::connected();
-    let mut launch = sample_launch();
-    launch.program =
-        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+    let mut launch = long_launch();
     let unlimited = start_with(2, launch.clone());
     launch.disconnect_timeout = Some(Millis(10_000));
     harness.send_desired(false, vec![start_with(1, launch), unlimited]).unwrap();
@@ -145,9 +149,7 @@ fn disconnect_timeout_counts_from_last_acknowledged_heartbeat() {
 #[test]
 fn disconnect_timeout_survives_agent_restart() {
     let mut harness = Harness::connected();
-    let mut launch = sample_launch();
-    launch.program =
-        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+    let mut launch = long_launch();
     launch.disconnect_timeout = Some(Millis(10_000));
     harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
     harness.advance(3_000).unwrap();
@@ -161,9 +163,7 @@ fn disconnect_timeout_survives_agent_restart() {
 #[test]
 fn disconnect_timeout_uses_last_contact_after_immediate_crash() {
     let mut harness = Harness::connected();
-    let mut launch = sample_launch();
-    launch.program =
-        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
+    let mut launch = long_launch();
     launch.disconnect_timeout = Some(Millis(10_000));
     harness.advance(3_600_000).unwrap();
     harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
@@ -211,10 +211,7 @@ fn follows_leader_hint_and_tries_all_servers_without_delay() {
 #[test]
 fn revoked_node_stops_its_tasks_and_reports_them_lost_once_admitted() {
     let mut harness = Harness::connected();
-    let mut launch = sample_launch();
-    launch.program =
-        crate::protocol::Program::Fake { runs_for: Millis(600_000), exit_code: 0, output: String::new() };
-    harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
+    harness.send_desired(false, vec![start_with(1, long_launch())]).unwrap();
     harness.advance(100).unwrap();
     let rejection = Rejection {
         code: RefusalCode::Removed,
