@@ -1,0 +1,78 @@
+//! The typed header of a stream of rows.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    #[serde(flatten)]
+    pub kind: Type,
+    /// The store's own type, prefixed with the connector's name, as in `mongodb:objectId`. Values pass
+    /// unchecked between columns with the same native type.
+    pub native_type: Option<String>,
+    /// The column is never NULL.
+    #[serde(default)]
+    pub required: bool,
+    /// Position in the primary key, from 0.
+    pub key: Option<u16>,
+}
+
+impl Column {
+    /// Creates a nullable column that is not part of the key.
+    pub fn new(name: &str, kind: Type) -> Column {
+        Column { name: name.to_owned(), kind, native_type: None, required: false, key: None }
+    }
+
+    /// Returns the column with this type. It keeps its native type only if the type is unchanged.
+    pub fn with_type(self, kind: Type) -> Column {
+        Column { kind, native_type: self.native_type.filter(|_| kind == self.kind), ..self }
+    }
+}
+
+/// The type of a column. `digits` counts the fractional digits of a second, from 0 to 9.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub enum Type {
+    Bool,
+    Int16,
+    Int32,
+    Int64,
+    Float32,
+    Float64,
+    Decimal {
+        precision: u16,
+        scale: u16,
+    },
+    /// A decimal number with any number of digits.
+    Numeric,
+    Text,
+    Bytes,
+    Date,
+    Time {
+        digits: u8,
+    },
+    /// A timestamp without a time zone.
+    Timestamp {
+        digits: u8,
+    },
+    /// An instant, written in UTC.
+    TimestampTz {
+        digits: u8,
+    },
+    Uuid,
+    Json,
+}
+
+impl fmt::Display for Type {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Type::Decimal { precision, scale } => write!(f, "decimal({precision},{scale})"),
+            Type::Time { digits } => write!(f, "time({digits})"),
+            Type::Timestamp { digits } => write!(f, "timestamp({digits})"),
+            Type::TimestampTz { digits } => write!(f, "timestamptz({digits})"),
+            plain => f.write_str(&format!("{plain:?}").to_lowercase()),
+        }
+    }
+}

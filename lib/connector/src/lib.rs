@@ -1,0 +1,21 @@
+//! The connector protocol, which `docs/reference/connector-protocol.md` specifies (ADR 89).
+//!
+//! `berth-transfer` starts a connector as a child process, and they exchange [`Frame`]s over its stdin and
+//! stdout. The connector only reads and writes one table. Transformations, conversions, rejected rows,
+//! watermarks and verification stay in `berth-transfer`.
+
+mod column;
+mod frame;
+mod message;
+
+pub use column::{Column, Type};
+pub use frame::{Frame, MAX_FRAME_BYTES};
+pub use message::{
+    Capability, Connection, Error, ErrorKind, Hello, Mode, Rejection, Reply, Request, Selection, Since,
+};
+
+/// The version of the protocol.
+pub const VERSION: u32 = 1;
+
+/// The values of one row as text, in the order of the columns. `None` is NULL.
+pub type Row = Vec<Option<String>>;

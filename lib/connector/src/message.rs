@@ -1,0 +1,167 @@
+//! The bodies of control and error frames.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Column;
+
+/// A request to a connector. Each one is answered with a [`Reply`] or an [`Error`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "request", rename_all = "snake_case")]
+pub enum Request {
+    /// The first request.
+    Hello(Hello),
+    /// Checks that the store is reachable and accepts the credentials.
+    Check,
+    Describe,
+    Count,
+    /// Reads rows. They precede the reply, which counts them.
+    Read(Selection),
+    /// Asks in which types the store would keep these columns.
+    Map {
+        columns: Vec<Column>,
+    },
+    /// Starts a load of mapped columns. Each frame of rows that follows gets its own reply.
+    Write {
+        columns: Vec<Column>,
+        mode: Mode,
+    },
+    /// Publishes the load, which must have accepted this many rows.
+    Commit {
+        rows: u64,
+    },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    pub version: u32,
+    pub connection: Connection,
+    /// The part of the location after the connection's name. Empty for a connectivity check.
+    pub table: String,
+    /// Selects the rows to read, in the store's query language.
+    pub query: Option<String>,
+    /// The rows go to a store of the same kind, so exact types matter more than convenient ones.
+    pub same_kind: bool,
+}
+
+/// The settings and credentials of a store. Strings that are not set are empty.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connection {
+    pub settings: BTreeMap<String, String>,
+    pub secret: String,
+    /// The PEM private key of the `client_cert` setting.
+    pub client_key: String,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+/// The rows and columns of a read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    pub columns: Vec<Column>,
+    pub since: Option<Since>,
+    /// The columns are the result of `map` rather than `describe`, and the read verifies a load. Other columns are
+    /// then left out instead of being an error.
+    pub mapped: bool,
+}
+
+/// Limits a read to the rows in which `column` is NULL or at least `value`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Since {
+    pub column: String,
+    pub value: String,
+}
+
+/// What a load does with the existing rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// Replace all of them atomically.
+    Replace,
+    /// Replace those with the key of a new row.
+    Merge,
+}
+
+/// An optional feature. A transfer that needs one that its connector lacks is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Capability {
+    Read,
+    Query,
+    Since,
+    Replace,
+    Merge,
+    /// A capability of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "reply", rename_all = "snake_case")]
+pub enum Reply {
+    Hello {
+        version: u32,
+        capabilities: Vec<Capability>,
+    },
+    /// Answers `check`, `write` and `commit`.
+    Done,
+    /// Answers `describe` and `map`. `None` means that the table does not exist.
+    Columns {
+        columns: Option<Vec<Column>>,
+    },
+    /// Answers `count`, and ends a `read`.
+    Count {
+        rows: u64,
+    },
+    /// Answers a frame of rows. All rows that it does not list were accepted.
+    Written {
+        rejected: Vec<Rejection>,
+    },
+}
+
+/// A row that the store cannot hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    /// The position of the row in its frame, from 0.
+    pub index: usize,
+    pub reason: String,
+}
+
+/// A failed request. The message gives the cause and the remedy; `berth-transfer` adds the location.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Error {
+    pub kind: ErrorKind,
+    pub message: String,
+}
+
+impl Error {
+    pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Error {
+        Error { kind, message: message.to_string() }
+    }
+
+    pub fn invalid(message: impl fmt::Display) -> Error {
+        Error::new(ErrorKind::Invalid, message)
+    }
+}
+
+/// The category of an error, which becomes the transfer's exit code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorKind {
+    Invalid,
+    NotFound,
+    /// Another attempt may succeed.
+    Unavailable,
+    /// Another writer modified the destination.
+    Conflict,
+    Disk,
+    AccessDenied,
+    /// The data cannot be read or stored as it is.
+    Rejected,
+}
