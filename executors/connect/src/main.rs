@@ -1,0 +1,43 @@
+//! `berth-connect NAME`: the connectors that ship with Berth. `berth-transfer` starts this binary and speaks the
+//! connector protocol to it (ADR 89).
+
+#[cfg(feature = "mongodb")]
+mod mongo;
+#[cfg(feature = "parquet")]
+mod parquet_file;
+mod server;
+mod text;
+
+use std::process::ExitCode;
+use std::{env, io};
+
+use berth_connector::{Error, Hello};
+
+use server::Connector;
+
+fn main() -> ExitCode {
+    let Some(name) = env::args().nth(1).filter(|name| !name.starts_with('-')) else {
+        eprintln!("berth-connect is started by berth-transfer; use `berth cp FROM TO`");
+        return ExitCode::FAILURE;
+    };
+    match server::serve(|hello| open(&name, hello), &mut io::stdin().lock(), &mut io::stdout().lock()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // A broken pipe means that the transfer has stopped, and it reports why.
+            if error.kind() != io::ErrorKind::BrokenPipe {
+                eprintln!("berth-connect: cannot communicate with berth-transfer: {error}");
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
+    match name {
+        #[cfg(feature = "mongodb")]
+        "mongodb" => Ok(Box::new(mongo::Mongo::open(hello)?)),
+        #[cfg(feature = "parquet")]
+        "parquet" => Ok(Box::new(parquet_file::Parquet::open(hello))),
+        _ => Err(Error::invalid(format!("berth-connect lacks `{name}`; install the build of this release"))),
+    }
+}

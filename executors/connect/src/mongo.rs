@@ -1,0 +1,161 @@
+//! MongoDB, through its official driver. A collection is a table whose columns are the top-level fields.
+
+mod client;
+mod json;
+mod load;
+mod schema;
+mod value;
+
+use std::collections::HashMap;
+
+use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type};
+use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
+use mongodb::sync::Collection;
+
+use crate::server::{Connector, Emit, Load, Result};
+use client::{Databases, failure};
+use schema::Schema;
+
+/// The field that identifies a document.
+const ID: &str = "_id";
+
+pub(crate) struct Mongo {
+    databases: Databases,
+    collection: Collection<RawDocumentBuf>,
+    /// The aggregation stages that select the documents to read.
+    pipeline: Vec<Document>,
+    /// The documents go to another collection.
+    is_exact: bool,
+}
+
+impl Mongo {
+    pub(crate) fn open(hello: &Hello) -> Result<Mongo> {
+        let pipeline = hello.query.as_deref().map(parse_query).transpose()?.unwrap_or_default();
+        let databases = client::connect(&hello.connection)?;
+        Ok(Mongo {
+            collection: databases.own.collection(&hello.table),
+            databases,
+            pipeline,
+            is_exact: hello.same_kind,
+        })
+    }
+
+    /// Lists the collections and views that the user may read.
+    fn collection_names(&self) -> Result<Vec<String>> {
+        self.databases.own.list_collection_names().authorized_collections(true).run().map_err(failure)
+    }
+
+    /// Calls `visit` for each result of the query, followed by one more stage.
+    fn scan(&self, stage: Option<Document>, mut visit: impl FnMut(&RawDocument) -> Result<()>) -> Result<()> {
+        let pipeline = self.pipeline.iter().cloned().chain(stage);
+        let mut cursor = self.collection.aggregate(pipeline).run().map_err(failure)?;
+        while cursor.advance().map_err(failure)? {
+            visit(cursor.current())?;
+        }
+        Ok(())
+    }
+}
+
+impl Connector for Mongo {
+    fn capabilities(&self) -> Vec<Capability> {
+        vec![Capability::Read, Capability::Query, Capability::Since, Capability::Replace, Capability::Merge]
+    }
+
+    fn check(&self) -> Result<()> {
+        self.collection_names().map(drop)
+    }
+
+    /// Scans all documents, because any of them can have a field or a type that no other has.
+    fn describe(&self) -> Result<Option<Vec<Column>>> {
+        if !self.collection_names()?.iter().any(|name| name == self.collection.name()) {
+            return Ok(None);
+        }
+        let mut schema = Schema::default();
+        self.scan(None, |document| schema.add(document))?;
+        // Any other stage can repeat an `_id`.
+        let has_key = self.pipeline.iter().flat_map(Document::keys).all(|stage| {
+            ["$match", "$project", "$sort", "$skip", "$limit", "$unset", "$group"].contains(&stage.as_str())
+        });
+        Ok(Some(schema.columns(has_key, self.is_exact)))
+    }
+
+    fn count(&self) -> Result<u64> {
+        let mut count = 0;
+        self.scan(Some(doc! { "$count": "n" }), |result| {
+            count = result.get_i64("n").or_else(|_| result.get_i32("n").map(i64::from)).map_err(malformed)?;
+            Ok(())
+        })?;
+        Ok(count.unsigned_abs())
+    }
+
+    fn read(&self, Selection { columns, since, mapped }: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+        let indexes: HashMap<&str, usize> =
+            columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
+        self.scan(since.as_ref().map(|since| since_stage(columns, since)).transpose()?, |document| {
+            let mut row = vec![None; columns.len()];
+            for field in document {
+                let (name, value) = field.map_err(malformed)?;
+                match indexes
+                    .get(name.as_str())
+                    .map(|index| (*index, value::to_text(value, &columns[*index])))
+                {
+                    Some((index, Some(text))) => row[index] = text,
+                    _ if !mapped => return Err(changed(name.as_str())),
+                    // A value of another type must not compare as equal.
+                    Some((index, None)) => row[index] = Some(format!("{value:?}")),
+                    None => {}
+                }
+            }
+            emit(row)
+        })
+    }
+
+    fn map(&self, column: Column) -> Column {
+        schema::map(column)
+    }
+
+    fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {
+        Ok(Box::new(load::Staging::create(&self.databases, self.collection.name(), columns, mode)?))
+    }
+}
+
+/// Parses a filter or an aggregation pipeline, in Extended JSON.
+fn parse_query(text: &str) -> Result<Vec<Document>> {
+    let invalid = |cause: &str| {
+        let remedy = r#"use a filter such as {"status": "paid"}, or an array of aggregation stages"#;
+        Error::invalid(format!("invalid `query`: {cause}; {remedy}"))
+    };
+    let stage = |stage| match stage {
+        Bson::Document(stage) if stage.contains_key("$out") || stage.contains_key("$merge") => {
+            Err(invalid("it writes to a collection"))
+        }
+        Bson::Document(stage) => Ok(stage),
+        _ => Err(invalid("a stage is not an object")),
+    };
+    match json::parse(text).map_err(|cause| invalid(&cause))? {
+        Bson::Document(filter) => Ok(vec![doc! { "$match": filter }]),
+        Bson::Array(stages) => stages.into_iter().map(stage).collect(),
+        _ => Err(invalid("it is neither an object nor an array")),
+    }
+}
+
+fn since_stage(columns: &[Column], Since { column: name, value }: &Since) -> Result<Document> {
+    let bound = match columns.iter().find(|column| column.name == *name).map(|column| column.kind) {
+        Some(Type::TimestampTz { .. }) => value::floor_date(value),
+        _ => value.parse().ok().map(Bson::Decimal128),
+    };
+    // In a filter, a dot would select a nested field.
+    let bound = bound.filter(|_| !name.contains('.')).ok_or_else(|| {
+        Error::invalid(format!("cannot compare `{name}` with {value}; use another field for `newer_by`"))
+    })?;
+    Ok(doc! { "$match": { "$or": [{ name: { "$gte": bound } }, { name: null }] } })
+}
+
+fn changed(field: &str) -> Error {
+    let message = format!("field `{field}` was added or changed its type during the transfer; run it again");
+    Error::new(ErrorKind::Unavailable, message)
+}
+
+fn malformed(error: bson::error::Error) -> Error {
+    Error::new(ErrorKind::Rejected, format!("a document is malformed: {error}; exclude it with `query`"))
+}

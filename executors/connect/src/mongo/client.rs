@@ -1,0 +1,122 @@
+//! Connects to MongoDB, and classifies the driver's errors.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_connector::{Connection, Error, ErrorKind};
+use mongodb::error::{self, WriteFailure};
+use mongodb::options::{AuthMechanism, ClientOptions, Credential, Tls, TlsOptions, WriteConcern};
+use mongodb::sync::{Client, Database};
+use tempfile::NamedTempFile;
+
+use crate::server::Result;
+
+/// The options of a connection string that may follow the endpoint. The others contradict a setting or a guarantee.
+const OPTIONS: [&str; 4] = ["authSource", "directConnection", "readPreference", "replicaSet"];
+/// Longer than the election of a new primary usually takes.
+const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Clone)]
+pub(super) struct Databases {
+    /// The database that the endpoint names.
+    pub(super) own: Database,
+    pub(super) admin: Database,
+}
+
+/// Connects to the endpoint, `HOST:PORT[,HOST:PORT...]/DATABASE[?OPTIONS]`.
+pub(super) fn connect(connection: &Connection) -> Result<Databases> {
+    let setting = |name: &str| connection.settings.get(name).map(String::as_str);
+    let mut options = parse_endpoint(setting("endpoint").unwrap_or_default())?;
+    options.app_name = Some("berth".to_owned());
+    options.server_selection_timeout = Some(SERVER_SELECTION_TIMEOUT);
+    options.write_concern = Some(WriteConcern::majority());
+    options.credential = credential(connection)?;
+
+    // The driver reads certificates only from files, and does so when the client is created.
+    let ca = setting("ca").map(|ca| pem_file(ca, "")).transpose()?;
+    let identity = setting("client_cert").map(|chain| pem_file(chain, &connection.client_key)).transpose()?;
+    let mut tls = TlsOptions::default();
+    tls.allow_invalid_certificates = Some(setting("tls") == Some("require"));
+    tls.ca_file_path = ca.as_ref().map(|file| file.path().to_owned());
+    tls.cert_key_file_path = identity.as_ref().map(|file| file.path().to_owned());
+    options.tls = Some(if setting("tls") == Some("disable") { Tls::Disabled } else { Tls::Enabled(tls) });
+
+    let client = Client::with_options(options).map_err(failure)?;
+    let own = client.default_database().ok_or_else(|| invalid_endpoint("it has no database name"))?;
+    Ok(Databases { own, admin: client.database("admin") })
+}
+
+fn parse_endpoint(endpoint: &str) -> Result<ClientOptions> {
+    if let Some((name, _)) = query(endpoint).find(|(name, _)| !OPTIONS.contains(name)) {
+        return Err(invalid_endpoint(&format!("`{name}` is not one of the options {}", OPTIONS.join(", "))));
+    }
+    let options = ClientOptions::parse(format!("mongodb://{endpoint}")).run();
+    options.map_err(|error| invalid_endpoint(&error.kind.to_string()))
+}
+
+fn query(endpoint: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = endpoint.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
+fn invalid_endpoint(cause: &str) -> Error {
+    Error::invalid(format!("invalid `endpoint`: {cause}; use HOST:PORT/DATABASE"))
+}
+
+/// Returns the user's password or, without a user, the identity of the client certificate.
+fn credential(Connection { settings, secret, .. }: &Connection) -> Result<Option<Credential>> {
+    let mut credential = Credential::default();
+    if let Some(account) = settings.get("account") {
+        let source =
+            settings.get("endpoint").and_then(|text| query(text).find(|(name, _)| *name == "authSource"));
+        credential.source = Some(source.map_or("admin", |(_, database)| database).to_owned());
+        credential.username = Some(account.clone());
+        credential.password = Some(secret.clone());
+    } else if !secret.is_empty() {
+        return Err(Error::invalid("the connection has a password but no user; set `account`"));
+    } else if settings.contains_key("client_cert") {
+        credential.mechanism = Some(AuthMechanism::MongoDbX509);
+    } else {
+        return Ok(None);
+    }
+    Ok(Some(credential))
+}
+
+/// Writes certificates, which are in base64, and a key to a file that only this user can read.
+fn pem_file(certificates: &str, key: &str) -> Result<NamedTempFile> {
+    let certificates = BASE64.decode(certificates).map_err(|_| {
+        Error::invalid("a certificate is malformed; set it again with `berth connection set`")
+    })?;
+    let written = NamedTempFile::new()
+        .and_then(|mut file| file.write_all(&[&certificates, key.as_bytes()].join(&b'\n')).map(|()| file));
+    written.map_err(|error| Error::new(ErrorKind::Disk, format!("cannot write a temporary file: {error}")))
+}
+
+/// Converts an error of the driver. See <https://www.mongodb.com/docs/manual/reference/error-codes/>.
+pub(super) fn failure(error: error::Error) -> Error {
+    const DENIED: (ErrorKind, &str) = (
+        ErrorKind::AccessDenied,
+        "check the connection's user, password and `authSource`, and the user's roles",
+    );
+    const UNAVAILABLE: (ErrorKind, &str) =
+        (ErrorKind::Unavailable, "check the server, and the connection's `endpoint` and `tls`");
+    let (code, cause) = match &*error.kind {
+        error::ErrorKind::Command(failed) => (Some(failed.code), failed.message.clone()),
+        error::ErrorKind::Write(WriteFailure::WriteError(failed)) => {
+            (Some(failed.code), failed.message.clone())
+        }
+        other => (None, other.to_string()),
+    };
+    let (kind, remedy) = match (code, &*error.kind) {
+        (Some(13 | 18), _) | (_, error::ErrorKind::Authentication { .. }) => DENIED,
+        (Some(121 | 11000), _) => (ErrorKind::Rejected, "correct the rows; others may have been written"),
+        // The codes from 15000 on are assertions about aggregation stages and expressions.
+        (Some(2 | 9 | 14 | 73 | 168 | 15_000..), _) | (_, error::ErrorKind::InvalidArgument { .. }) => {
+            (ErrorKind::Invalid, "correct the location or the `query`")
+        }
+        _ => UNAVAILABLE,
+    };
+    Error::new(kind, format!("{cause}; {remedy}"))
+}

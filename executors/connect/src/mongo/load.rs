@@ -1,0 +1,258 @@
+//! Loads a collection through a staging collection with the same options and indexes.
+//!
+//! The staging collection rejects duplicate keys and invalid documents before the destination changes. A
+//! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
+
+use berth_connector::{Column, Error, ErrorKind, Mode, Rejection, Row, Type};
+use bson::oid::ObjectId;
+use bson::{Bson, Document, RawDocumentBuf, Timestamp, doc};
+use mongodb::error::{self, InsertManyError};
+use mongodb::sync::{Collection, Database};
+
+use super::client::{Databases, failure};
+use super::{ID, value};
+use crate::server::{self, Load, Result};
+
+/// A staging collection is named `berth_staging.DESTINATION.OBJECT_ID`.
+const PREFIX: &str = "berth_staging.";
+const MAX_DOCUMENT_BYTES: usize = 16 << 20;
+/// The errors that concern one document: BadValue, Overflow, DollarPrefixedFieldName, InvalidIdField,
+/// DocumentValidationFailure and DuplicateKey.
+const DOCUMENT_ERRORS: [i32; 6] = [2, 15, 52, 53, 121, 11000];
+
+pub(super) struct Staging {
+    databases: Databases,
+    collection: Collection<RawDocumentBuf>,
+    /// The catalog entry of `collection`. Its UUID changes if it is dropped and an insert creates it again.
+    entry: Option<Document>,
+    destination: String,
+    encoder: Encoder,
+    mode: Mode,
+    rows: u64,
+}
+
+impl Staging {
+    /// Creates the staging collection, after dropping those of earlier loads into the same destination. If one of
+    /// them is still running, it fails instead of publishing older rows.
+    pub(super) fn create(
+        databases: &Databases,
+        destination: &str,
+        columns: Vec<Column>,
+        mode: Mode,
+    ) -> Result<Staging> {
+        let (database, encoder) = (&databases.own, Encoder::new(columns, mode)?);
+        let existing = catalog_entry(database, destination)?;
+        if let Some(entry) = &existing {
+            ensure_writable(database, entry, mode)?;
+        }
+        let prefix = format!("{PREFIX}{destination}.");
+        for name in database.list_collection_names().run().map_err(failure)? {
+            if name.strip_prefix(&prefix).is_some_and(|id| ObjectId::parse_str(id).is_ok()) {
+                database.collection::<Document>(&name).drop().run().map_err(failure)?;
+            }
+        }
+        let (databases, destination) = (databases.clone(), destination.to_owned());
+        let collection = database.collection(&format!("{prefix}{}", ObjectId::new()));
+        let mut staging = Staging { databases, collection, entry: None, destination, encoder, mode, rows: 0 };
+        staging.define(existing.as_ref())?;
+        Ok(staging)
+    }
+
+    /// Creates the collection like the `existing` destination.
+    fn define(&mut self, existing: Option<&Document>) -> Result<()> {
+        let name = self.collection.name();
+        let mut create = doc! { "create": name };
+        create.extend(
+            existing.and_then(|entry| entry.get_document("options").ok()).cloned().unwrap_or_default(),
+        );
+        run(&self.databases.own, create)?;
+        if existing.is_some() {
+            let mut indexes = list(&self.databases.own, doc! { "listIndexes": &self.destination })?;
+            indexes.retain(|index| {
+                index.get_str("name").ok() != Some("_id_") && !index.contains_key("clustered")
+            });
+            if !indexes.is_empty() {
+                run(&self.databases.own, doc! { "createIndexes": name, "indexes": indexes })?;
+            }
+        }
+        self.entry = catalog_entry(&self.databases.own, name)?;
+        Ok(())
+    }
+
+    /// Fails if the staging collection was dropped since it was created.
+    fn ensure_intact(&self) -> Result<()> {
+        if self.entry.is_some() && catalog_entry(&self.databases.own, self.collection.name())? == self.entry {
+            return Ok(());
+        }
+        let message = "another transfer has started to load the collection; run them one after the other";
+        Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    /// Inserts documents, and returns those that the server rejects, by their index in `documents`.
+    fn insert(&self, documents: &[RawDocumentBuf]) -> Result<Vec<Rejection>> {
+        if documents.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Err(error) = self.collection.insert_many(documents).ordered(false).run() else {
+            return Ok(Vec::new());
+        };
+        match &*error.kind {
+            error::ErrorKind::InsertMany(InsertManyError {
+                write_errors: Some(all),
+                write_concern_error: None,
+                ..
+            }) if all.iter().all(|one| DOCUMENT_ERRORS.contains(&one.code)) => {
+                let reason = |message: &str| {
+                    let message = message.replace(self.collection.name(), &self.destination);
+                    format!("{message}; correct the row, or skip it with `bad_rows`")
+                };
+                Ok(all
+                    .iter()
+                    .map(|one| Rejection { index: one.index, reason: reason(&one.message) })
+                    .collect())
+            }
+            _ => Err(failure(error)),
+        }
+    }
+}
+
+impl Load for Staging {
+    fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>> {
+        let (mut documents, mut indexes, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, row) in rows.iter().enumerate() {
+            match self.encoder.encode(row) {
+                Ok(document) => {
+                    documents.push(document);
+                    indexes.push(index);
+                }
+                Err(reason) => rejected.push(Rejection { index, reason }),
+            }
+        }
+        let refused = self.insert(&documents)?.into_iter();
+        rejected.extend(refused.filter_map(|one| Some(Rejection { index: *indexes.get(one.index)?, ..one })));
+        self.rows += rows.len().saturating_sub(rejected.len()) as u64;
+        Ok(rejected)
+    }
+
+    fn commit(self: Box<Self>, rows: u64) -> Result<()> {
+        server::ensure_complete(self.rows, rows)?;
+        self.ensure_intact()?;
+        match self.mode {
+            Mode::Replace => {
+                let (from, to) = (
+                    self.collection.namespace(),
+                    format!("{}.{}", self.databases.own.name(), self.destination),
+                );
+                let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
+                run(&self.databases.admin, rename)
+            }
+            Mode::Merge => {
+                let merge = doc! { "$merge": { "into": &self.destination, "whenMatched": "replace" } };
+                self.collection.aggregate([merge]).run().map_err(failure)?;
+                // A collection that was dropped just before is merged as an empty one.
+                self.ensure_intact()
+            }
+        }
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // If this fails, the next load drops the collection.
+        let _ = self.collection.drop().run();
+    }
+}
+
+/// Rejects a destination that would not keep the documents, or would lose its definition.
+fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<()> {
+    let is_capped =
+        entry.get_document("options").is_ok_and(|options| options.get_bool("capped").unwrap_or(false));
+    if is_capped || entry.get_str("type").ok() != Some("collection") {
+        return Err(Error::invalid("it is a view, a time series or capped; use an ordinary collection"));
+    }
+    let server = database.run_command(doc! { "hello": 1 }).run().map_err(failure)?;
+    if mode == Mode::Replace && server.get_str("msg").ok() == Some("isdbgrid") {
+        return Err(Error::invalid(
+            "replacing it in a sharded cluster would drop its shard key; use `rows: merge`",
+        ));
+    }
+    Ok(())
+}
+
+fn catalog_entry(database: &Database, name: &str) -> Result<Option<Document>> {
+    Ok(list(database, doc! { "listCollections": 1, "filter": { "name": name } })?.pop())
+}
+
+/// Runs a listing command. Unlike the driver's typed listings, it keeps the options that the driver does not know.
+fn list(database: &Database, command: Document) -> Result<Vec<Document>> {
+    database.run_cursor_command(command).run().and_then(Iterator::collect).map_err(failure)
+}
+
+/// Runs a command that changes the catalog, and waits for a majority of the replica set.
+fn run(database: &Database, mut command: Document) -> Result<()> {
+    command.insert("writeConcern", doc! { "w": "majority" });
+    match database.run_command(command).run().map_err(failure)?.get("writeConcernError") {
+        Some(error) => Err(Error::new(ErrorKind::Unavailable, format!("{error}; check the replica set"))),
+        None => Ok(()),
+    }
+}
+
+/// Turns rows into documents.
+struct Encoder {
+    columns: Vec<Column>,
+    /// The indexes of the columns that make up `_id`. Empty if the driver generates it.
+    key: Vec<usize>,
+}
+
+impl Encoder {
+    fn new(columns: Vec<Column>, mode: Mode) -> Result<Encoder> {
+        let mut key: Vec<usize> = (0..columns.len()).filter(|index| columns[*index].key.is_some()).collect();
+        key.sort_by_key(|index| columns[*index].key);
+        let key = columns.iter().position(|column| column.name == ID).map_or(key, |index| vec![index]);
+        if key.is_empty() && mode == Mode::Merge {
+            return Err(Error::invalid(
+                "the rows have no primary key to merge by; `rename` a column to `_id`",
+            ));
+        }
+        Ok(Encoder { columns, key })
+    }
+
+    /// Returns the reason if the row cannot be stored exactly.
+    fn encode(&self, row: &Row) -> Result<RawDocumentBuf, String> {
+        let mut document = Document::new();
+        for (column, text) in self.columns.iter().zip(row) {
+            match text {
+                Some(text) => document.insert(&column.name, value::from_text(text, column)?),
+                None if column.kind == Type::Json => continue,
+                None => document.insert(&column.name, Bson::Null),
+            };
+        }
+        if document.values().any(|value| *value == Bson::Timestamp(Timestamp { time: 0, increment: 0 })) {
+            return Err(
+                "the server would replace Timestamp(0, 0) with the current time; correct the row".to_owned()
+            );
+        }
+        if let Some(id) = self.id(&document)? {
+            document.insert(ID, id);
+        }
+        match RawDocumentBuf::try_from(&document) {
+            Ok(raw) if raw.as_bytes().len() <= MAX_DOCUMENT_BYTES => Ok(raw),
+            Ok(_) => Err("the document is larger than 16 MiB; `drop` a column, or set `bad_rows`".to_owned()),
+            Err(error) => Err(format!("{error}; correct the row, or skip it with `bad_rows`")),
+        }
+    }
+
+    /// Returns the value of a single key column, or a document of several.
+    fn id(&self, document: &Document) -> Result<Option<Bson>, String> {
+        let part = |index: &usize| {
+            let name = &self.columns[*index].name;
+            let missing = || format!("a row has no `{name}`; add it, or `drop` the column to generate IDs");
+            document.get(name).map(|value| (name.clone(), value.clone())).ok_or_else(missing)
+        };
+        Ok(match &self.key[..] {
+            [] => None,
+            [only] => Some(part(only)?.1),
+            several => Some(Bson::Document(several.iter().map(part).collect::<Result<_, String>>()?)),
+        })
+    }
+}

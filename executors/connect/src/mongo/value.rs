@@ -1,0 +1,90 @@
+//! Converts between BSON values and the text forms of the protocol.
+
+use berth_connector::{Column, Type};
+use bson::spec::BinarySubtype;
+use bson::{Binary, Bson, DateTime, RawBsonRef};
+
+use super::json;
+use super::schema::{CANONICAL, OBJECT_ID};
+use crate::text::{self, Unit};
+
+/// The unit of a BSON date.
+pub(super) const MILLIS: Unit = Unit::with_digits(3);
+
+/// Returns the value of a column for a field, or `None` if the field has another type. Null is NULL, except in a
+/// JSON column, where NULL stands for a missing field.
+pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<String>> {
+    use RawBsonRef as Raw;
+    Some(Some(match (column.kind, value) {
+        (Type::Json, _) => to_json(value, column)?,
+        (_, Raw::Null) => return Some(None),
+        (Type::Bool, Raw::Boolean(value)) => text::format_bool(value),
+        (Type::Int32 | Type::Int64 | Type::Float64 | Type::Numeric, Raw::Int32(value)) => value.to_string(),
+        (Type::Int64 | Type::Numeric, Raw::Int64(value)) => value.to_string(),
+        (Type::Float64 | Type::Numeric, Raw::Double(value)) => text::format_float(value),
+        (Type::Numeric, Raw::Decimal128(value)) => value.to_string(),
+        (Type::Text, Raw::ObjectId(id)) if is_native(column, OBJECT_ID) => id.to_hex(),
+        (Type::Text, Raw::String(value)) if !is_native(column, OBJECT_ID) => value.to_owned(),
+        (Type::Date, Raw::DateTime(date)) => MILLIS.format_date(date.timestamp_millis())?,
+        (Type::TimestampTz { .. }, Raw::DateTime(date)) => {
+            MILLIS.format_timestamp(date.timestamp_millis())? + text::UTC
+        }
+        (Type::Bytes, Raw::Binary(binary)) if binary.subtype == BinarySubtype::Generic => {
+            text::format_bytes(binary.bytes)
+        }
+        (Type::Uuid, Raw::Binary(binary)) if binary.subtype == BinarySubtype::Uuid => {
+            text::format_uuid(binary.bytes.try_into().ok()?)
+        }
+        _ => return None,
+    }))
+}
+
+fn to_json(value: RawBsonRef<'_>, column: &Column) -> Option<String> {
+    let value = Bson::try_from(value).ok()?;
+    let json = if is_native(column, CANONICAL) {
+        value.into_canonical_extjson()
+    } else {
+        value.into_relaxed_extjson()
+    };
+    Some(json.to_string())
+}
+
+/// Converts a value of a mapped column.
+///
+/// # Errors
+/// Returns the reason if BSON cannot hold the value exactly.
+pub(super) fn from_text(value: &str, column: &Column) -> Result<Bson, String> {
+    let binary = |subtype, bytes| Bson::Binary(Binary { subtype, bytes });
+    let parsed = match column.kind {
+        Type::Json => {
+            let unfit = |cause| text::unfit(&column.name, value, &format!("BSON ({cause})"));
+            return json::parse(value).map_err(unfit);
+        }
+        Type::Bool => text::parse_bool(value).map(Bson::Boolean),
+        Type::Int16 | Type::Int32 => value.parse().ok().map(Bson::Int32),
+        Type::Int64 => value.parse().ok().map(Bson::Int64),
+        Type::Float32 | Type::Float64 => value.parse().ok().map(Bson::Double),
+        Type::Decimal { .. } | Type::Numeric => value.parse().ok().map(Bson::Decimal128),
+        Type::Text if is_native(column, OBJECT_ID) => value.parse().ok().map(Bson::ObjectId),
+        Type::Text | Type::Time { .. } => Some(value.into()),
+        Type::Bytes => text::parse_bytes(value).map(|bytes| binary(BinarySubtype::Generic, bytes)),
+        Type::Uuid => text::parse_uuid(value).map(|bytes| binary(BinarySubtype::Uuid, bytes.to_vec())),
+        Type::Date | Type::Timestamp { .. } | Type::TimestampTz { .. } => {
+            MILLIS.parse_timestamp(value).map(date)
+        }
+    };
+    parsed.ok_or_else(|| text::unfit(&column.name, value, &format!("the BSON type for {}", column.kind)))
+}
+
+/// Returns the latest date that is not after a timestamp.
+pub(super) fn floor_date(timestamp: &str) -> Option<Bson> {
+    Unit::with_digits(6).parse_timestamp(timestamp).map(|micros| date(micros.div_euclid(1000)))
+}
+
+fn date(millis: i64) -> Bson {
+    Bson::DateTime(DateTime::from_millis(millis))
+}
+
+fn is_native(column: &Column, native_type: &str) -> bool {
+    column.native_type.as_deref() == Some(native_type)
+}

@@ -1,0 +1,131 @@
+//! Apache Parquet files, through the Arrow project's library: <https://parquet.apache.org/docs/file-format/>.
+//!
+//! The table is a local file, or for reading a directory of files. `berth-transfer` moves them from and to stores.
+
+mod decode;
+mod encode;
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection};
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+
+use crate::server::{Connector, Emit, Load, Result};
+
+/// Number of rows that are decoded at a time.
+const BATCH_ROWS: usize = 512;
+
+type Reader = ParquetRecordBatchReaderBuilder<File>;
+
+pub(crate) struct Parquet {
+    path: PathBuf,
+}
+
+impl Parquet {
+    pub(crate) fn open(hello: &Hello) -> Parquet {
+        Parquet { path: PathBuf::from(&hello.table) }
+    }
+
+    /// Calls `visit` for each file, in the order of their names.
+    fn each_file(&self, mut visit: impl FnMut(&Path, Reader) -> Result<(), String>) -> Result<()> {
+        let mut paths = Vec::new();
+        find_files(&self.path, &mut paths).map_err(disk_error)?;
+        paths.sort();
+        paths.iter().try_for_each(|path| {
+            // The types come from the Parquet schema alone, whichever library wrote the file.
+            let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+            let reader = Reader::try_new_with_options(File::open(path).map_err(disk_error)?, options);
+            reader.map_err(damaged).and_then(|reader| visit(path, reader)).map_err(|cause| {
+                let name = path.strip_prefix(&self.path).unwrap_or(path).display();
+                Error::new(ErrorKind::Rejected, format!("{name}: {cause}"))
+            })
+        })
+    }
+}
+
+impl Connector for Parquet {
+    fn capabilities(&self) -> Vec<Capability> {
+        vec![Capability::Read, Capability::Replace]
+    }
+
+    fn check(&self) -> Result<()> {
+        self.each_file(|_, _| Ok(()))
+    }
+
+    fn describe(&self) -> Result<Option<Vec<Column>>> {
+        let mut first = None;
+        self.each_file(|_, reader| {
+            let columns = reader.schema().fields().iter().map(|field| decode::column(field));
+            let columns = columns.collect::<Result<Vec<_>, _>>()?;
+            merge_columns(first.get_or_insert_with(|| columns.clone()), &columns)
+        })?;
+        Ok(first)
+    }
+
+    fn count(&self) -> Result<u64> {
+        let mut count = 0_u64;
+        self.each_file(|_, reader| {
+            count = count.saturating_add(reader.metadata().file_metadata().num_rows().unsigned_abs());
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    fn read(&self, _: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+        self.each_file(|path, reader| {
+            decode::check_int96(path, &reader)?;
+            for batch in reader.with_batch_size(BATCH_ROWS).build().map_err(damaged)? {
+                let batch = batch.map_err(damaged)?;
+                for index in 0..batch.num_rows() {
+                    emit(decode::row(&batch, index)?).map_err(|error| error.message)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn map(&self, column: Column) -> Column {
+        encode::map(column)
+    }
+
+    fn write(&self, columns: Vec<Column>, _: Mode) -> Result<Box<dyn Load>> {
+        Ok(Box::new(encode::Writer::create(&self.path, columns)?))
+    }
+}
+
+fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| find_files(&entry?.path(), into));
+    }
+    into.extend(path.exists().then(|| path.to_owned()));
+    Ok(())
+}
+
+/// Checks that a file has the columns of the first one. A column is required only if it is in all files.
+fn merge_columns(first: &mut [Column], other: &[Column]) -> Result<(), String> {
+    let list = |columns: &[Column]| -> Vec<String> {
+        columns.iter().map(|column| format!("{} {}", column.name, column.kind)).collect()
+    };
+    if list(first) != list(other) {
+        let (own, first) = (list(other).join(", "), list(first).join(", "));
+        return Err(format!(
+            "it has the columns {own}, but the first file has {first}; load them separately"
+        ));
+    }
+    first.iter_mut().zip(other).for_each(|(first, other)| first.required &= other.required);
+    Ok(())
+}
+
+fn damaged(error: impl Display) -> String {
+    format!("{error}; write the file again, without compression or with Snappy, gzip, LZ4 or Zstandard")
+}
+
+fn disk_error(error: impl Display) -> Error {
+    Error::new(
+        ErrorKind::Disk,
+        format!("cannot use a temporary file: {error}; check the node's free disk space"),
+    )
+}

@@ -1,0 +1,149 @@
+//! The connector's side of the protocol: decodes requests, calls a [`Connector`], and sends the replies.
+
+use std::io::{self, Read, Write};
+use std::mem;
+
+use berth_connector::{
+    Capability, Column, Error, ErrorKind, Frame, Hello, Mode, Rejection, Reply, Request, Row, Selection,
+    VERSION,
+};
+
+/// A frame of rows is sent once it takes about this many bytes.
+const FRAME_BYTES: usize = 256 << 10;
+/// The quotes and the comma around a value.
+const VALUE_OVERHEAD: usize = 3;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Receives the rows of a read.
+pub(crate) type Emit<'a> = dyn FnMut(Row) -> Result<()> + 'a;
+
+/// One table of a store. The methods are the requests of the protocol.
+pub(crate) trait Connector {
+    fn capabilities(&self) -> Vec<Capability>;
+
+    fn check(&self) -> Result<()>;
+
+    /// Returns `None` if the table does not exist.
+    fn describe(&self) -> Result<Option<Vec<Column>>>;
+
+    fn count(&self) -> Result<u64>;
+
+    fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()>;
+
+    /// Returns the column as the store would keep it.
+    fn map(&self, column: Column) -> Column;
+
+    fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>>;
+}
+
+/// A load that readers cannot see yet. Dropping it discards its rows.
+pub(crate) trait Load {
+    /// Adds the rows that the store can hold exactly, and returns the others.
+    fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>>;
+
+    /// Publishes the load if it has this many rows.
+    fn commit(self: Box<Self>, rows: u64) -> Result<()>;
+}
+
+/// Fails unless a load has as many rows as the transfer expects.
+pub(crate) fn ensure_complete(stored: u64, expected: u64) -> Result<()> {
+    if stored == expected {
+        return Ok(());
+    }
+    let message = format!("{stored} of {expected} rows were stored; nothing was changed, so run it again");
+    Err(Error::new(ErrorKind::Conflict, message))
+}
+
+/// Answers requests until the input ends.
+pub(crate) fn serve(
+    open: impl FnOnce(&Hello) -> Result<Box<dyn Connector>>,
+    input: &mut impl Read,
+    output: &mut impl Write,
+) -> io::Result<()> {
+    let opened = match Frame::read(input)? {
+        None => return Ok(()),
+        Some(Frame::Control(Request::Hello(hello))) if hello.version == VERSION => open(&hello),
+        Some(_) => {
+            Err(Error::invalid("berth-connect has another protocol version; install the same release"))
+        }
+    };
+    let mut session = match opened {
+        Ok(connector) => Session { connector, load: None },
+        Err(error) => return respond(Err(error), output),
+    };
+    respond(Ok(Reply::Hello { version: VERSION, capabilities: session.connector.capabilities() }), output)?;
+    while let Some(frame) = Frame::read(input)? {
+        respond(session.handle(frame, output), output)?;
+    }
+    Ok(())
+}
+
+fn respond(result: Result<Reply>, output: &mut impl Write) -> io::Result<()> {
+    result.map_or_else(Frame::Error, Frame::Control).write(output)
+}
+
+struct Session {
+    connector: Box<dyn Connector>,
+    load: Option<Box<dyn Load>>,
+}
+
+impl Session {
+    fn handle(&mut self, frame: Frame<'_, Request>, output: &mut impl Write) -> Result<Reply> {
+        let Session { connector, load } = self;
+        let misplaced =
+            || Error::invalid("a frame is out of order; install the same release of both binaries");
+        Ok(match frame {
+            Frame::Control(Request::Check) => connector.check().map(|()| Reply::Done)?,
+            Frame::Control(Request::Describe) => Reply::Columns { columns: connector.describe()? },
+            Frame::Control(Request::Count) => Reply::Count { rows: connector.count()? },
+            Frame::Control(Request::Read(selection)) => {
+                let mut sender = RowSender { output, rows: Vec::new(), bytes: 0, total: 0 };
+                connector.read(&selection, &mut |row| sender.push(row))?;
+                sender.flush()?;
+                Reply::Count { rows: sender.total }
+            }
+            Frame::Control(Request::Map { columns }) => {
+                Reply::Columns { columns: Some(columns.into_iter().map(|one| connector.map(one)).collect()) }
+            }
+            Frame::Control(Request::Write { columns, mode }) => {
+                *load = Some(connector.write(columns, mode)?);
+                Reply::Done
+            }
+            Frame::Rows(rows) => {
+                Reply::Written { rejected: load.as_mut().ok_or_else(misplaced)?.add(&rows)? }
+            }
+            Frame::Control(Request::Commit { rows }) => {
+                load.take().ok_or_else(misplaced)?.commit(rows).map(|()| Reply::Done)?
+            }
+            Frame::Control(Request::Hello(_)) | Frame::Error(_) => return Err(misplaced()),
+        })
+    }
+}
+
+/// Groups rows into frames.
+struct RowSender<'a, W> {
+    output: &'a mut W,
+    rows: Vec<Row>,
+    bytes: usize,
+    total: u64,
+}
+
+impl<W: Write> RowSender<'_, W> {
+    fn push(&mut self, row: Row) -> Result<()> {
+        self.bytes += row.len() * VALUE_OVERHEAD + row.iter().flatten().map(String::len).sum::<usize>();
+        self.total += 1;
+        self.rows.push(row);
+        if self.bytes >= FRAME_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.bytes = 0;
+        Frame::<Reply>::Rows(mem::take(&mut self.rows).into()).write(self.output).map_err(|error| {
+            Error::new(
+                ErrorKind::Rejected,
+                format!("row {}: {error}; leave out its largest values", self.total),
+            )
+        })
+    }
+}

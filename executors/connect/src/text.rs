@@ -1,0 +1,129 @@
+//! The text forms of values in the connector protocol. A parser returns `None` unless its result is exact.
+
+use std::fmt::{LowerExp, Write as _};
+
+use jiff::SignedDuration;
+use jiff::civil::{self, DateTime, Time};
+
+const EPOCH: DateTime = civil::datetime(1970, 1, 1, 0, 0, 0, 0);
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+/// The offset that ends a `timestamptz` value.
+pub(crate) const UTC: &str = "+00";
+
+/// Returns the message for a value that its column cannot hold.
+pub(crate) fn unfit(column: &str, value: &str, target: &str) -> String {
+    let start: String = value.chars().take(60).collect();
+    format!(
+        "`{start}` in column `{column}` does not fit {target}; correct it, or skip its row with `bad_rows`"
+    )
+}
+
+pub(crate) fn format_bool(value: bool) -> String {
+    if value { "t" } else { "f" }.to_owned()
+}
+
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
+    ["f", "t"].contains(&text).then_some(text == "t")
+}
+
+/// Returns the shortest text that identifies the number.
+pub(crate) fn format_float<F: Copy + Into<f64> + LowerExp + ToString>(value: F) -> String {
+    match value.into() {
+        f64::INFINITY => "Infinity".to_owned(),
+        f64::NEG_INFINITY => "-Infinity".to_owned(),
+        wide if wide == 0.0 || (1e-5..1e15).contains(&wide.abs()) => value.to_string(),
+        _ => format!("{value:e}"),
+    }
+}
+
+pub(crate) fn format_bytes(bytes: &[u8]) -> String {
+    bytes.iter().fold("\\x".to_owned(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+pub(crate) fn parse_bytes(text: &str) -> Option<Vec<u8>> {
+    let digits = text.strip_prefix("\\x")?;
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+}
+
+pub(crate) fn format_uuid(bytes: &[u8; 16]) -> String {
+    let hex = format!("{:032x}", u128::from_be_bytes(*bytes));
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+pub(crate) fn parse_uuid(text: &str) -> Option<[u8; 16]> {
+    parse_bytes(&format!("\\x{}", text.replace('-', "")))?.try_into().ok()
+}
+
+/// A unit in which a store counts time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Unit {
+    nanos: i128,
+}
+
+impl Unit {
+    pub(crate) const DAY: Unit = Unit { nanos: 86_400 * NANOS_PER_SECOND };
+
+    /// Returns the fraction of a second that has this many digits, up to 9.
+    pub(crate) const fn with_digits(digits: u8) -> Unit {
+        Unit { nanos: NANOS_PER_SECOND / 10_i128.pow(digits as u32) }
+    }
+
+    /// Formats the date that is `count` units after 1970. Returns `None` outside the years 1 to 9999.
+    pub(crate) fn format_date(self, count: i64) -> Option<String> {
+        Some(self.after_epoch(count).filter(|moment| moment.time() == Time::MIN)?.date().to_string())
+    }
+
+    /// Like [`Unit::format_date`], with the time of day.
+    pub(crate) fn format_timestamp(self, count: i64) -> Option<String> {
+        self.after_epoch(count).map(|moment| format!("{} {}", moment.date(), moment.time()))
+    }
+
+    /// Formats the time that is `count` units after midnight.
+    pub(crate) fn format_time(self, count: i64) -> Option<String> {
+        Some(self.after_epoch(count).filter(|moment| moment.date() == EPOCH.date())?.time().to_string())
+    }
+
+    /// Returns the units from 1970 to a date or timestamp, which has no offset or is in UTC.
+    pub(crate) fn parse_timestamp(self, text: &str) -> Option<i64> {
+        self.since_epoch(text.strip_suffix(UTC).unwrap_or(text).parse().ok()?)
+    }
+
+    /// Returns the units from midnight to a time of day.
+    pub(crate) fn parse_time(self, text: &str) -> Option<i64> {
+        self.since_epoch(EPOCH.date().to_datetime(text.parse().ok()?))
+    }
+
+    fn after_epoch(self, count: i64) -> Option<DateTime> {
+        let nanos = i128::from(count) * self.nanos;
+        let (seconds, nanos) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
+        let duration = SignedDuration::new(seconds.try_into().ok()?, nanos.try_into().ok()?);
+        EPOCH.checked_add(duration).ok().filter(|moment| moment.year() >= 1)
+    }
+
+    fn since_epoch(self, moment: DateTime) -> Option<i64> {
+        let nanos = moment.duration_since(EPOCH).as_nanos();
+        (nanos % self.nanos == 0).then(|| (nanos / self.nanos).try_into().ok())?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_exact_or_rejected() {
+        let millis = Unit::with_digits(3);
+        for text in ["0001-01-01 00:00:00", "1969-12-31 23:59:59.999", "9999-12-31 23:59:59.5"] {
+            let count = millis.parse_timestamp(&format!("{text}{UTC}")).unwrap();
+            assert_eq!(millis.format_timestamp(count).unwrap(), text);
+        }
+        for text in ["2026-01-31 00:00:00.0001", "infinity", "0044-03-15 BC"] {
+            assert_eq!(millis.parse_timestamp(text), None, "{text}");
+        }
+        assert_eq!(Unit::DAY.parse_timestamp("1969-12-31"), Some(-1));
+        assert_eq!((millis.format_timestamp(i64::MIN), millis.format_time(-1)), (None, None));
+    }
+}
