@@ -45,8 +45,9 @@ fn connection_flags(scheme: Option<&str>) -> String {
     let settings = match scheme {
         "s3" => "--account ACCESS_KEY_ID",
         "sftp" => "--endpoint HOST:PORT --account USER --host-key FINGERPRINT",
-        "pg" | "mysql" => "--endpoint HOST:PORT/DATABASE --account USER",
+        "pg" | "mysql" | "mongodb" => "--endpoint HOST:PORT/DATABASE --account USER",
         "es" => "--endpoint URL --account USER",
+        "connector" => "--program NAME",
         "gs" => "< SERVICE_ACCOUNT.json",
         _ => "--account ACCOUNT",
     };

@@ -24,6 +24,7 @@ pub(crate) use walk::is_partial_file;
 pub(crate) mod aztable;
 pub mod azure;
 pub mod checksum;
+pub(crate) mod connector;
 mod entry;
 pub mod files;
 pub(crate) mod gcs;

@@ -35,6 +35,20 @@ pub(crate) trait Table: Send {
         self.columns()
     }
 
+    /// Returns `true` if column names are case-insensitive.
+    fn ignores_case(&self) -> bool {
+        false
+    }
+
+    /// Returns the columns in which a store without a fixed schema keeps the `source` columns, and uses them
+    /// from then on. Returns `None` if the store converts the values itself.
+    fn map_columns(&mut self, _source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
+        Ok(None)
+    }
+
+    /// Announces, before anything is read, that the rows go to a store of the same kind.
+    fn keep_native_types(&mut self) {}
+
     /// Creates the table with these columns and their primary key.
     fn create(&mut self, columns: &[Column]) -> Result<(), Error>;
 
@@ -44,6 +58,11 @@ pub(crate) trait Table: Send {
     /// Imports rows in the common row format (see [`rows`]), and returns the number of rows that were stored.
     /// An [`SqlTable`] leaves its transaction open, so that the caller can check the result before it commits.
     fn import(&mut self, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error>;
+
+    /// Makes the imported rows visible, in a store that stages them and is not an [`SqlTable`].
+    fn publish(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Returns `None` unless the database has a binary row format for the columns that it last described.
     fn as_binary(&mut self) -> Option<&mut dyn BinaryTable> {
@@ -84,11 +103,6 @@ pub(crate) trait BinaryTable: Send {
 
 /// A table with a schema and transactions. Closing its connection rolls back an open transaction.
 pub(crate) trait SqlTable: Table {
-    /// Returns `true` if column names are case-insensitive.
-    fn ignores_case(&self) -> bool {
-        false
-    }
-
     /// Counts the rows that an export with these options would write.
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error>;
 

@@ -39,11 +39,12 @@ const fn pem_file(name: &'static str, help: &'static str) -> Setting {
 }
 
 /// Every setting except `kind`.
-pub const SETTINGS: [Setting; 16] = [
+pub const SETTINGS: [Setting; 17] = [
     text("account", "NAME", "Azure storage account, S3 access key ID, or user name"),
     text("endpoint", "URL", "URL of the service; HOST:PORT/DATABASE for databases, HOST:PORT for SFTP"),
     text("region", "REGION", "S3 region [default: us-east-1]"),
     text("host_key", "FINGERPRINT", "SFTP host key fingerprint, as printed by `ssh-keygen -lf` (SHA256:...)"),
+    text("program", "NAME", "Name of a custom connector, whose executable is berth-connect-NAME"),
     text("auth", "PROVIDER", "Where the credentials come from, such as anonymous or node [default: key]"),
     text("identity", "NAME", "Identity in the node's policy, for --auth node"),
     text("tenant_id", "ID", "Microsoft Entra tenant"),
@@ -92,7 +93,7 @@ const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
-const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search];
+const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search, Store::Mongodb, Store::Connector];
 
 #[rustfmt::skip]
 const PROVIDERS: [Provider; 18] = {
@@ -135,6 +136,8 @@ fn store_settings(store: Store) -> &'static [&'static str] {
         }
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
         Store::Gcs | Store::Search => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Mongodb => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
         Store::Disk | Store::Http | Store::Pipe => &[],
     }
@@ -212,10 +215,12 @@ impl TlsMode {
     /// Returns an error if the mode is unknown.
     pub fn of(store: Store, settings: &Settings) -> Result<TlsMode, Error> {
         let endpoint = get(settings, "endpoint").unwrap_or_default();
-        let is_local_database = store.is_sql() && is_loopback(endpoint) && get(settings, "ca").is_none();
+        let is_database = store.is_sql() || store.has_connector();
+        let is_local_database = is_database && is_loopback(endpoint) && get(settings, "ca").is_none();
         Ok(match get(settings, "tls") {
             None if endpoint.starts_with("http://") => TlsMode::Disable,
             None if is_local_database && get(settings, "client_cert").is_some() => TlsMode::Require,
+            None if is_local_database && store.has_connector() => TlsMode::Disable,
             None if is_local_database => TlsMode::Prefer,
             None | Some("verify") => TlsMode::Verify,
             Some("require") => TlsMode::Require,
@@ -226,6 +231,16 @@ impl TlsMode {
                 return Err(Error::new("tls", message));
             }
         })
+    }
+
+    /// Returns the value of the `tls` setting.
+    pub fn name(self) -> &'static str {
+        match self {
+            TlsMode::Verify => "verify",
+            TlsMode::Require => "require",
+            TlsMode::Prefer => "prefer",
+            TlsMode::Disable => "disable",
+        }
     }
 }
 
@@ -239,7 +254,8 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
-        Store::Search => &["endpoint"],
+        Store::Search | Store::Mongodb => &["endpoint"],
+        Store::Connector => &["program"],
         _ => &[],
     };
     if let Some(name) = required.iter().find(|name| get(settings, name).is_none()) {
@@ -350,7 +366,9 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
 /// Checks that the endpoint and the TLS settings agree.
 fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), Error> {
     let mode = TlsMode::of(store, settings)?;
-    if !store.is_sql() {
+    if store.has_connector() {
+        check_connector(mode, settings)?;
+    } else if !store.is_sql() {
         let endpoint = get(settings, "endpoint");
         endpoint.map_or(Ok(()), |endpoint| check_url("endpoint", endpoint))?;
         let plaintext = endpoint.filter(|endpoint| endpoint.starts_with("http://"));
@@ -375,6 +393,21 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
             "client_cert",
             "`client_cert` requires TLS with `tls=verify` or `tls=require`",
         ));
+    }
+    Ok(())
+}
+
+fn check_connector(mode: TlsMode, settings: &Settings) -> Result<(), Error> {
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    if !get(settings, "program").is_none_or(is_name) {
+        return Err(Error::new("program", "`program` is not a path; use the NAME in berth-connect-NAME"));
+    }
+    if get(settings, "endpoint").is_some_and(|endpoint| endpoint.contains('@')) {
+        let message = "`endpoint` must not contain credentials; use `account`, and enter the secret";
+        return Err(Error::new("endpoint", message));
+    }
+    if mode == TlsMode::Prefer {
+        return Err(Error::new("tls", "this store cannot negotiate TLS; use verify, require or disable"));
     }
     Ok(())
 }

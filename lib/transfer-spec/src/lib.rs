@@ -7,6 +7,7 @@ pub mod cast;
 pub mod connection;
 pub mod csv;
 pub mod options;
+pub mod parquet;
 pub mod patterns;
 pub mod rules;
 mod store;

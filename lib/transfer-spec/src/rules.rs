@@ -2,13 +2,15 @@
 
 use crate::csv::Csv;
 use crate::options::{Archive, Limits, Mode, NewColumns, Options, RowsMode, ServerSide, Verify};
-use crate::{Error, Store};
+use crate::{Error, Store, parquet};
 
 /// A transfer, as far as the rules are concerned.
 struct Transfer<'a> {
     from: Store,
     to: Store,
     options: &'a Options,
+    reads_parquet: bool,
+    writes_parquet: bool,
 }
 
 impl Transfer<'_> {
@@ -107,7 +109,7 @@ const RULES: &[Rule] = &[
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
         "a table as the source, a table or search index as the destination, and `rows: merge`"),
     rule("lookback", |o| o.lookback.is_some(), |t| t.options.newer_by.is_some(), "`newer_by`"),
-    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows(), LOAD),
+    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows() || t.writes_parquet, LOAD),
     rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.options.mask_key.is_some(),
@@ -116,13 +118,15 @@ const RULES: &[Rule] = &[
     rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows(), ROWS),
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
-    rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql(), SQL_DESTINATION),
+    rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql() || t.to.has_connector() || t.writes_parquet,
+        "PostgreSQL, MySQL, MongoDB, a custom connector or a Parquet file as the destination"),
     rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to == Store::Search,
         "a PostgreSQL or MySQL table or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
     // File formats.
+    rule("csv", |o| o.csv != Csv::default(), |t| !t.reads_parquet && !t.writes_parquet, "CSV files rather than Parquet"),
     rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
         "CSV files on one side, and a table, a search index or a destination command on the other"),
     rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
@@ -133,6 +137,12 @@ const RULES: &[Rule] = &[
         "a destination other than Azure Table Storage, where a row replaces the one with its key (`rows: merge`)"),
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::AzureTable,
         "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
+
+    // Connectors.
+    rule("rows: append", |o| o.rows == RowsMode::Append, |t| !t.to.has_connector(),
+        "a destination that can tell whether an earlier attempt has appended the rows; use `rows: merge`"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| !t.to.has_connector(),
+        "a destination that can store a watermark with the rows; select the new rows with `query` instead"),
 
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
@@ -155,7 +165,15 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         let scheme = location.split("://").next().unwrap_or_default();
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };
-    let transfer = Transfer { from: store("from", from)?, to: store("to", to)?, options };
+    let (reads_parquet, writes_parquet) = (parquet::is_source(from, &options.include), parquet::is_named(to));
+    let (from, to) = (store("from", from)?, store("to", to)?);
+    let transfer = Transfer {
+        from,
+        to,
+        options,
+        reads_parquet: reads_parquet && !from.is_table(),
+        writes_parquet: writes_parquet && from.is_table() && to.has_files(),
+    };
     if transfer.from == Store::Search {
         return Err(Error::new("from", "a search index can only be a destination"));
     }
@@ -216,6 +234,8 @@ mod tests {
             ("/in.csv", "pg://b/t", "query", "SELECT 1"),
             ("/in/", "pipe:cat", "verify", "read_back"),
             ("mysql://a/t", "pg://b/t", "row_security", "true"),
+            ("pg://a/t", "mongodb://b/t", "rows", "append"),
+            ("pg://a/t", "connector://b/t", "new_columns", "add"),
         ] {
             assert_eq!(rejected(from, to, &[]), None, "{from} {to}");
             assert_eq!(rejected(from, to, &[(name, value)]).as_deref(), Some(name), "{from} {to}");
@@ -228,6 +248,7 @@ mod tests {
         assert_eq!(rejected("pg://a/t", "mysql://b/t", &incremental), None);
         assert_eq!(rejected("/in/", "az://c/b/", &[("mirror", "10"), ("exclude", "*.tmp")]), None);
         assert_eq!(rejected("/in.csv", "pg://b/t", &[("csv.delimiter", ";")]), None);
+        assert_eq!(rejected("/in.parquet", "pg://b/t", &[("csv.delimiter", ";")]).as_deref(), Some("csv"));
     }
 
     #[test]

@@ -16,12 +16,15 @@ pub enum Store {
     AzureTable,
     /// Elasticsearch or OpenSearch.
     Search,
+    Mongodb,
+    /// A store that a user's own connector reaches.
+    Connector,
 }
 
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 8] = [
+    pub const SCHEMES: [(&str, Store); 10] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -30,6 +33,8 @@ impl Store {
         ("mysql", Store::Mysql),
         ("aztable", Store::AzureTable),
         ("es", Store::Search),
+        ("mongodb", Store::Mongodb),
+        ("connector", Store::Connector),
     ];
 
     /// Returns the store of a location, or `None` if its URL scheme is unknown.
@@ -59,7 +64,12 @@ impl Store {
     }
 
     pub fn is_table(self) -> bool {
-        self.is_sql() || self == Store::AzureTable
+        self.is_sql() || self == Store::AzureTable || self.has_connector()
+    }
+
+    /// Returns whether another process reaches the store, through the connector protocol.
+    pub fn has_connector(self) -> bool {
+        matches!(self, Store::Mongodb | Store::Connector)
     }
 
     pub fn is_sql(self) -> bool {
@@ -80,6 +90,8 @@ impl Store {
             Store::Mysql => "MySQL",
             Store::AzureTable => "Azure Table Storage",
             Store::Search => "a search index",
+            Store::Mongodb => "MongoDB",
+            Store::Connector => "a custom connector",
         }
     }
 }

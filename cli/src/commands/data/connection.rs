@@ -105,6 +105,10 @@ pub(crate) enum Kind {
     Aztable,
     /// Elasticsearch or OpenSearch: es://
     Es,
+    /// MongoDB: mongodb://
+    Mongodb,
+    /// A custom connector: connector://
+    Connector,
 }
 
 /// The owner of a connection: a tenant or the local user.

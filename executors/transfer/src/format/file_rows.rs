@@ -49,6 +49,8 @@ impl<'a> FileRows<'a> {
         entries: Vec<Entry>,
         expected: &[Column],
     ) -> Result<FileRows<'a>, Error> {
+        // A connector's types follow from the source's, and not from the rows that it already has.
+        let expected = if has_connector(spec) { &[] } else { expected };
         let writable = expected.iter().filter(|column| column.generated != Some(Generated::Computed));
         let mut files = FileRows {
             source,
@@ -63,6 +65,10 @@ impl<'a> FileRows<'a> {
         for entry in &entries {
             files.find_columns(entry)?;
         }
+        if files.layout.has_json && !files.csv_names.is_empty() && has_connector(spec) {
+            let cause = "it has both CSV and JSON files; select one format with `include`";
+            return Err(Error::invalid(format!("cannot read {}: {cause}", spec.from)));
+        }
         if files.layout.slots.is_empty() {
             files.default_names.iter().for_each(|name| files.layout.add(name));
         }
@@ -74,6 +80,15 @@ impl<'a> FileRows<'a> {
     /// Returns the names of the columns.
     pub(crate) fn names(&self) -> Vec<String> {
         self.layout.slots.iter().filter_map(|slot| slot.output.clone()).collect()
+    }
+
+    /// Returns the columns. They are untyped text, except for the JSON fields that a connector receives.
+    pub(crate) fn columns(&self) -> Vec<Column> {
+        let column = |slot: &Slot| {
+            let kind = if self.layout.keeps_json { slot.column.kind } else { Kind::Text(None) };
+            Some(Column { kind, ..Column::text(slot.output.as_ref()?) })
+        };
+        self.layout.slots.iter().filter_map(column).collect()
     }
 
     /// Reads the next row, or `None` at the end. A malformed record is passed to `reject`, as a row whose first
@@ -159,11 +174,15 @@ impl<'a> FileRows<'a> {
 }
 
 /// The fields of all files, and how they become a row.
+#[derive(Default)]
 struct Layout {
     slots: Vec<Slot>,
     indexes: HashMap<String, usize>,
     /// The destination is Azure Table Storage, where each value has its own type.
     keeps_types: bool,
+    /// The destination has a connector, which receives JSON values as JSON.
+    keeps_json: bool,
+    has_json: bool,
     /// Number of converted values, by slot and reason.
     altered: BTreeMap<(usize, &'static str), u64>,
 }
@@ -180,7 +199,7 @@ struct Slot {
 impl Layout {
     fn new(spec: &TransferSpec) -> Layout {
         let keeps_types = Store::of(&spec.to) == Some(Store::AzureTable);
-        Layout { slots: Vec::new(), indexes: HashMap::new(), keeps_types, altered: BTreeMap::new() }
+        Layout { keeps_types, keeps_json: has_connector(spec), ..Layout::default() }
     }
 
     fn add(&mut self, name: &str) {
@@ -197,6 +216,7 @@ impl Layout {
     /// Adds a JSON field. Its values imply their types, which need an annotation to reach the destination.
     fn add_json(&mut self, name: &str) {
         self.add(name);
+        self.has_json = true;
         if self.keeps_types && edm::annotated(name).is_none() {
             self.add(&edm::annotation(name));
         }
@@ -210,6 +230,8 @@ impl Layout {
             let known = expected.iter().find(|column| column.name == name);
             if let Some(known) = known {
                 self.slots[index].column = known.clone();
+            } else if self.keeps_json && self.has_json && !transforms.mask.contains(&name) {
+                self.slots[index].column.kind = Kind::Json;
             }
             let Some((field, &field_index)) =
                 edm::annotated(&name).and_then(|field| self.indexes.get_key_value(field))
@@ -284,6 +306,10 @@ impl Layout {
             options.report.altered_many(*count, subject, reason);
         }
     }
+}
+
+fn has_connector(spec: &TransferSpec) -> bool {
+    Store::of(&spec.to).is_some_and(Store::has_connector)
 }
 
 /// Returns `true` if the empty string can be a value of this kind.

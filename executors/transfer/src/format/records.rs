@@ -83,6 +83,10 @@ impl<'a> RecordReader<'a> {
             options.report.skipped(path, "it is a marker or checksum file, which has no rows");
             return Ok(None);
         }
+        if berth_transfer_spec::parquet::is_named(path) {
+            let remedy = "select only such files, with `include: \"**/*.parquet\"`";
+            return Err(Error::invalid(format!("cannot read {path} as text: it is Parquet; {remedy}")));
+        }
         let charset = Charset::new(options.csv.encoding.as_deref())?;
         let text = compression::decompress(path, from).and_then(|from| charset.decode(from));
         let peeked = text.and_then(|text| compression::peek(text, SNIFF_BYTES));

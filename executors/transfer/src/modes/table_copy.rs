@@ -32,6 +32,7 @@ mod incremental;
 mod load;
 mod lookup;
 mod mapping;
+mod parquet;
 mod stream;
 mod transform;
 mod verify;
@@ -64,9 +65,12 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         }
         return load::run(spec, &mut *table);
     }
+    if berth_transfer_spec::parquet::is_named(to) {
+        return export::to_parquet(spec, |spec| super::files(spec, &Counts::default()));
+    }
     if !is_row_format(to) {
         return Err(Error::invalid(format!(
-            "tables can only be exported as CSV or JSON, so {to} must end in .csv, .tsv, .ndjson or .json"
+            "tables can only be exported as CSV, JSON or Parquet, so {to} must end in .csv, .tsv, .ndjson, .json or .parquet"
         )));
     }
     export::to_file(spec, to, |spec| super::files(spec, &Counts::default()))

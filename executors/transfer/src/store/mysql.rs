@@ -217,6 +217,10 @@ impl Mysql {
 }
 
 impl Table for Mysql {
+    fn ignores_case(&self) -> bool {
+        true
+    }
+
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
@@ -319,10 +323,6 @@ impl Table for Mysql {
 }
 
 impl SqlTable for Mysql {
-    fn ignores_case(&self) -> bool {
-        true
-    }
-
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
         let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.selection(options)));
         found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))

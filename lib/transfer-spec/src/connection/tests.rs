@@ -23,6 +23,8 @@ fn accepts_complete_connections() {
         "kind=pg account=u endpoint=db/crm ca=QQ== client_cert=QQ== auth=anonymous",
         "kind=es endpoint=https://search tls=require",
         "kind=sftp account=u endpoint=h host_key=SHA256:x",
+        "kind=mongodb account=u endpoint=a:1,b:2/crm?replicaSet=rs",
+        "kind=connector program=sqlite auth=anonymous",
     ] {
         assert_eq!(faulty_setting(text), None, "{text}");
     }
@@ -49,6 +51,9 @@ fn rejects_settings_that_are_missing_or_would_be_ignored() {
         ("kind=pg account=u endpoint=db/crm tls=require ca=QQ==", "ca"),
         ("kind=mysql account=u endpoint=db/crm tls=prefer client_cert=QQ==", "client_cert"),
         ("kind=sftp account=u endpoint=h tls=verify", "tls"),
+        ("kind=mongodb endpoint=user:password@db/crm", "endpoint"),
+        ("kind=mongodb account=u endpoint=db/crm tls=prefer", "tls"),
+        ("kind=connector program=../../bin/sh", "program"),
     ] {
         assert_eq!(faulty_setting(text).as_deref(), Some(setting), "{text}");
     }

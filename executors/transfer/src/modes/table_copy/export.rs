@@ -2,9 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::Path;
+
+use tempfile::TempDir;
 
 use super::source::TableSource;
-use super::verify;
+use super::{parquet, verify};
 use crate::copy::Summary;
 use crate::error::Error;
 use crate::format::{self, ExportedRows, Format};
@@ -25,31 +28,59 @@ pub(super) fn to_file(
 ) -> Result<Summary, Error> {
     let mut source = TableSource::require(spec)?;
     let format = Format::of(name).unwrap_or(Format::Csv);
-    let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
-    let failed = |error: io::Error| Error::from_disk("keep the rows in a temporary file", &error);
-    // The directory is private to this user.
-    let dir = tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(failed)?;
-    let path = dir.path().join(format!("{table}.{}", format.extension()));
-    let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
+    let dir = temp_dir()?;
+    let path = dir.path().join(file_name(spec, format.extension()));
+    let mut file = BufWriter::new(File::create(&path).map_err(temp_error)?);
     let (columns, mut records) = (source.columns().to_vec(), 0);
     source.with_text(|from| {
         let counter = RecordCounter { from, records: &mut records, is_quoted: false };
         let text = format::export(spec, format, &columns, BufReader::with_capacity(BUFFER_SIZE, counter))?;
         copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
     })?;
-    file.flush().map_err(failed)?;
+    file.flush().map_err(temp_error)?;
     if spec.options.verify == Verify::ReadBack {
         // `next` compares the destination with this file, byte for byte.
-        let written = BufReader::with_capacity(BUFFER_SIZE, File::open(&path).map_err(failed)?);
+        let written = BufReader::with_capacity(BUFFER_SIZE, File::open(&path).map_err(temp_error)?);
         let written = ExportedRows::open(spec, format, &columns, written)?;
         verify::compare_export(&mut source, written)?.ensure_match(spec, 0)?;
     }
     source.finish();
     spec.report.ensure_exact()?;
-    let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
-    let summary = next(&TransferSpec { from: path.display().to_string(), options, ..spec.clone() })?;
+    let summary = next(&with_source(spec, &path))?;
     // The first record is the header.
     Ok(Summary { rows: Some(records.saturating_sub(1)), ..summary })
+}
+
+/// Like [`to_file`], for Parquet.
+pub(super) fn to_parquet(
+    spec: &TransferSpec,
+    next: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
+) -> Result<Summary, Error> {
+    let dir = temp_dir()?;
+    let path = dir.path().join(file_name(spec, "parquet"));
+    let Summary { rows, rejected_rows, .. } = parquet::write(spec, &path)?;
+    Ok(Summary { rows, rejected_rows, ..next(&with_source(spec, &path))? })
+}
+
+/// Returns the name under which the table is copied into a directory.
+fn file_name(spec: &TransferSpec, extension: &str) -> String {
+    let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
+    format!("{table}.{extension}")
+}
+
+/// Returns the spec that copies the exported file to the destination.
+fn with_source(spec: &TransferSpec, path: &Path) -> TransferSpec {
+    let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
+    TransferSpec { from: path.display().to_string(), options, ..spec.clone() }
+}
+
+/// Creates a directory that is private to this user.
+pub(super) fn temp_dir() -> Result<TempDir, Error> {
+    tempfile::Builder::new().prefix("berth-export-").tempdir().map_err(temp_error)
+}
+
+pub(super) fn temp_error(error: io::Error) -> Error {
+    Error::from_disk("keep the rows in a temporary file", &error)
 }
 
 /// Counts the records of the common row format as they are read, without parsing their values.
@@ -71,7 +102,7 @@ impl<R: Read> Read for RecordCounter<'_, R> {
 }
 
 /// Copies `from` to `to`, distinguishing read errors from write errors.
-fn copy_stream(mut from: impl Read, to: &mut dyn Write) -> Result<(), Error> {
+pub(super) fn copy_stream(mut from: impl Read, to: &mut dyn Write) -> Result<(), Error> {
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = from.read(&mut buffer).map_err(Error::from_read)?;

@@ -48,20 +48,26 @@ fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
     if table.count()? == 0 { table.drop_table() } else { Ok(()) }
 }
 
-/// Loads a store that converts the values itself, and publishes them as it goes.
+/// Loads a store without transactions. The values can be compared only after they were published.
 fn load_schemaless(
     spec: &TransferSpec,
     source: RowSource<'_>,
     table: &mut dyn Table,
     existing: &[Column],
 ) -> Result<Summary, Error> {
-    let mapping = Mapping::schemaless(source.columns(), &[], |_| true);
+    let negotiated = Mapping::negotiate(spec, table, source.columns())?;
+    let is_negotiated = negotiated.is_some();
+    let mapping = negotiated.unwrap_or_else(|| Mapping::schemaless(source.columns(), &[], |_| true));
     let mut load = Load { spec, source, mapping };
     let columns = if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
     let mut summary = load.write(table, columns)?;
     load.report(&summary);
+    spec.report.ensure_exact()?;
+    table.publish()?;
     if spec.options.verify == Verify::ReadBack {
-        load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
+        if !is_negotiated {
+            load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
+        }
         let difference = load.compare(table)?;
         load.confirm(&difference, &mut summary)?;
     }

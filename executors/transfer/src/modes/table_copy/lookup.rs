@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use berth_transfer_spec::csv::Csv;
 
-use super::{columns_of, file, source, stream};
+use super::{columns_of, file, parquet, source, stream};
 use crate::error::{self, Error};
 use crate::format::FileRows;
 use crate::report::Report;
@@ -115,7 +115,13 @@ fn read(
     location: &str,
     consume: impl FnOnce(&[Column], &mut Rows<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    if let Some(mut table) = source::open_table(spec, location, None)? {
+    let table = match source::open_table(spec, location, None)? {
+        None if berth_transfer_spec::parquet::is_named(location) => {
+            Some(parquet::open_lookup(spec, location)?)
+        }
+        table => table,
+    };
+    if let Some(mut table) = table {
         let described = columns_of(&mut *table, location)?;
         return stream::pipe(
             |to| table.export(&Export::default(), to),

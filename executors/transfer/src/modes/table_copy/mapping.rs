@@ -8,10 +8,10 @@ use crate::format::edm;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::NewColumns;
-use crate::table::SqlTable;
 use crate::table::column::Column;
 use crate::table::rows::Row;
 use crate::table::value::Converter;
+use crate::table::{SqlTable, Table};
 
 /// Returns the destination's `existing` columns, followed by the others that `types` declares.
 ///
@@ -72,7 +72,7 @@ pub(super) fn definitions(
 }
 
 /// Returns the column that the table knows by this name.
-pub(super) fn find<'c>(table: &dyn SqlTable, columns: &'c [Column], name: &str) -> Option<&'c Column> {
+pub(super) fn find<'c>(table: &dyn Table, columns: &'c [Column], name: &str) -> Option<&'c Column> {
     let is_match = |column: &&Column| {
         column.name == name || table.ignores_case() && column.name.to_lowercase() == name.to_lowercase()
     };
@@ -114,7 +114,7 @@ impl Mapping {
     /// Returns an error if the table lacks a column and the spec does not ignore it, or a cast has no use.
     pub(super) fn new(
         spec: &TransferSpec,
-        table: &dyn SqlTable,
+        table: &dyn Table,
         source: &[Column],
         existing: &[Column],
     ) -> Result<Mapping, Error> {
@@ -150,6 +150,15 @@ impl Mapping {
             )));
         }
         Ok(Mapping { pairs })
+    }
+
+    /// Maps the `source` columns to the types that a store chooses for them, if it does.
+    pub(super) fn negotiate(
+        spec: &TransferSpec,
+        table: &mut dyn Table,
+        source: &[Column],
+    ) -> Result<Option<Mapping>, Error> {
+        table.map_columns(source)?.map(|stored| Mapping::new(spec, table, source, &stored)).transpose()
     }
 
     /// Maps the `selected` ones of the `source` columns to a store without a schema, in which some of them have

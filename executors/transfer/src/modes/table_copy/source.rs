@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 
-use super::columns_of;
+use berth_transfer_spec::Store;
+
 pub(crate) use super::file::list_files;
 use super::incremental::{self, Window};
 use super::lookup::LookupTable;
 use super::stream::{self, Meter};
 use super::transform::{self, Mask, Transformer};
+use super::{columns_of, parquet};
 use crate::error::{Error, Kind};
 use crate::format::FileRows;
 use crate::modes::compression;
@@ -23,9 +25,9 @@ use crate::table::{Clock, Export, Table};
 /// Receives a record that cannot be parsed. The record is skipped if this succeeds.
 pub(super) type Reject<'a> = dyn FnMut(&Row, Error) -> Result<(), Error> + 'a;
 
-/// Opens the source unless it is a table.
+/// Opens the source unless it is a table, or Parquet files, which are read as one.
 pub(super) fn file_source(spec: &TransferSpec) -> Result<Option<Box<dyn Source>>, Error> {
-    (!location::is_table(&spec.from)).then(|| location::source(spec)).transpose()
+    (!location::is_table(&spec.from) && !parquet::is_source(spec)).then(|| location::source(spec)).transpose()
 }
 
 /// A source of rows that can be read more than once.
@@ -135,9 +137,14 @@ impl<'a> TableSource<'a> {
     /// # Errors
     /// Returns an error if the table does not exist, or lacks a column that the spec names.
     pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableSource<'a>>, Error> {
-        let Some(mut table) = open_table(spec, &spec.from, spec.options.query.as_deref())? else {
-            return Ok(None);
+        let mut table = match open_table(spec, &spec.from, spec.options.query.as_deref())? {
+            Some(table) => table,
+            None if parquet::is_source(spec) => parquet::open(spec)?,
+            None => return Ok(None),
         };
+        if Store::of(&spec.from) == Store::of(&spec.to) {
+            table.keep_native_types();
+        }
         let source_columns = columns_of(&mut *table, &spec.from)?;
         Ok(Some(TableSource {
             spec,
@@ -364,8 +371,7 @@ impl<'a> FileSource<'a> {
         let entries = list_files(spec, source)?;
         let expected = transform::source_columns(&spec.options.transforms, expected);
         let rows = FileRows::open(spec, source, entries.clone(), &expected)?;
-        let columns: Vec<Column> = rows.names().iter().map(|name| Column::text(name)).collect();
-        let transformer = Transformer::new(spec, &columns)?;
+        let transformer = Transformer::new(spec, &rows.columns())?;
         Ok(FileSource { spec, source, entries, expected, unread: Some(rows), transformer })
     }
 

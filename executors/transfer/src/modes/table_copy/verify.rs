@@ -70,7 +70,8 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     let (files, existing) = (source::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
     let mut source = RowSource::open(spec, files.as_deref(), &existing)?;
     let mut mapping = match table.as_sql() {
-        None => schemaless_mapping(source.columns(), &existing),
+        None => Mapping::negotiate(spec, &mut *table, source.columns())?
+            .unwrap_or_else(|| schemaless_mapping(source.columns(), &existing)),
         Some(table) => {
             let absent = source
                 .columns()

@@ -5,6 +5,7 @@ use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::aztable::AzTable;
 use crate::store::azure::Azure;
+use crate::store::connector::Connector;
 use crate::store::gcs::Gcs;
 use crate::store::mysql::{self, Mysql};
 use crate::store::postgres::{self, Postgres};
@@ -41,7 +42,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 8] = [
+pub(super) static KINDS: [Kind; 10] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -99,6 +100,22 @@ pub(super) static KINDS: [Kind; 8] = [
         check: AzTable::check,
     },
     Kind { scheme: search::SCHEME, syntax: "CONNECTION/INDEX", open: Open::Index, check: Search::check },
+    Kind {
+        scheme: "mongodb",
+        syntax: "CONNECTION/COLLECTION",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("mongodb", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("mongodb", name, connection),
+    },
+    Kind {
+        scheme: "connector",
+        syntax: "CONNECTION/TABLE",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("connector", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("connector", name, connection),
+    },
 ];
 
 impl Kind {

@@ -1,0 +1,288 @@
+//! A table that another process reads and writes (ADR 89). `berth_connector` defines the protocol.
+
+use std::collections::HashSet;
+use std::io::{BufReader, Read, Write};
+use std::path::Path;
+
+use berth_connector::{Capability, Frame, Hello, Mode, Reply, Request, Selection, Since, VERSION};
+use berth_transfer_spec::Store;
+use berth_transfer_spec::connection::TlsMode;
+use tempfile::TempDir;
+
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
+use crate::spec::options::RowsMode;
+use crate::table::column::Column;
+use crate::table::rejected::RejectedRows;
+use crate::table::rows::{self, Reader, Row};
+use crate::table::{BUFFER_SIZE, Export, Import, Table};
+use process::{Process, Program};
+
+mod columns;
+mod process;
+
+/// A frame of rows ends when it has this many rows, or this many bytes of values.
+const FRAME_ROWS: usize = 2_000;
+const FRAME_BYTES: usize = 1 << 20;
+
+/// A table behind a connector. Dropping it stops the connector, which discards an unpublished load.
+pub(crate) struct Connector {
+    program: Program,
+    hello: Hello,
+    /// Name used in messages: `mongodb://crm/orders`.
+    display_name: String,
+    /// Started by the first request.
+    process: Option<Process>,
+    capabilities: Vec<Capability>,
+    /// The columns that are read and written: the result of `map`, or else of `describe`.
+    columns: Option<Vec<berth_connector::Column>>,
+    is_mapped: bool,
+    /// Number of rows that the open load has accepted.
+    accepted: u64,
+    /// The temporary files that the connector reads.
+    _files: Option<TempDir>,
+}
+
+impl Connector {
+    /// Opens a table of a store for which [`Store::has_connector`] holds.
+    pub(crate) fn open(
+        scheme: &str,
+        name: &str,
+        connection: &Connection,
+        table: &str,
+        query: Option<&str>,
+    ) -> Result<Connector, Error> {
+        let store = Store::from_scheme(scheme).unwrap_or(Store::Connector);
+        let program = match store {
+            Store::Connector => Program::External(connection.require("program")?.to_owned()),
+            _ => Program::Bundled(scheme.to_owned()),
+        };
+        let mut settings = connection.settings().clone();
+        settings.insert("tls".to_owned(), TlsMode::of(store, &settings)?.name().to_owned());
+        settings.retain(|_, value| !value.is_empty());
+        let (secret, client_key) = (connection.secret.clone(), connection.client_key().to_owned());
+        let hello = Hello {
+            connection: berth_connector::Connection { settings, secret, client_key },
+            table: table.to_owned(),
+            query: query.map(str::to_owned),
+            ..Hello::default()
+        };
+        Ok(Connector::new(program, hello, format!("{scheme}://{name}/{table}")))
+    }
+
+    /// Checks connectivity and credentials.
+    pub(crate) fn check(scheme: &str, name: &str, connection: &Connection) -> Result<(), Error> {
+        Connector::open(scheme, name, connection, "", None)?.run("access", Request::Check)
+    }
+
+    /// Opens a local Parquet file for writing. `location` names it in messages.
+    pub(crate) fn parquet_file(path: &Path, location: &str) -> Connector {
+        let hello = Hello { table: path.display().to_string(), ..Hello::default() };
+        Connector::new(Program::Bundled("parquet".to_owned()), hello, location.to_owned())
+    }
+
+    /// Opens all Parquet files in a directory as one table. `location` names them in messages.
+    pub(crate) fn parquet_files(dir: TempDir, location: &str) -> Connector {
+        let connector = Connector::parquet_file(dir.path(), location);
+        Connector { _files: Some(dir), ..connector }
+    }
+
+    fn new(program: Program, hello: Hello, display_name: String) -> Connector {
+        Connector {
+            program,
+            hello: Hello { version: VERSION, ..hello },
+            display_name,
+            process: None,
+            capabilities: Vec::new(),
+            columns: None,
+            is_mapped: false,
+            accepted: 0,
+            _files: None,
+        }
+    }
+
+    /// Runs an exchange with the connector. `verb` completes the phrase "cannot ..." in its errors.
+    fn exchange<T>(
+        &mut self,
+        verb: &str,
+        exchange: impl FnOnce(&mut Process) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.start().and_then(exchange).map_err(|error| match error.kind {
+            Kind::Stopped => error,
+            kind => Error::new(kind, format!("cannot {verb} {}: {error}", self.display_name)),
+        })
+    }
+
+    fn start(&mut self) -> Result<&mut Process, Error> {
+        if let Some(process) = self.process.take() {
+            return Ok(self.process.insert(process));
+        }
+        let mut process = Process::start(&self.program)?;
+        self.capabilities = match process.call(Request::Hello(self.hello.clone()))? {
+            Reply::Hello { version: VERSION, capabilities } => capabilities,
+            _ => return Err(process.violation(&format!("it does not reply with version {VERSION}"))),
+        };
+        Ok(self.process.insert(process))
+    }
+
+    /// Fails unless the connector has a capability, which a spec knows as `feature`.
+    fn require(&mut self, capability: Capability, feature: &str) -> Result<(), Error> {
+        self.exchange("open", |_| Ok(()))?;
+        if self.capabilities.contains(&capability) {
+            return Ok(());
+        }
+        let cause = format!("{} does not support {feature}; change the transfer", self.program);
+        Err(Error::invalid(format!("cannot use {}: {cause}", self.display_name)))
+    }
+
+    fn require_reading(&mut self) -> Result<(), Error> {
+        self.require(Capability::Read, "reading")?;
+        if self.hello.query.is_some() { self.require(Capability::Query, "`query`") } else { Ok(()) }
+    }
+
+    /// Sends a request that has no result.
+    fn run(&mut self, verb: &str, request: Request) -> Result<(), Error> {
+        self.exchange(verb, |process| match process.call(request)? {
+            Reply::Done => Ok(()),
+            _ => Err(process.unexpected()),
+        })
+    }
+
+    /// Sends a request that is answered with columns.
+    fn request_columns(&mut self, verb: &str, request: Request) -> Result<(), Error> {
+        self.columns = self.exchange(verb, |process| match process.call(request)? {
+            Reply::Columns { columns } if columns.iter().all(|all| columns::are_valid(all)) => Ok(columns),
+            Reply::Columns { .. } => Err(process.violation("its columns are missing, repeated or invalid")),
+            _ => Err(process.unexpected()),
+        })?;
+        Ok(())
+    }
+
+    fn known_columns(&self) -> Option<Vec<Column>> {
+        self.columns.as_ref().map(|all| all.iter().map(columns::from_wire).collect())
+    }
+
+    /// Sends a frame of rows, and records those that the connector rejects.
+    fn write_rows(&mut self, rows: &[Row], log: &mut RejectedRows) -> Result<(), Error> {
+        let rejected = self.exchange("write to", |process| {
+            process.send(&Frame::Rows(rows.into()))?;
+            match process.receive()? {
+                Frame::Control(Reply::Written { rejected }) => Ok(rejected),
+                _ => Err(process.unexpected()),
+            }
+        })?;
+        let mut seen = HashSet::new();
+        for rejection in &rejected {
+            let Some(row) = rows.get(rejection.index).filter(|_| seen.insert(rejection.index)) else {
+                return self
+                    .exchange("write to", |process| Err(process.violation("it rejects an unknown row")));
+            };
+            log.skip(row, &format!("cannot write to {}: {}", self.display_name, rejection.reason))?;
+        }
+        self.accepted += (rows.len() - rejected.len()) as u64;
+        Ok(())
+    }
+}
+
+impl Table for Connector {
+    fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
+        if self.columns.is_none() {
+            self.require_reading()?;
+            self.request_columns("read", Request::Describe)?;
+        }
+        Ok(self.known_columns())
+    }
+
+    /// Returns no columns: they follow from the source's, in [`Table::map_columns`].
+    fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
+        Ok(Some(Vec::new()))
+    }
+
+    fn map_columns(&mut self, source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
+        self.request_columns(
+            "write to",
+            Request::Map { columns: source.iter().map(columns::to_wire).collect() },
+        )?;
+        self.is_mapped = true;
+        let names = self.columns.iter().flatten().map(|column| &column.name);
+        if !names.eq(source.iter().map(|column| &column.name)) {
+            return self.exchange("write to", |process| Err(process.violation("`map` changes the names")));
+        }
+        Ok(self.known_columns())
+    }
+
+    fn keep_native_types(&mut self) {
+        self.hello.same_kind = true;
+    }
+
+    /// Does nothing, because a load creates the table.
+    fn create(&mut self, _: &[Column]) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
+        self.require_reading()?;
+        let since = options.since.map(|(column, value)| Since { column: column.into(), value: value.into() });
+        if since.is_some() {
+            self.require(Capability::Since, "`newer_by`")?;
+        }
+        self.columns()?;
+        let (columns, mapped) = (self.columns.clone().unwrap_or_default(), self.is_mapped);
+        write_text(&[columns.iter().map(|column| Some(column.name.clone())).collect()], to)?;
+        self.exchange("read", |process| {
+            let (width, mut received) = (columns.len(), 0);
+            process.send(&Frame::Control(Request::Read(Selection { columns, since, mapped })))?;
+            loop {
+                match process.receive()? {
+                    Frame::Rows(rows) if rows.iter().all(|row| row.len() == width) => {
+                        received += rows.len() as u64;
+                        write_text(&rows, to)?;
+                    }
+                    Frame::Rows(_) => return Err(process.violation("a row has the wrong number of values")),
+                    Frame::Control(Reply::Count { rows }) if rows == received => return Ok(()),
+                    Frame::Control(Reply::Count { rows }) => {
+                        return Err(process.violation(&format!("it sent {received} of {rows} rows")));
+                    }
+                    _ => return Err(process.unexpected()),
+                }
+            }
+        })
+    }
+
+    fn import(&mut self, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
+        let mode = match options.rows {
+            RowsMode::Replace => self.require(Capability::Replace, "`rows: replace`").map(|()| Mode::Replace),
+            RowsMode::Merge => self.require(Capability::Merge, "`rows: merge`").map(|()| Mode::Merge),
+            RowsMode::Append => Err(Error::invalid("a connector cannot append rows; use `rows: merge`")),
+        }?;
+        self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })?;
+        let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
+        from.read_header().map_err(Error::from_read)?;
+        loop {
+            let rows = from.next_batch(FRAME_ROWS, FRAME_BYTES).map_err(Error::from_read)?;
+            if rows.is_empty() {
+                return Ok(self.accepted);
+            }
+            self.write_rows(&rows, &mut options.rejected)?;
+        }
+    }
+
+    fn publish(&mut self) -> Result<(), Error> {
+        self.run("write to", Request::Commit { rows: self.accepted })
+    }
+
+    fn count(&mut self) -> Result<u64, Error> {
+        self.require_reading()?;
+        self.exchange("read", |process| match process.call(Request::Count)? {
+            Reply::Count { rows } => Ok(rows),
+            _ => Err(process.unexpected()),
+        })
+    }
+}
+
+/// Writes rows in the common row format.
+fn write_text(rows: &[Row], to: &mut dyn Write) -> Result<(), Error> {
+    let mut text = Vec::new();
+    rows.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
+    to.write_all(&text).map_err(|error| Error::from_disk("pass the rows on", &error))
+}
